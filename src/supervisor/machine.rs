@@ -175,10 +175,17 @@ impl Supervisor {
     /// Records an event. [`poll`](Self::poll) returns its consequences.
     pub fn handle(&mut self, now: BootInstant, event: Event) {
         match event {
-            Event::Granted(validity) => (self.phase, self.validity) = (Phase::Granted, validity),
-            Event::Adopted(validity) => (self.phase, self.validity) = (Phase::Running, validity),
+            Event::Granted(validity) => {
+                self.phase = Phase::Granted;
+                self.validity = validity;
+            }
+            Event::Adopted(validity) => {
+                self.phase = Phase::Running;
+                self.validity = validity;
+            }
             Event::Lease(state) => self.lease_changed(now, state),
             Event::Signal(signal) => self.signalled(signal),
+            // The work is being stopped already, and its outcome must remain a loss.
             Event::Yield(_) if self.outcome.is_lost => {}
             Event::Yield(reason) => {
                 self.outcome.has_yielded = true;
@@ -187,7 +194,10 @@ impl Supervisor {
                     self.forced_kill_at.get_or_insert(now + YIELD_WITHIN);
                 }
             }
-            Event::WorkEnded(status) => (self.has_work_ended, self.outcome.status) = (true, status),
+            Event::WorkEnded(status) => {
+                self.has_work_ended = true;
+                self.outcome.status = status;
+            }
             Event::TakeOverAt(at) => {
                 mutant!(GuardIgnoresDeadline, return);
                 self.take_over_at(at);
@@ -212,7 +222,9 @@ impl Supervisor {
         let step = self.step(now);
         let mut actions = std::mem::take(&mut self.actions);
         if let Some((phase, action)) = step {
-            if (self.phase, phase) == (Phase::Killing, Phase::Killing) && self.must_fence(now) {
+            // The host is reset only if the work has survived an earlier SIGKILL.
+            let kills_again = self.phase == Phase::Killing && phase == Phase::Killing;
+            if kills_again && self.must_fence(now) {
                 actions.push(Action::Fence);
             }
             self.phase = phase;
@@ -223,6 +235,7 @@ impl Supervisor {
 
     /// Returns when to call [`poll`](Self::poll) if no event comes first.
     pub fn next_deadline(&self, now: BootInstant) -> Option<BootInstant> {
+        // `is_lost` is set when SIGTERM is due, so from then on the lease only times SIGKILL.
         let by_lease = if self.outcome.is_lost { self.kill_at() } else { self.terminate_at() };
         match self.phase {
             Phase::Idle | Phase::Granted => None,
@@ -281,6 +294,8 @@ impl Supervisor {
     fn lease_is_ending(&mut self) {
         self.outcome.is_lost = true;
         self.cause.get_or_insert(Cause::LeaseEnding);
+
+        // A command may ignore SIGTERM, so no later renewal may postpone its SIGKILL.
         if self.kind == WorkKind::Command {
             self.fixed_kill_at = Some(self.kill_at());
         }
@@ -291,6 +306,7 @@ impl Supervisor {
         if let (Phase::Running, Some(cause)) = (self.phase, &self.cause) {
             return Some((Phase::Terminated, Action::Terminate(cause.clone())));
         }
+
         mutant!(SupervisorNeverKills, return Some((Phase::Killing, Action::InformGuard)));
         mutant!(
             ReleaseBeforeWorkEnded,
@@ -298,6 +314,7 @@ impl Supervisor {
                 return Some((Phase::Idle, Action::Release(self.outcome)));
             }
         );
+
         let is_due = now >= self.kill_at() || self.forced_kill_at.is_some_and(|at| at <= now);
         (is_due || self.phase == Phase::Killing).then_some((Phase::Killing, Action::Kill))
     }
@@ -305,9 +322,13 @@ impl Supervisor {
     fn lease_changed(&mut self, now: BootInstant, state: HoldState) {
         // An earlier time changes nothing, because the guarantee until the later one still holds.
         self.validity.until = self.validity.until.max(state.valid_until);
+
+        // After a reported loss, another host may hold the lock before the deadline.
         if let Condition::Lost(Loss::Reported { .. }) = state.condition {
             self.fixed_kill_at = Some(self.kill_at().min(now + self.validity.time_after_loss()));
         }
+
+        // Before the start, there is no work to guard or to report on.
         if self.phase != Phase::Granted {
             self.actions.push(Action::InformGuard);
             if self.condition != state.condition {
@@ -323,6 +344,7 @@ impl Supervisor {
         if may_end && !self.outcome.signal.is_some_and(asks_to_end) {
             self.outcome.signal = Some(signal);
         }
+
         if self.kind == WorkKind::Command {
             self.actions.push(Action::Forward(signal));
         } else if may_end {
@@ -341,6 +363,7 @@ impl Supervisor {
     }
 
     fn kill_at(&self) -> BootInstant {
+        // With a fence, SIGKILL comes earlier, so that the reset still precedes the lease deadline.
         let for_fence = self.kind.fence_after(self.validity.ttl).unwrap_or_default();
         self.fixed_kill_at.unwrap_or(self.validity.kill_at() - for_fence)
     }

@@ -82,10 +82,13 @@ impl Runner<'_> {
         candidate: Candidate,
         task: &mut impl Task,
     ) -> Result<u8, Failure> {
-        let id = candidate.id.clone().filter(|_| candidate.preference.is_some());
+        // A candidate without a preference is not a service, so it is not listed.
+        let id = if candidate.preference.is_some() { candidate.id.clone() } else { None };
         let Some(id) = id else { return self.repeat(candidate, task).await };
+
         let publisher = self.listing.publish(self.client, id);
         let result = self.repeat(candidate, task).await;
+
         // Nothing would start a command again, but systemd restarts the other supervisors.
         if task.kind() == WorkKind::Command || matches!(result, Ok(SUCCESS)) {
             publisher.withdraw().await;
@@ -97,6 +100,7 @@ impl Runner<'_> {
         result
     }
 
+    /// Carries out each step of the policy, and passes the result back as its next input.
     async fn repeat(&mut self, candidate: Candidate, task: &mut impl Task) -> Result<u8, Failure> {
         let mut rounds = Rounds::new(Settings {
             restart: task.restart(),
@@ -131,19 +135,25 @@ impl Runner<'_> {
                 Step::Supervise(tenure) => Ok(round.supervise(tenure).await?),
                 step => round.carry_out(step).await,
             };
+
+            // The policy only learns the kind of a failure. The failure itself waits for `Step::Fail`.
             input = match result {
                 Ok(input) => input,
                 Err(Interruption::Signalled(status)) => Input::Signalled(status),
-                Err(Interruption::Failed(failure)) => match last_failure.insert(failure) {
-                    failure if failure.is_transient() => {
+                Err(Interruption::Failed(failure)) => {
+                    let failure = last_failure.insert(failure);
+                    if failure.is_transient() {
                         Input::Unavailable(failure.message.clone())
+                    } else {
+                        Input::Failed
                     }
-                    _ => Input::Failed,
-                },
+                }
             };
         }
     }
 
+    /// Waits for `done` while no work runs. Meanwhile the task does its idle work, and a signal can
+    /// end the wait.
     async fn idle_until<T>(
         &mut self,
         done: impl Future<Output = T>,
@@ -244,6 +254,7 @@ impl<T: Task> Round<'_, '_, T> {
         Ok(())
     }
 
+    /// Renews a lease that is in no queue, to learn whether renewals are fast enough for the work.
     async fn probe(&mut self) -> Result<Input, Interruption> {
         if self.acquiring.is_none() {
             self.grant(self.candidate.preference, Duration::ZERO).await?;
@@ -254,6 +265,7 @@ impl<T: Task> Round<'_, '_, T> {
         let validity = match renewed {
             Ok((ttl, until)) => Validity { ttl, until },
             Err(error) if error.code() == Some(Code::LeaseNotFound) => {
+                // The next probe grants a new lease.
                 self.acquiring = None;
                 Validity::default()
             }
@@ -288,6 +300,7 @@ impl<T: Task> Round<'_, '_, T> {
         Ok(lease)
     }
 
+    /// Waits until the lock is acquired, the queue changes, or this host must leave the queue.
     async fn await_turn(&mut self) -> Result<Input, Interruption> {
         let lease = self.prepare().await?;
         let acquiring = self.acquiring.as_mut().expect("a lease was granted");
@@ -332,6 +345,8 @@ impl<T: Task> Round<'_, '_, T> {
     fn start(&mut self) -> Result<Input, Interruption> {
         let hold = self.hold.as_ref().expect("the lock was acquired");
         self.supervisor = granted(hold, self.task.kind());
+
+        // This process may have been paused since the lock was acquired.
         if self.supervisor.is_none() {
             return Ok(Input::TooLate);
         }
@@ -339,10 +354,13 @@ impl<T: Task> Round<'_, '_, T> {
         Ok(Input::Started)
     }
 
+    /// Supervises the running work until it has ended. The lock is kept for `Step::Release`.
     async fn supervise(&mut self, mut tenure: Box<Tenure>) -> io::Result<Input> {
         let hold = self.hold.take().expect("the lock was acquired");
         let supervisor = self.supervisor.take().expect("the work was started");
 
+        // Watching the cluster can only make the holder yield. The lease deadline is enforced by
+        // `Runner::supervise`, which does not depend on these futures.
         let (sender, observations) = mpsc::channel(1);
         let observing = self.candidate.observe(self.runner.client, hold.lease(), sender);
         let listing = self.runner.listing.clone();
@@ -355,6 +373,7 @@ impl<T: Task> Round<'_, '_, T> {
                 reason = deciding => Event::Yield(reason),
             }
         };
+
         let (hold, outcome) =
             self.runner.supervise(supervisor, hold, self.task, must_yield).await?;
 

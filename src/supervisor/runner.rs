@@ -110,12 +110,14 @@ impl<'a> Runner<'a> {
     ) -> io::Result<Outcome> {
         supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
         let (hold, outcome) = self.supervise(supervisor, hold, work, interruption).await?;
+
         let has_failed = work.kind() != WorkKind::Command || outcome.status != SUCCESS;
         let text = "its supervisor was killed, or has hung".to_owned();
         self.release(hold, has_failed.then_some(StopCause { text, has_failed })).await;
         Ok(outcome)
     }
 
+    /// Passes events to the supervisor and carries out its actions, until the work has ended.
     async fn run(
         &mut self,
         supervisor: &mut Supervisor,
@@ -124,10 +126,13 @@ impl<'a> Runner<'a> {
         interruption: impl Future<Output = Event>,
     ) -> io::Result<Outcome> {
         let mut interruption = pin!(interruption);
-        let (mut is_interrupted, mut has_killed) = (false, false);
+        let mut is_interrupted = false;
+        let mut has_killed = false;
         loop {
+            // The time that units need to stop can change, and the deadlines depend on it.
             supervisor.set_kind(work.kind());
             self.watch_lease(Some((supervisor.validity(), work.kind())));
+
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::InformGuard => work.inform_guard(hold),
@@ -139,6 +144,7 @@ impl<'a> Runner<'a> {
                     }
                     Action::Fence => work.fence(),
                     Action::Kill => {
+                        // The kill is repeated until the work has ended, but reported only once.
                         if work.kill()? && !has_killed {
                             self.reporter.print_note("killing what is left with SIGKILL");
                         }
@@ -148,6 +154,8 @@ impl<'a> Runner<'a> {
                     other => unreachable!("{other:?} while the work runs"),
                 }
             }
+
+            // The deadline comes before signals and lease changes, so that they cannot delay it.
             let event = tokio::select! {
                 biased;
                 status = work.ended() => {
@@ -162,6 +170,7 @@ impl<'a> Runner<'a> {
                     Some(event)
                 }
             };
+
             // If this process was stopped for a while, the work may have ended long before.
             let ended = tokio::select! {
                 biased;
@@ -183,11 +192,15 @@ impl<'a> Runner<'a> {
 
     /// Releases a lock under which nothing runs, even if the daemon restarts at this moment.
     pub(super) async fn release(&self, hold: Hold, cause: Option<StopCause>) {
-        let (lease, valid_until) = (hold.lease(), hold.valid_until());
+        let lease = hold.lease();
+        let valid_until = hold.valid_until();
         let release = async {
             let Some(cause) = cause else { return hold.release().await };
             hold.release_with_cause(&StopCause { text: clipped(&cause.text), ..cause }).await
         };
+
+        // If the daemon is unavailable, revoking the lease still spares the next holder the wait
+        // for its expiry.
         if let Ok(Err(error)) = timeout(RELEASE_WITHIN, release).await
             && error.is_transient()
         {
@@ -198,7 +211,8 @@ impl<'a> Runner<'a> {
 
 /// Returns a supervisor whose work must be started now, or `None` if it is too late for that.
 pub(super) fn granted(hold: &Hold, kind: WorkKind) -> Option<Supervisor> {
-    let (mut supervisor, now) = (Supervisor::new(kind), BootInstant::now());
+    let mut supervisor = Supervisor::new(kind);
+    let now = BootInstant::now();
     supervisor.handle(now, Event::Granted(Validity::of(hold)));
     supervisor.handle(now, Event::Lease(hold.state()));
     supervisor.poll(now).contains(&Action::Start).then_some(supervisor)

@@ -100,7 +100,7 @@ impl JobPolicy {
     }
 }
 
-/// The units of a [`Job`], their followers, and their followers, without the unit of this process.
+/// The units of a [`Job`] and all their direct and indirect followers, except this process's unit.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
     pub(crate) policy: JobPolicy,
@@ -145,6 +145,9 @@ impl UnitGroup {
         if self.footprint().is_some() || self.policy.own_unit.is_some() {
             return None;
         }
+        if let Some(reason) = self.why_unresponsive() {
+            return Some(reason);
+        }
 
         // The file of a linked unit may be on a disk that an earlier unit mounts.
         let is_linked = |unit: &UnitState| {
@@ -154,10 +157,10 @@ impl UnitGroup {
         let seen = self.seen.borrow();
         let stopped = seen.iter().take(self.named().len()).filter(|unit| !unit.runs());
         let mut failures = stopped.filter_map(|unit| Some((unit, unit.load_failure()?)));
-        self.silence().or_else(|| Some(failures.find(|(unit, _)| !is_linked(unit))?.1))
+        failures.find(|(unit, _)| !is_linked(unit)).map(|(_, failure)| failure)
     }
 
-    fn silence(&self) -> Option<String> {
+    fn why_unresponsive(&self) -> Option<String> {
         (self.failed_queries.get() >= FAILED_QUERIES_MAX).then(|| SILENCE.to_owned())
     }
 
@@ -213,8 +216,8 @@ impl UnitGroup {
 
     /// Returns what a stop waits for, unless that is a unit which is still shutting down.
     pub(super) fn obstacle(&self) -> Option<String> {
-        if let Some(silence) = self.silence() {
-            return Some(silence);
+        if let Some(reason) = self.why_unresponsive() {
+            return Some(reason);
         }
 
         let seen = self.seen.borrow();
@@ -257,14 +260,16 @@ impl UnitGroup {
     /// Returns the names of the units that have not stopped yet, as far as that is known.
     pub(crate) fn running_names(&self) -> String {
         let seen = self.seen.borrow();
-        let running: Vec<&str> = seen.iter().filter(|it| it.runs()).map(|it| &*it.id).collect();
+        let running: Vec<&str> =
+            seen.iter().filter(|unit| unit.runs()).map(|unit| &*unit.id).collect();
         if running.is_empty() { self.name() } else { running.join(", ") }
     }
 
     /// Returns how long the units may take to stop one after the other. The default of systemd does
     /// not count, because it says nothing about a service.
     pub(crate) fn stop_time(&self) -> Duration {
-        let (seen, default) = (self.seen.borrow(), self.default_stop_timeout.get());
+        let seen = self.seen.borrow();
+        let default = self.default_stop_timeout.get();
         let own = seen.iter().map(|unit| unit.stop_timeout).filter(|limit| *limit != default);
         own.flatten().fold(Duration::ZERO, Duration::saturating_add)
     }
@@ -326,6 +331,7 @@ impl UnitGroup {
             // A stop would also cancel the starts that wait for this process to be ready.
             return None;
         }
+
         let stray = units.iter().find(|unit| unit.runs() && unit.kind() != "target")?;
         self.stop().await;
         Some(format!("{} ran although this host held nothing, and was stopped", stray.id))
@@ -378,26 +384,31 @@ impl UnitGroup {
         states
     }
 
+    /// Queries systemd for the named units and all their followers, and remembers the result.
     async fn query(&self) -> Option<Vec<UnitState>> {
-        let mut asked = self.named().to_vec();
+        // Each response can name further followers, so repeat until all of them are known.
+        let mut wanted = self.named().to_vec();
         let mut found: Vec<UnitState> = Vec::new();
-        while found.len() < asked.len() {
-            let states = systemctl::show(&asked[found.len()..]).await?;
+        while found.len() < wanted.len() {
+            let states = systemctl::show(&wanted[found.len()..]).await?;
             let is_first = found.is_empty();
             for state in states.iter().filter(|state| is_first || !state.is_own) {
                 for follower in &state.followers {
-                    if !asked.contains(follower) && !BOOT_TARGETS.contains(&follower.as_str()) {
-                        asked.push(follower.clone());
+                    if !wanted.contains(follower) && !BOOT_TARGETS.contains(&follower.as_str()) {
+                        wanted.push(follower.clone());
                     }
                 }
             }
             found.extend(states);
         }
 
+        // The named units start in the order of their list, even if systemd knows of no such order.
         for at in 1..self.named().len() {
             let earlier: Vec<String> = found[..at].iter().map(|unit| unit.id.clone()).collect();
             found[at].after.extend(earlier);
         }
+
+        // This process must not stop its own unit.
         if self.policy.own_unit.is_some() {
             found.remove(0);
         }
@@ -417,17 +428,20 @@ pub(super) fn failed(text: String) -> StopCause {
 
 /// Returns true if it has stopped at least one of the units.
 async fn stop_some(units: &[&UnitState]) -> bool {
-    let (mut early, mut late): (Vec<_>, Vec<_>) = units.iter().partition(|it| it.starts_early());
+    let (mut early, mut late): (Vec<_>, Vec<_>) =
+        units.iter().partition(|unit| unit.starts_early());
+
     // Another stop request would cancel a restart that somebody has just requested. But at
     // shutdown, the queued stop of an early unit waits for the end of this process.
-    let needs_order = |unit: &&UnitState| !unit.is_being_stopped();
-    late.retain(needs_order);
-    if !early.iter().all(needs_order) && !systemctl::is_shutting_down().await {
-        early.retain(needs_order);
+    let needs_request = |unit: &&UnitState| !unit.is_being_stopped();
+    late.retain(needs_request);
+    if !early.iter().all(needs_request) && !systemctl::is_shutting_down().await {
+        early.retain(needs_request);
     }
-    let stopped = tokio::join!(
+
+    let (stopped_early, stopped_late) = tokio::join!(
         async { !early.is_empty() && systemctl::stop(&early, Order::Ignored).await },
         async { !late.is_empty() && systemctl::stop(&late, Order::Kept).await },
     );
-    stopped.0 || stopped.1
+    stopped_early || stopped_late
 }

@@ -125,6 +125,7 @@ impl<'a> UnitTask<'a> {
         Ok(())
     }
 
+    /// Stops the units because they have failed or ended. Only the first cause counts.
     fn end(&mut self, cause: StopCause) {
         if let Phase::Running(_) = self.phase {
             self.listing.set(CandidateState::Stopping, &cause.text);
@@ -142,9 +143,12 @@ impl<'a> UnitTask<'a> {
         if let Phase::Stopping(_) = self.phase {
             return;
         }
+
+        // Otherwise systemd could start a unit again while the others stop.
         if let Err(error) = self.notes.forbid_starts() {
             self.reporter.print_note(&format!("cannot forbid further starts: {error}"));
         }
+
         self.phase = Phase::Stopping(Box::pin(self.monitor().stop(reason.clone())));
         report(self.reporter, &format!("stopping {}: {reason}", self.units.name()));
         self.last_stop = Some(reason);
@@ -156,8 +160,12 @@ impl<'a> UnitTask<'a> {
         StopMonitor { units, client, reporter, listing: self.listing.clone(), lease }
     }
 
-    fn deadline(&self) -> Option<DeadlineLink> {
-        self.lease.filter(|_| self.units.fence() != Fence::None).map(DeadlineLink::of)
+    /// Returns the link that tells the fencer when to reset this host. `None` without a fence.
+    fn fence_deadline(&self) -> Option<DeadlineLink> {
+        if self.units.fence() == Fence::None {
+            return None;
+        }
+        self.lease.map(DeadlineLink::of)
     }
 
     /// Sets the first deadline. The future ends when the units may start, or says why they may not.
@@ -165,7 +173,7 @@ impl<'a> UnitTask<'a> {
         let fence = self.units.fence();
         let reporter = self.reporter;
         let validity = Validity::of(hold);
-        let created = self.deadline().map(|link| link.create(fence, validity.kill_at()));
+        let created = self.fence_deadline().map(|link| link.create(fence, validity.kill_at()));
 
         async move {
             let armed = match created {
@@ -205,17 +213,24 @@ impl Work for UnitTask<'_> {
     fn inform_guard(&mut self, hold: &Hold) {
         // With an older note, `unit-stop` only stops the unit sooner.
         let _ = self.notes.write(self.units, hold);
-        if let Some(deadline) = self.deadline()
+
+        // If the reset cannot be postponed, only a stop of the units in time prevents it.
+        if let Some(deadline) = self.fence_deadline()
             && let Err(error) = deadline.postpone(Validity::of(hold).kill_at())
         {
             self.end(failed(format!("cannot postpone the reset of this host: {error}")));
         }
-        self.addresses.iter_mut().for_each(|addresses| addresses.inform_guard(hold));
+
+        if let Some(addresses) = &mut self.addresses {
+            addresses.inform_guard(hold);
+        }
     }
 
     fn terminate(&mut self, cause: Cause) -> io::Result<()> {
-        let (units, was_running) = (self.units, matches!(self.phase, Phase::Running(_)));
+        let units = self.units;
+        let was_running = matches!(self.phase, Phase::Running(_));
         self.stop(cause.to_string());
+
         let will_return = matches!(cause, Cause::LeaseEnding | Cause::Yield(_));
         if was_running
             && will_return
@@ -233,12 +248,13 @@ impl Work for UnitTask<'_> {
 
     fn kill(&mut self) -> io::Result<bool> {
         self.killer.kill(self.units);
-        self.remove_addresses().map(|()| true)
+        self.remove_addresses()?;
+        Ok(true)
     }
 
     fn fence(&mut self) {
         // A forced takeover comes before the deadline. reboot(2) is for a host without a fencer.
-        let expired = self.deadline().map_or(Ok(()), |deadline| deadline.expire());
+        let expired = self.fence_deadline().map_or(Ok(()), |deadline| deadline.expire());
         if let Err(error) = fence::reboot_unless_watched().and(expired) {
             self.set_status(format!("cannot reset this host: {error}"));
         }
@@ -247,10 +263,12 @@ impl Work for UnitTask<'_> {
     async fn ended(&mut self) -> io::Result<u8> {
         loop {
             let refused = async {
-                let Some(addresses) = self.addresses.as_mut().filter(|it| it.is_held()) else {
-                    return pending().await;
-                };
-                addresses.ended().await.map(|_| addresses.own_end())
+                match &mut self.addresses {
+                    Some(addresses) if addresses.is_held() => {
+                        addresses.ended().await.map(|_| addresses.own_end())
+                    }
+                    _ => pending().await,
+                }
             };
             let units_ended = async {
                 match &mut self.phase {
@@ -268,15 +286,18 @@ impl Work for UnitTask<'_> {
                 refusal = refused => refusal?,
                 cause = units_ended => cause,
             };
+
+            // A cause only begins the stop. The work has ended when that stop is complete.
             if let Some(cause) = cause {
                 self.end(cause);
             } else if let Phase::Idle(_) = self.phase {
                 self.killer = Killer::default();
                 self.units.end_lease();
-                if let Some(deadline) = self.deadline() {
+                if let Some(deadline) = self.fence_deadline() {
                     deadline.remove()?;
                 }
-                return self.remove_addresses().map(|()| SUCCESS);
+                self.remove_addresses()?;
+                return Ok(SUCCESS);
             }
         }
     }
@@ -316,6 +337,7 @@ impl Task for UnitTask<'_> {
                 report(self.reporter, &format!("{} has stopped on this host", self.units.name()));
             }
             Notice::Waiting(reason) => {
+                // The status must not name the same reason twice.
                 self.last_stop.take_if(|last| *last == reason);
                 self.set_status(format!("waiting; {reason}"));
             }
@@ -328,16 +350,23 @@ impl Task for UnitTask<'_> {
 
     fn report_waiting(&mut self, _: u64, holders: &[Place]) {
         let hosts: Vec<_> = holders.iter().filter_map(|place| place.node.as_deref()).collect();
-        self.set_status(match hosts.is_empty() {
-            true => "waiting".to_owned(),
-            false => format!("waiting; {} runs on {}", self.units.name(), hosts.join(", ")),
-        });
+        let status = if hosts.is_empty() {
+            "waiting".to_owned()
+        } else {
+            format!("waiting; {} runs on {}", self.units.name(), hosts.join(", "))
+        };
+        self.set_status(status);
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
         let Self { units, notes, client, reporter, .. } = *self;
-        let (token, lease, ttl) = (hold.token(), hold.lease(), hold.ttl());
+        let token = hold.token();
+        let lease = hold.lease();
+        let ttl = hold.ttl();
+
+        // The guard must know of the lease before anything runs under it.
         notes.write(units, hold)?;
+
         let mut delay = Duration::ZERO;
         if let Some(addresses) = &mut self.addresses {
             addresses.start(hold)?;
@@ -350,11 +379,15 @@ impl Task for UnitTask<'_> {
         let fence_armed = self.arm_fence(hold);
 
         self.status = format!("held, token {token}, lease {lease}");
-        let (held, listing, check) =
-            (self.status.clone(), self.listing.clone(), self.check.clone());
+        let held = self.status.clone();
+        let listing = self.listing.clone();
+        let check = self.check.clone();
         report(reporter, &format!("{held}; starting {}", units.name()));
+
         self.phase = Phase::Running(Box::pin(async move {
             sleep(delay).await;
+
+            // `allow_starts` comes last, because systemd can start the units from then on.
             let prepared = async {
                 fence_armed.await?;
                 prepare_units(units, ttl, reporter).await?;

@@ -48,50 +48,54 @@ impl Job<'_> {
         let reporter = Reporter::start();
         let mut single =
             SingleRun::new(&self.session.client, &self.session.own, &reporter, self.ttl)?;
+
         let check = retry_unavailable(self.retry_for, async || self.reason_to_leave(called).await);
         if let Some(reason) = single.unless_signalled(check).await? {
             note_on_terminal(&reason);
             return Ok(SUCCESS);
         }
+
+        // The run is recorded under the lock and before the program starts, so that the next
+        // holder finds it even if this host fails.
         let mut hold = single.lock(&self.key.name, self.retry_for).await?;
         let started = Timestamp::now();
         let begin =
             retry_unavailable(self.retry_for, async || self.begin(&hold, called, started).await);
-        let (begun, listed) = match single.unless_signalled(begin).await {
-            Ok(Some((run, runs))) => (Ok(Some(run)), Some(ListedRun::begin(self, runs))),
-            other => (other.map(|_| None), None),
+        let (run, runs) = match single.unless_signalled(begin).await {
+            Ok(Some(begun)) => begun,
+            Ok(None) => {
+                note_on_terminal("the job has run or was paused in the meantime");
+                single.release(hold, None).await;
+                return Ok(SUCCESS);
+            }
+            Err(failure) => {
+                single.release(hold, None).await;
+                return Err(failure);
+            }
         };
+
+        let listed = ListedRun::begin(self, runs);
         let mut end = RunEnd::Exited(SUCCESS);
-        let result = match (begun, &self.program) {
-            (Ok(Some(run)), Some(program)) if run.state == State::Running => {
+        let result = match &self.program {
+            Some(program) if run.state == State::Running => {
                 let since = Instant::now();
                 let due = run.due.to_string();
                 (hold, end) = single.run(hold, program, ("QUORUMD_DUE", due)).await?;
                 self.finish(run, end, since.elapsed()).await
             }
-            (Ok(Some(Run { due, .. })), Some(_)) => {
+            // The caller has not requested this skip, so it is an error.
+            Some(_) => {
                 end = RunEnd::Interrupted(FAILED);
-                Err(Failure::new(
-                    FAILED,
-                    format!(
-                        "skipped {due}: after a restored backup or a wrong clock, it is unknown \
-                         whether the job has run for this time; if not, run its command by hand"
-                    ),
-                ))
+                Err(skipped_as_unknown(run.due))
             }
-            (Ok(run), _) => {
-                let skipped = run.map(|run| format!("skipped {}", run.due));
-                note_on_terminal(
-                    skipped.as_deref().unwrap_or("the job has run or was paused in the meantime"),
-                );
+            None => {
+                note_on_terminal(&format!("skipped {}", run.due));
                 Ok(SUCCESS)
             }
-            (Err(failure), _) => Err(failure),
         };
-        let cause = match listed {
-            Some(listed) => listed.end(end).await,
-            None => None,
-        };
+
+        // The lock is released last, so that the next holder sees how this run has ended.
+        let cause = listed.end(end).await;
         single.release(hold, cause).await;
         result
     }
@@ -101,6 +105,7 @@ impl Job<'_> {
         if let Some(pause) = self.pause().await? {
             return Ok(Some(pause));
         }
+
         let runs = self.key.read().await?;
         let Some(due) = self.owed(called, &runs, &self.zone(&runs)?) else {
             return Ok(Some("the job has not been due yet".to_owned()));
@@ -108,15 +113,17 @@ impl Job<'_> {
         if let Some(Run { due, node, .. }) = runs.final_run(due, called, self.guarantee) {
             return Ok(Some(format!("nothing is due: {node} has taken the run for {due}")));
         }
+
         let node = Some(self.session.client.status().await?.node);
         let lock = self.session.client.lock_view(&self.key.name).await?;
-        let waiters = lock.waiters.iter().filter(|place| place.node == node).count();
+        let waiters = lock.waiters.iter().filter(|waiter| waiter.node == node).count();
         if waiters >= WAITERS_OF_HOST_MAX && self.program.is_some() {
             return Ok(Some(
                 "the job is still running, and this host is already waiting for it".to_owned(),
             ));
         }
-        if let Some(holder) = lock.holders.first().and_then(|place| place.node.as_ref()) {
+
+        if let Some(holder) = lock.holders.first().and_then(|holder| holder.node.as_ref()) {
             note_on_terminal(&format!("waiting for the run on {holder}"));
         }
         Ok(None)
@@ -125,14 +132,20 @@ impl Job<'_> {
     /// Returns the description of the pause, drain or reboot that keeps the job from running here,
     /// if there is one. A pause may name the job or its lock.
     async fn pause(&self) -> Result<Option<String>, Failure> {
+        // A skip runs nothing, so nothing prevents it.
+        if self.program.is_none() {
+            return Ok(None);
+        }
+
         let names = [self.key.name.slice(JOB_KEY_PREFIX.len()..), self.key.name.clone()];
         let all = names.into_iter().map(Requirement::NotPaused).chain([Requirement::NotDrained]);
-        for requirement in all.filter(|_| self.program.is_some()) {
+        for requirement in all {
             if let Some(reason) = requirement.unmet(&self.session.client).await? {
                 return Ok(Some(reason));
             }
         }
-        let reboots = self.program.is_some() && is_about_to_reboot(&self.session.client).await?;
+
+        let reboots = is_about_to_reboot(&self.session.client).await?;
         Ok(reboots.then(|| "this host is about to reboot".to_owned()))
     }
 
@@ -147,24 +160,30 @@ impl Job<'_> {
         if self.pause().await?.is_some() {
             return Ok(None);
         }
-        let (client, token) = (&self.session.client, hold.token());
+
+        let client = &self.session.client;
+        let token = hold.token();
         let lock = client.lock_view(&self.key.name).await?;
         let status = self.status_from(lock.revision).await?;
         check_holder(&lock, token, started)?;
+
         let store = Store { cluster: status.cluster_id, epoch: status.epoch };
         // A restored key has version 1. A key with a later version has outlived every restore.
         let is_kept = client.get(&self.key.name).await?.is_some_and(|record| record.version > 1);
+
         let change = |runs: &mut Runs| {
             // An earlier attempt may have written without getting a response.
-            if let Some(own) =
-                runs.runs.iter().find(|it| (it.token, it.started) == (token, started))
-            {
+            let is_own = |run: &&Run| run.token == token && run.started == started;
+            if let Some(own) = runs.runs.iter().find(is_own) {
                 return Ok(Some((own.clone(), runs.clone())));
             }
+
             let zone = self.zone(runs)?;
             // `called` is the later one if the clock was corrected during the wait.
             let dues = [called.min(started), started].map(|at| self.owed(at, runs, &zone));
             let [Some(started_for), Some(due)] = dues else { return Ok(None) };
+
+            // After a restore, the key may lack the runs since the backup.
             let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
             let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
             let moment = Moment { now: started, started_for, due, forgotten_until };
@@ -173,10 +192,12 @@ impl Job<'_> {
                 Decision::Run(due) if self.program.is_some() => (due, State::Running),
                 Decision::Run(due) | Decision::Skip(due) => (due, State::Skipped),
             };
+
             let node = status.node.clone();
             let run = Run { due, node, token, started, duration_ms: None, state };
             runs.record(run.clone());
-            (runs.store, runs.time_zone) = (Some(store), zone.iana_name().map(str::to_owned));
+            runs.store = Some(store);
+            runs.time_zone = zone.iana_name().map(str::to_owned);
             Ok(Some((run, runs.clone())))
         };
         self.key.update(change).await?
@@ -207,6 +228,7 @@ impl Job<'_> {
             Some(state) => runs.record(Run { state, duration_ms, ..run.clone() }),
             None => runs.forget(&run),
         };
+
         // A run without an end counts as interrupted anyway, so nobody must wait for that write.
         let is_needed = state != Some(State::Interrupted);
         let limit = if is_needed { self.retry_for } else { Duration::ZERO };
@@ -238,9 +260,18 @@ impl Job<'_> {
     }
 }
 
+/// Returns the error for a due time of which nobody knows whether the job has run for it.
+fn skipped_as_unknown(due: Timestamp) -> Failure {
+    let message = format!(
+        "skipped {due}: after a restored backup or a wrong clock, it is unknown whether the job \
+         has run for this time; if not, run its command by hand"
+    );
+    Failure::new(FAILED, message)
+}
+
 /// Checks that `token` holds, and that the leader's clock showed about `started` when it began to.
 fn check_holder(lock: &LockView, token: u64, started: Timestamp) -> Result<(), Failure> {
-    let own = lock.holders.iter().find(|place| place.token == token);
+    let own = lock.holders.iter().find(|holder| holder.token == token);
     let own = own.ok_or_else(SingleRun::lost_before_start)?;
     match own.since_ms.and_then(timestamp) {
         Some(since) if since.duration_since(started).abs() > CLOCK_DIFFERENCE_MAX => {
@@ -256,10 +287,18 @@ fn check_holder(lock: &LockView, token: u64, started: Timestamp) -> Result<(), F
 
 /// Returns until when runs may be missing in a value that was written in the store `old`. A restore
 /// leaves the history of the lock alone, which therefore knows when the last run has ended.
-fn forgotten_until(old: Store, present: Store, lock: &LockView) -> Option<Timestamp> {
+fn forgotten_until(old: Store, current: Store, lock: &LockView) -> Option<Timestamp> {
+    if old == current {
+        return None;
+    }
+
+    // The history of another cluster says nothing about these runs.
+    if old.cluster != current.cluster {
+        return Some(Timestamp::MAX);
+    }
+
     let last_end = lock.history.iter().flatten().map(|past| past.until_ms).max();
-    let last_end = last_end.filter(|_| old.cluster == present.cluster).and_then(timestamp);
-    (old != present).then(|| last_end.unwrap_or(Timestamp::MAX))
+    Some(last_end.and_then(timestamp).unwrap_or(Timestamp::MAX))
 }
 
 fn timestamp(since_1970_ms: u64) -> Option<Timestamp> {

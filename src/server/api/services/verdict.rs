@@ -23,6 +23,7 @@ const MISSED_TURNS_MAX: usize = 3;
 /// Maximum number of hosts whose reasons one sentence lists.
 const REASONS_MAX: usize = 5;
 
+/// Returns a service as the list of services shows it.
 pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
     let mut view = ServiceView {
         kind: entry.id.kind,
@@ -36,6 +37,7 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         candidates: entry.reports.iter().map(as_reported).collect(),
         history: Vec::new(),
     };
+
     match entry.id.kind {
         ServiceKind::Files => judge_files(&mut view, &entry, hosts),
         ServiceKind::Job | ServiceKind::Backup => judge_job(&mut view, &entry, hosts.now_ms),
@@ -46,15 +48,21 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
 }
 
 fn as_reported(HostReport { host, report, .. }: &HostReport) -> CandidateView {
-    let (detail, failure) = (report.detail.clone(), report.failure.clone());
-    CandidateView { host: host.clone(), state: report.state, detail, failure }
+    CandidateView {
+        host: host.clone(),
+        state: report.state,
+        detail: report.detail.clone(),
+        failure: report.failure.clone(),
+    }
 }
 
+/// Files have no holder. Each of their hosts needs them, so one unfit host is a failure.
 fn judge_files(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
-    view.candidates.retain(|it| hosts.members.contains(&it.host));
-    view.hosts = view.candidates.iter().map(|it| it.host.clone()).collect();
-    view.since_ms = entry.reports.iter().map(|it| it.report.since_ms).max();
+    view.candidates.retain(|candidate| hosts.members.contains(&candidate.host));
+    view.hosts = view.candidates.iter().map(|candidate| candidate.host.clone()).collect();
+    view.since_ms = entry.reports.iter().map(|reported| reported.report.since_ms).max();
 
+    // A host that receives no changes has outdated files, whatever it has reported.
     for candidate in &mut view.candidates {
         if let Some(reason) = hosts.behind.get(&candidate.host) {
             candidate.state = CandidateState::Unfit;
@@ -64,23 +72,26 @@ fn judge_files(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
 
     let failed = in_states(view, &[CandidateState::Unfit]);
     if !failed.is_empty() {
-        (view.state, view.problem) =
-            (ServiceState::Failed, problem(Code::Failed, reasons(&failed)));
+        let detail = reasons(&failed);
+        view.state = ServiceState::Failed;
+        view.problem = problem(Code::Failed, detail);
     }
 }
 
 /// Only the last run of a job counts, on whichever host it was.
 fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
-    let Some(HostReport { host, report, .. }) = entry.reports.iter().max_by_key(|it| it.revision)
-    else {
-        return;
-    };
-    for candidate in view.candidates.iter_mut().filter(|it| !entry.is_held_by(&it.host)) {
-        if candidate.state == CandidateState::Running {
+    let newest = entry.reports.iter().max_by_key(|reported| reported.revision);
+    let Some(HostReport { host, report, .. }) = newest else { return };
+
+    // A host that reports a run without holding the lock could not report the end of that run.
+    for candidate in &mut view.candidates {
+        if candidate.state == CandidateState::Running && !entry.is_held_by(&candidate.host) {
             candidate.state = CandidateState::Interrupted;
         }
     }
-    (view.hosts, view.since_ms) = (vec![host.clone()], Some(report.since_ms));
+    view.hosts = vec![host.clone()];
+    view.since_ms = Some(report.since_ms);
+
     let is_overdue = report.overdue_at_ms.is_some_and(|at| now_ms > at);
     let overdue = |text: String| (ServiceState::Overdue, problem(Code::Overdue, text));
     (view.state, view.problem) = match report.state {
@@ -128,7 +139,9 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     view.candidates = candidates(entry, hosts, &files);
     view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
     let ready = in_states(view, &[CandidateState::Standby, CandidateState::Following]);
-    view.standbys = ready.iter().map(|it| it.host.clone()).collect();
+    view.standbys = ready.iter().map(|candidate| candidate.host.clone()).collect();
+
+    // Without a holder, the state dates from the end of the last one.
     let last_end = entry.history.first().map(|past| past.until_ms);
     view.since_ms = entry.holders.first().map_or(last_end, |&(_, since)| since);
     view.state = state(view, entry, hosts.now_ms);
@@ -153,7 +166,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
 }
 
 fn state(view: &ServiceView, entry: &Entry, now_ms: u64) -> ServiceState {
-    let has = |state| view.candidates.iter().any(|it| it.state == state);
+    let has = |state| view.candidates.iter().any(|candidate| candidate.state == state);
     if has(CandidateState::Running) && !fails_everywhere(view, entry, now_ms) {
         ServiceState::Running
     } else if has(CandidateState::Running) || has(CandidateState::Starting) {
@@ -178,21 +191,29 @@ fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
 
     let in_transition = in_states(view, &[CandidateState::Starting, CandidateState::Stopping]);
     let stuck = in_transition.iter().find_map(|holder| stuck(&holder.host, entry, now_ms));
-    stuck.or_else(|| turns_are_missed(view, entry, now_ms)).or_else(|| {
-        fails_everywhere(view, entry, now_ms)
-            .then(|| format!("it fails on all hosts: {}", reasons(&all)))
-    })
+    if let Some(text) = stuck.or_else(|| turns_are_missed(view, entry, now_ms)) {
+        return Some(text);
+    }
+
+    if fails_everywhere(view, entry, now_ms) {
+        return Some(format!("it fails on all hosts: {}", reasons(&all)));
+    }
+    None
 }
 
 /// Returns what endangers a service that has no outage.
 fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProblem> {
-    if let Some(conflict) = view.hosts.iter().find_map(|it| entry.report(it)?.conflict.clone()) {
+    let conflict = view.hosts.iter().find_map(|host| entry.report(host)?.conflict.clone());
+    if let Some(conflict) = conflict {
         return problem(Code::AddressConflict, conflict);
     }
-    if let Some((host, reason)) = view.hosts.iter().find_map(|it| hosts.behind.get_key_value(it)) {
+
+    let behind = view.hosts.iter().find_map(|host| hosts.behind.get_key_value(host));
+    if let Some((host, reason)) = behind {
         return problem(Code::Failed, format!("{host} runs it, but receives no changes: {reason}"));
     }
 
+    // Having no standby is a problem only if a candidate is absent or unfit.
     let lost = in_states(view, &[CandidateState::Absent, CandidateState::Unfit]);
     if lost.is_empty() || !view.standbys.is_empty() {
         return None;
@@ -202,7 +223,8 @@ fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProbl
 
 /// Returns what the service waits for, and its pause, its move or its missing hosts.
 fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
-    let stopping = view.leading_application().filter(|it| it.state == CandidateState::Stopping);
+    let stopping =
+        view.leading_application().filter(|leader| leader.state == CandidateState::Stopping);
     let last_step = stopping.map(|leader| format!("waiting for {}", leader.detail));
     let moving = entry.moves_to.as_ref().map(|host| format!("moving to {host}"));
 
@@ -211,7 +233,9 @@ fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
     let missing = [away, lost].concat();
     let missing = (view.problem.is_none() && !missing.is_empty()).then(|| reasons(&missing));
 
-    last_step.into_iter().chain(view.note.clone().or(moving).or(missing)).collect()
+    // Only the most important of these is mentioned.
+    let circumstance = view.note.clone().or(moving).or(missing);
+    last_step.into_iter().chain(circumstance).collect()
 }
 
 /// Describes the start or stop of a holder, if it has failed or takes too long.
@@ -228,6 +252,7 @@ fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
     // The report may be from before the host has acquired the service.
     let changes = report.map(|report| report.since_ms).into_iter().chain(entry.held_since(host));
     let unchanged_ms = changes.map(|at_ms| age_ms(at_ms, now_ms)).min()?;
+
     let (limit_ms, text) = match report.map(|report| report.state) {
         Some(CandidateState::Stopping) => {
             (STUCK_MS, format!("it does not stop on {host}, so no other host can start it"))
@@ -259,8 +284,8 @@ fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<St
 /// Returns the holders, then the waiters in their order, then the other members that report.
 fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateView> {
     let queued = entry.holders.iter().map(|(host, _)| host).chain(&entry.waiters);
-    let reporting =
-        entry.reports.iter().map(|it| &it.host).filter(|it| hosts.members.contains(*it));
+    let reporting = entry.reports.iter().map(|reported| &reported.host);
+    let reporting = reporting.filter(|host| hosts.members.contains(*host));
 
     let mut all: Vec<CandidateView> = Vec::new();
     for host in queued.chain(reporting) {
@@ -274,8 +299,10 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
 fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> CandidateView {
     use CandidateState::*;
     let report = entry.report(host);
-    let age_ms = report.map_or(0, |it| age_ms(it.since_ms, hosts.now_ms));
-    let state = match report.map(|it| it.state) {
+    let age_ms = report.map_or(0, |report| age_ms(report.since_ms, hosts.now_ms));
+
+    // The queue counts before the report, because a report outlives the supervisor that wrote it.
+    let state = match report.map(|report| report.state) {
         Some(state @ (Running | Stopping)) if entry.is_held_by(host) => state,
         // A program on the API, or a supervisor from before there were service files.
         None if entry.is_held_by(host) && !entry.holder_reports => Running,
@@ -299,7 +326,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         _ => (state, current.map_or("", |report| &report.detail)),
     };
 
-    let failure = report.and_then(|it| it.failure.clone());
+    let failure = report.and_then(|report| report.failure.clone());
     CandidateView { host: host.to_owned(), state, detail: detail.to_owned(), failure }
 }
 
@@ -314,7 +341,9 @@ fn fails_everywhere(view: &ServiceView, entry: &Entry, now_ms: u64) -> bool {
     }
 
     let has_failed = |host: &&CandidateView| {
-        host.failure.as_ref().is_some_and(|it| age_ms(it.at_ms, now_ms) < RECENT_FAILURE_MS)
+        host.failure
+            .as_ref()
+            .is_some_and(|failure| age_ms(failure.at_ms, now_ms) < RECENT_FAILURE_MS)
     };
     let is_stable = view.since_ms.is_some_and(|since| age_ms(since, now_ms) >= STABLE_MS)
         && !in_states(view, &[Running]).is_empty();
@@ -323,7 +352,7 @@ fn fails_everywhere(view: &ServiceView, entry: &Entry, now_ms: u64) -> bool {
 }
 
 fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a CandidateView> {
-    view.candidates.iter().filter(|it| states.contains(&it.state)).collect()
+    view.candidates.iter().filter(|candidate| states.contains(&candidate.state)).collect()
 }
 
 /// Says for each of the hosts why it does not run the service.
