@@ -50,11 +50,21 @@ class Guarded(abc.ABC):
             return reference() or kind(twin)
 
         entering, exiting = _entering(owner), _exiting(owner)
+        # Run both generators to their first `yield`, which is inside their `try`.
         next(entering)
         next(exiting)
         self._on_enter = entering.__next__
-        # `max` sends each of its arguments to the generator. All keys are equal, so it returns the
-        # first argument, None, which lets the exception of the block continue.
+
+        # `__exit__` must take three arguments, resume the generator, and return a false value, all
+        # without entering a Python function. `exiting.send` takes only one argument, so:
+        #
+        # 1. `with` calls `__exit__(kind, error, traceback)`. `partial` turns that into
+        #    `max(None, kind, error, traceback, key=exiting.send)`.
+        # 2. `max` calls its key for each of the four arguments, from left to right. Each call
+        #    resumes `_exiting` inside its `try`, which catches what a signal handler raises.
+        # 3. `_exiting` keeps the third value, the error. After the fourth, it calls `_exit`.
+        # 4. `_exiting` yields 0 every time. Among equal keys `max` returns the first argument,
+        #    None, so an exception of the block is not suppressed.
         self._on_exit = functools.partial(max, None, key=exiting.send)
 
     def _refuse_async_with(self, *_: object) -> NoReturn:
@@ -68,6 +78,8 @@ class Guarded(abc.ABC):
         def __exit__(self, *error: object) -> None: ...
 
     else:
+        # `with` looks these up on the class. `property` and `attrgetter` are written in C, so they
+        # fetch the callables of the instance without entering a Python function.
         __enter__ = _Method(operator.attrgetter("_on_enter"))
         __exit__ = _Method(operator.attrgetter("_on_exit"))
         __aenter__ = __aexit__ = _refuse_async_with
@@ -95,7 +107,7 @@ def _exiting(owner: Callable[[], Guarded]) -> Generator[int, object, None]:
         yield 0  # and its traceback.
         (left := owner())._arm()
         left._exit(error)
-        yield 0
+        yield 0  # The key of the traceback. Returning would raise StopIteration from `max`.
     except GeneratorExit:
         return
     except BaseException:
