@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::{panic, thread};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 
 /// Uses the alternate screen, which leaves the text of the shell alone, and hides the cursor
 /// (xterm's control sequences).
@@ -13,6 +13,22 @@ const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 /// The byte that Ctrl-C sends while the terminal does not turn it into a signal.
 const CTRL_C: u8 = 0x03;
+/// Maximum number of keys that have been read but not handled. The terminal buffers further ones.
+const KEYS_MAX: usize = 16;
+
+/// What the user requests with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Key {
+    Quit,
+    ToggleValues,
+}
+
+/// The size of a terminal, in characters.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    pub rows: usize,
+    pub columns: usize,
+}
 
 /// The look of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +48,8 @@ pub struct Line {
 /// The terminal of this process. Dropping it restores the terminal.
 pub struct Screen {
     before: Termios,
-    /// Receives a message, or is closed, when the user wants to quit.
-    quit: oneshot::Receiver<()>,
+    /// Is closed when the terminal is closed.
+    keys: mpsc::Receiver<Key>,
 }
 
 impl Screen {
@@ -43,8 +59,11 @@ impl Screen {
         let mut raw = before.clone();
         // Ctrl-C and Ctrl-Z arrive as keys. Otherwise Ctrl-Z would leave the terminal like this.
         raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
-        let (sender, quit) = oneshot::channel();
-        let screen = Self { before: before.clone(), quit };
+        let (sender, keys) = mpsc::channel(KEYS_MAX);
+        let screen = Self {
+            before: before.clone(),
+            keys,
+        };
         // Release builds abort on a panic, without dropping anything.
         let report = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
@@ -54,25 +73,26 @@ impl Screen {
         tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
         write(ENTER)?;
         // A read of the terminal cannot be cancelled. The thread ends with the process.
-        thread::spawn(move || {
-            until_quit();
-            let _ = sender.send(());
-        });
+        thread::spawn(move || read_keys(&sender));
         Ok(screen)
     }
 
-    /// Replaces the text on the screen. Cuts off what does not fit.
-    pub fn draw(&self, lines: &[Line]) -> io::Result<()> {
+    /// Replaces the text on the screen by the lines that `layout` returns for its current size.
+    /// Cuts off what does not fit.
+    pub fn draw(&self, layout: impl FnOnce(Size) -> Vec<Line>) -> io::Result<()> {
         let size = tcgetwinsize(io::stdout())?;
         // Serial consoles do not know their size.
         let or_usual = |size: u16, usual| if size == 0 { usual } else { usize::from(size) };
-        write(&frame(lines, or_usual(size.ws_row, 24), or_usual(size.ws_col, 80)))
+        let size = Size {
+            rows: or_usual(size.ws_row, 24),
+            columns: or_usual(size.ws_col, 80),
+        };
+        write(&frame(&layout(size), size.rows, size.columns))
     }
 
-    /// Waits until the user wants to quit. This future may be dropped at any time.
-    pub async fn quit(&mut self) {
-        // An error means that the thread has ended, which it does after the message too.
-        let _ = (&mut self.quit).await;
+    /// Waits for the next key. This future may be dropped at any time.
+    pub async fn key(&mut self) -> Key {
+        self.keys.recv().await.unwrap_or(Key::Quit)
     }
 }
 
@@ -82,11 +102,17 @@ impl Drop for Screen {
     }
 }
 
-/// Reads keys until `q` or Ctrl-C was pressed, or the terminal was closed.
-fn until_quit() {
-    let mut keys = [0; 64];
-    while let Ok(count @ 1..) = io::stdin().read(&mut keys) {
-        if keys[..count].iter().any(|key| matches!(*key, b'q' | b'Q' | CTRL_C)) {
+/// Sends the keys that have a meaning, until the user quits or the terminal is closed.
+fn read_keys(sender: &mpsc::Sender<Key>) {
+    for byte in io::stdin().lock().bytes().map_while(Result::ok) {
+        let key = match byte {
+            b'q' | b'Q' | CTRL_C => Key::Quit,
+            b'v' | b'V' => Key::ToggleValues,
+            _ => continue,
+        };
+
+        // What the user types after `q` is meant for the shell.
+        if sender.blocking_send(key).is_err() || key == Key::Quit {
             return;
         }
     }
@@ -127,9 +153,18 @@ mod tests {
 
     #[test]
     fn a_frame_fits_on_the_terminal() {
-        let line = |style, text: &str| Line { style, text: text.to_owned() };
-        let lines =
-            [line(Style::Heading, "a"), line(Style::Plain, "übrig"), line(Style::Alert, "c")];
-        assert_eq!(frame(&lines, 2, 3), "\x1b[H\x1b[1ma\x1b[0m\x1b[K\nübr\x1b[0m\x1b[K\x1b[J");
+        let line = |style, text: &str| Line {
+            style,
+            text: text.to_owned(),
+        };
+        let lines = [
+            line(Style::Heading, "a"),
+            line(Style::Plain, "übrig"),
+            line(Style::Alert, "c"),
+        ];
+        assert_eq!(
+            frame(&lines, 2, 3),
+            "\x1b[H\x1b[1ma\x1b[0m\x1b[K\nübr\x1b[0m\x1b[K\x1b[J"
+        );
     }
 }

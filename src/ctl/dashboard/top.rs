@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal};
 
-use super::overview::{HolderRow, MemberRow, Overview, QueueRow};
+use super::overview::{EventRow, HolderRow, LeaseRow, MemberRow, Overview, QueueRow};
 use super::overview_reader::OverviewReader;
-use super::screen::{Line, Screen, Style};
+use super::screen::{Key, Line, Screen, Size, Style};
 use crate::ctl::commands::services::list::ServiceRow;
 use crate::ctl::output::{Output, table};
 use crate::ctl::session::Session;
@@ -13,24 +13,52 @@ use crate::supervisor::signals::{Signals, ends_waiting, status_of};
 
 /// Maximum number of rows of a list on a terminal, so that all lists fit.
 const ROWS_MAX: usize = 12;
+/// Begins the lines that continue a text or a row.
+const INDENT: &str = "  ";
+
+/// Whether the values of keys and elections are visible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Values {
+    Hidden,
+    Shown,
+}
+
+/// What happens to a row that is wider than the terminal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Overflow {
+    /// The screen cuts off its end.
+    Cut,
+    /// Its last cell, which may be a problem, moves to lines of its own.
+    Wrap,
+}
+
+type Row = (Style, Vec<String>);
 
 pub(crate) async fn top(session: &Session) -> Result<u8, Failure> {
-    let (mut reader, overview) = OverviewReader::start(&session.client).await?;
+    let (mut reader, mut overview) = OverviewReader::start(&session.client).await?;
+
+    // A script cannot press a key or enlarge a window, so it gets everything.
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     if session.output != Output::Text || !has_terminal {
-        let text: Vec<String> =
-            lines(&overview, usize::MAX).into_iter().map(|line| line.text).collect();
+        let mut page = Page { lines: Vec::new(), width: usize::MAX, rows_max: usize::MAX };
+        page.add_overview(&overview, Values::Shown);
+        let text: Vec<String> = page.lines.into_iter().map(|line| line.text).collect();
         session.output.print(&overview, text.join("\n"))?;
         return Ok(SUCCESS);
     }
+
     let mut signals = Signals::listen()?;
     let mut screen = Screen::open()?;
-    let mut shown = lines(&overview, ROWS_MAX);
+    let mut values = Values::Hidden;
     loop {
-        screen.draw(&shown)?;
+        screen.draw(|size| screen_lines(&overview, values, size))?;
         tokio::select! {
-            overview = reader.next() => shown = lines(&overview, ROWS_MAX),
-            () = screen.quit() => return Ok(SUCCESS),
+            next = reader.next() => overview = next,
+            key = screen.key() => match (key, values) {
+                (Key::Quit, _) => return Ok(SUCCESS),
+                (Key::ToggleValues, Values::Hidden) => values = Values::Shown,
+                (Key::ToggleValues, Values::Shown) => values = Values::Hidden,
+            },
             // Other signals, such as a new size of the window, redraw the screen.
             signal = signals.next() => if ends_waiting(signal) {
                 return Ok(status_of(signal));
@@ -39,62 +67,164 @@ pub(crate) async fn top(session: &Session) -> Result<u8, Failure> {
     }
 }
 
-/// Formats the state of the cluster, with at most `rows_max` rows of each list.
-fn lines(overview: &Overview, rows_max: usize) -> Vec<Line> {
-    let line = |style, text: String| Line { style, text };
-    let leader = overview.leader.as_deref().unwrap_or("none");
-    let Overview { cluster, node, term, revision, .. } = overview;
-    let head = format!(
-        "cluster {cluster}, seen by {node}    leader {leader}, term {term}    revision {revision}"
-    );
-    let mut lines = vec![line(Style::Heading, head)];
-    let unavailable = overview.unavailable.iter().map(|reason| format!("no answer: {reason}"));
-    let problems = overview.problems.iter().map(|problem| format!("problem: {problem}"));
-    let alerts = unavailable.chain(overview.outdated.map(str::to_owned)).chain(problems);
-    lines.extend(alerts.map(|text| line(Style::Alert, text)));
-    lines.extend(overview.notes.iter().map(|note| line(Style::Plain, format!("note: {note}"))));
+/// Formats the state of the cluster for a terminal. The last line names the keys, and says how many
+/// lines do not fit.
+fn screen_lines(overview: &Overview, values: Values, size: Size) -> Vec<Line> {
+    // The last column stays empty, because xterm erases it along with the rest of a full row.
+    let width = size.columns.saturating_sub(1);
+    let mut page = Page { lines: Vec::new(), width, rows_max: ROWS_MAX };
+    page.add_overview(overview, values);
 
-    let mut list = |head: &[&str], rows: Vec<(Style, Vec<String>)>, empty: &str| {
-        lines.push(line(Style::Plain, String::new()));
-        if rows.is_empty() {
-            lines.push(line(Style::Plain, empty.to_owned()));
-            return;
-        }
-        let more = rows.len().saturating_sub(rows_max);
-        let head = (Style::Heading, head.iter().map(|cell| (*cell).to_owned()).collect());
-        let rows = std::iter::once(head).chain(rows.into_iter().take(rows_max));
-        let (styles, cells): (Vec<Style>, Vec<Vec<String>>) = rows.unzip();
-        let text = table(&cells);
-        lines.extend(
-            styles.into_iter().zip(text.lines()).map(|(style, text)| line(style, text.to_owned())),
-        );
-        if more > 0 {
-            lines.push(line(Style::Plain, format!("and {more} more")));
-        }
+    let mut footer = match values {
+        Values::Hidden => "v: show values    q: quit".to_owned(),
+        Values::Shown => "v: hide values    q: quit".to_owned(),
     };
-    if !overview.services.is_empty() {
-        let style = |row: &ServiceRow| if row.has_problem { Style::Alert } else { Style::Plain };
-        let services = overview.services.iter().map(|row| (style(row), row.cells()));
-        list(&ServiceRow::HEAD, services.collect(), "");
+    let room = size.rows.saturating_sub(1);
+    if page.lines.len() > room {
+        footer += &format!("    lines that do not fit: {}", page.lines.len() - room);
     }
-    let members = overview.members.iter().map(|member| member_cells(node, member)).collect();
-    list(&["MEMBER", "ROLE", "CONNECTION", "LAG", "ADDRESS"], members, "no members");
-    let queues = overview.queues.iter().flat_map(queue_cells).collect();
-    let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO"];
-    list(&head, queues, "no locks or elections to show");
-    let leases = overview.leases_at_risk.iter().map(|lease| {
-        let cells = [&lease.lease, &lease.owner, &lease.left, &lease.info];
-        (Style::Alert, cells.map(Clone::clone).to_vec())
-    });
-    list(&["LEASE AT RISK", "OWNER", "LEFT", "INFO"], leases.collect(), "no lease is at risk");
-    let events = overview.events.iter().map(|event| {
-        (Style::Plain, vec![event.age.clone(), event.subject.clone(), event.text.clone()])
-    });
-    list(&["AGE", "EVENT"], events.collect(), "no events yet");
-    lines
+
+    page.lines.resize(room, Line { style: Style::Plain, text: String::new() });
+    page.add(Style::Heading, footer);
+    page.lines
 }
 
-fn member_cells(node: &str, member: &MemberRow) -> (Style, Vec<String>) {
+/// The lines of an overview.
+struct Page {
+    lines: Vec<Line>,
+    /// Maximum number of characters in a wrapped line.
+    width: usize,
+    /// Maximum number of rows of each list.
+    rows_max: usize,
+}
+
+impl Page {
+    fn add_overview(&mut self, overview: &Overview, values: Values) {
+        self.add_heading(overview);
+
+        if !overview.services.is_empty() {
+            let services = overview.services.iter().map(service_cells).collect();
+            self.add_list(&ServiceRow::HEAD, services, Overflow::Wrap, "");
+        }
+
+        let members = overview.members.iter().map(|it| member_cells(&overview.node, it)).collect();
+        let head = ["MEMBER", "ROLE", "CONNECTION", "LAG", "ADDRESS"];
+        self.add_list(&head, members, Overflow::Cut, "no members");
+
+        let queues = overview.queues.iter().flat_map(|it| queue_cells(it, values)).collect();
+        let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO"];
+        self.add_list(&head, queues, Overflow::Cut, "no locks or elections to show");
+
+        let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
+        let head = ["LEASE AT RISK", "OWNER", "LEFT", "INFO"];
+        self.add_list(&head, leases, Overflow::Wrap, "no lease is at risk");
+
+        let events = overview.events.iter().map(|it| event_cells(it, values)).collect();
+        self.add_list(&["AGE", "EVENT"], events, Overflow::Wrap, "no events yet");
+    }
+
+    /// Adds the name of the cluster, its problems and its notes.
+    fn add_heading(&mut self, overview: &Overview) {
+        let leader = overview.leader.as_deref().unwrap_or("none");
+        let Overview { cluster, node, term, revision, .. } = overview;
+        let title = format!(
+            "cluster {cluster}, seen by {node}    leader {leader}, term {term}    \
+             revision {revision}"
+        );
+        self.add_wrapped(Style::Heading, &title);
+
+        if let Some(reason) = &overview.unavailable {
+            self.add_wrapped(Style::Alert, &format!("no answer: {reason}"));
+        }
+        if let Some(warning) = overview.outdated {
+            self.add_wrapped(Style::Alert, warning);
+        }
+        for problem in &overview.problems {
+            self.add_wrapped(Style::Alert, &format!("problem: {problem}"));
+        }
+        for note in &overview.notes {
+            self.add_wrapped(Style::Plain, &format!("note: {note}"));
+        }
+    }
+
+    /// Adds a table, or the sentence `empty` if there are no rows.
+    fn add_list(&mut self, head: &[&str], mut rows: Vec<Row>, overflow: Overflow, empty: &str) {
+        self.add(Style::Plain, "");
+        if rows.is_empty() {
+            self.add(Style::Plain, empty);
+            return;
+        }
+
+        let more = rows.len().saturating_sub(self.rows_max);
+        rows.truncate(self.rows_max);
+        rows.insert(0, (Style::Heading, head.iter().map(|cell| (*cell).to_owned()).collect()));
+        let (styles, cells): (Vec<Style>, Vec<Vec<String>>) = rows.into_iter().unzip();
+
+        for ((text, cells), style) in table(&cells).lines().zip(&cells).zip(styles) {
+            if overflow == Overflow::Cut || text.chars().count() <= self.width {
+                self.add(style, text);
+                continue;
+            }
+
+            // The last column may begin near the right edge, so there is no room to wrap within it.
+            let last_cell = cells.last().map_or("", |cell| cell.trim_end());
+            let other_cells = text.strip_suffix(last_cell).unwrap_or(text);
+            self.add_wrapped(style, other_cells.trim_end());
+            if !last_cell.is_empty() {
+                self.add_wrapped(style, &format!("{INDENT}{last_cell}"));
+            }
+        }
+
+        if more > 0 {
+            self.add(Style::Plain, format!("and {more} more"));
+        }
+    }
+
+    /// Adds a text on as many lines as it needs. All lines but the first are indented.
+    fn add_wrapped(&mut self, style: Style, text: &str) {
+        // Each line must take more characters than the indentation adds.
+        let width = self.width.max(INDENT.len() + 1);
+
+        let mut rest = text.to_owned();
+        while let Some((limit, next)) = rest.char_indices().nth(width) {
+            // A word that is longer than a line, such as a path, is split at the limit.
+            let space = rest[..limit + next.len_utf8()].rfind(' ');
+            let end = space.filter(|space| *space > INDENT.len()).unwrap_or(limit);
+            self.add(style, rest[..end].trim_end());
+            rest = format!("{INDENT}{}", rest[end..].trim_start());
+        }
+        self.add(style, rest);
+    }
+
+    fn add(&mut self, style: Style, text: impl Into<String>) {
+        self.lines.push(Line { style, text: text.into() });
+    }
+}
+
+fn service_cells(service: &ServiceRow) -> Row {
+    // `cells` shortens the problem in the last cell, for tables that do not wrap.
+    let mut cells = service.cells();
+    cells.pop();
+    cells.push(service.remark.clone());
+
+    let style = if service.has_problem { Style::Alert } else { Style::Plain };
+    (style, cells)
+}
+
+fn lease_cells(lease: &LeaseRow) -> Row {
+    let cells = [&lease.lease, &lease.owner, &lease.left, &lease.info];
+    (Style::Alert, cells.map(Clone::clone).to_vec())
+}
+
+fn event_cells(event: &EventRow, values: Values) -> Row {
+    let text = match values {
+        Values::Hidden => &event.text_without_value,
+        Values::Shown => &event.text,
+    };
+    (Style::Plain, [&event.age, &event.subject, text].map(Clone::clone).to_vec())
+}
+
+fn member_cells(node: &str, member: &MemberRow) -> Row {
     let (style, connection) = match member.connected {
         _ if member.name == node => (Style::Plain, "this node"),
         Some(true) => (Style::Plain, "connected"),
@@ -107,7 +237,7 @@ fn member_cells(node: &str, member: &MemberRow) -> (Style, Vec<String>) {
 }
 
 /// Returns a row for each holder. Only the first one names the queue.
-fn queue_cells(queue: &QueueRow) -> Vec<(Style, Vec<String>)> {
+fn queue_cells(queue: &QueueRow, values: Values) -> Vec<Row> {
     let name = format!("{} {}", queue.kind, queue.name);
     let waiting = queue.waiting.to_string();
     if queue.holders.is_empty() {
@@ -117,7 +247,11 @@ fn queue_cells(queue: &QueueRow) -> Vec<(Style, Vec<String>)> {
     let row = |(at, holder): (usize, &HolderRow)| {
         let (name, waiting) = if at == 0 { (&*name, &*waiting) } else { ("", "") };
         let token = holder.token.to_string();
-        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, &holder.info];
+        let info = match values {
+            Values::Hidden => &holder.info_without_value,
+            Values::Shown => &holder.info,
+        };
+        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, info];
         (Style::Plain, cells.map(str::to_owned).to_vec())
     };
     queue.holders.iter().enumerate().map(row).collect()
@@ -126,10 +260,71 @@ fn queue_cells(queue: &QueueRow) -> Vec<(Style, Vec<String>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ctl::dashboard::overview::EventRow;
 
     fn text(overview: &Overview, rows_max: usize) -> String {
-        lines(overview, rows_max).iter().map(|line| format!("{}\n", line.text)).collect()
+        let mut page = Page { lines: Vec::new(), width: usize::MAX, rows_max };
+        page.add_overview(overview, Values::Shown);
+        joined(&page.lines)
+    }
+
+    fn joined(lines: &[Line]) -> String {
+        lines.iter().map(|line| format!("{}\n", line.text)).collect()
+    }
+
+    fn with_problems(problem: &str) -> Overview {
+        let service = ServiceRow {
+            name: "db".to_owned(),
+            kind: "service".to_owned(),
+            state: "down".to_owned(),
+            hosts: "web1".to_owned(),
+            since: "2026-01-01T00:00:00Z".to_owned(),
+            standbys: "web2".to_owned(),
+            has_problem: true,
+            remark: problem.to_owned(),
+            failovers: Vec::new(),
+        };
+        Overview {
+            cluster: "c".to_owned(),
+            node: "n1".to_owned(),
+            services: vec![service],
+            problems: vec![problem.to_owned()],
+            ..Overview::default()
+        }
+    }
+
+    #[test]
+    fn problems_wrap_and_the_footer_counts_the_lines_that_do_not_fit() {
+        let problem = "it fails on all hosts, because the volume under /var/lib/postgresql has \
+                       become read-only";
+        let size = Size { rows: 9, columns: 80 };
+        let wanted = "\
+cluster c, seen by n1    leader none, term 0    revision 0
+problem: it fails on all hosts, because the volume under /var/lib/postgresql
+  has become read-only
+
+SERVICE  KIND     STATE  HOST  SINCE                 STANDBYS  LAST PROBLEM
+db       service  down   web1  2026-01-01T00:00:00Z  web2
+  it fails on all hosts, because the volume under /var/lib/postgresql has
+  become read-only
+v: show values    q: quit    lines that do not fit: 8
+";
+        assert_eq!(joined(&screen_lines(&with_problems(problem), Values::Hidden, size)), wanted);
+    }
+
+    #[test]
+    fn no_width_loses_a_character_of_a_problem() {
+        let problem = format!("grüße  {} a b ü", "/läng".repeat(40));
+        let without_spaces = |text: &str| text.split_whitespace().collect::<String>();
+        for columns in 4..300 {
+            let size = Size { rows: 1_000, columns };
+            let lines = screen_lines(&with_problems(&problem), Values::Hidden, size);
+            let visible = lines.iter().flat_map(|line| line.text.chars().take(columns - 1));
+            let visible = without_spaces(&visible.collect::<String>());
+            assert_eq!(visible.matches(&without_spaces(&problem)).count(), 2, "{columns} columns");
+        }
+
+        let size = Size { rows: 1, columns: 1 };
+        assert_eq!(screen_lines(&with_problems(&problem), Values::Hidden, size).len(), 1);
     }
 
     #[test]
@@ -146,6 +341,7 @@ mod tests {
             token,
             held_for: "3s".to_owned(),
             info: String::new(),
+            info_without_value: String::new(),
         };
         let queue = QueueRow {
             kind: "lock",
@@ -158,6 +354,7 @@ mod tests {
             age: "1s".to_owned(),
             subject: "key a".to_owned(),
             text: text.to_owned(),
+            text_without_value: "changed".to_owned(),
         };
         let overview = Overview {
             cluster: "c".to_owned(),

@@ -30,7 +30,8 @@ use tokio::sync::watch;
 
 use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
-use crate::client::{Client, ListOptions, ReadOptions, StatusAnswer};
+use super::own_records::describe;
+use crate::client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
 use crate::ctl::commands::node::size;
 use crate::ctl::http_server::serve;
 use crate::ctl::session::Session;
@@ -70,7 +71,9 @@ impl Ui {
             key: random_number(),
             overviews: follow(reader, &overview),
         });
-        session.output.print(&serde_json::json!({ "link": &link }), &link)?;
+        session
+            .output
+            .print(&serde_json::json!({ "link": &link }), &link)?;
         print_note("open this link in a browser; it works once, and until you press Ctrl-C here");
         let response = move |request| {
             let server = server.clone();
@@ -128,15 +131,24 @@ impl Server {
         if request.uri().path() == "/" {
             return page();
         }
-        if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
-            return refusal(StatusCode::FORBIDDEN, "other web pages may not use this one");
+        if headers
+            .get("sec-fetch-site")
+            .is_some_and(|site| site != "same-origin")
+        {
+            return refusal(
+                StatusCode::FORBIDDEN,
+                "other web pages may not use this one",
+            );
         }
         if request.uri().path() == "/key" {
             return self.exchange_code(headers);
         }
         // A comparison of numbers takes the same time for every wrong key.
         if bearer(headers) != Some(self.key) {
-            return refusal(StatusCode::FORBIDDEN, "run `quorumctl ui` again for a new link");
+            return refusal(
+                StatusCode::FORBIDDEN,
+                "run `quorumctl ui` again for a new link",
+            );
         }
         match request.uri().path() {
             "/overviews" => self.overviews(),
@@ -179,7 +191,10 @@ impl Server {
     /// takes a connection to every member, and seconds if one is dead.
     async fn members(&self) -> Response<Channel<Bytes>> {
         let (statuses, note): (Vec<StatusAnswer>, _) = match self.client.cluster().await {
-            Ok(all) => (all.members.into_iter().filter_map(|it| it.status).collect(), None),
+            Ok(all) => (
+                all.members.into_iter().filter_map(|it| it.status).collect(),
+                None,
+            ),
             // Only administrators may query the other members.
             Err(error) => {
                 let note = format!("Details of other members cannot be shown: {error}");
@@ -209,13 +224,10 @@ impl Server {
         };
         let last = list.keys.last().filter(|_| list.more);
         let next = last.map(|last| percent_encode(&last.key, NON_ALPHANUMERIC).to_string());
-        let keys = list.keys.iter().map(|record| KeyRow {
-            key: escaped(&record.key),
-            value: preview(record.value.as_deref().unwrap_or_default(), VALUE_CHARS_MAX),
-            revision: record.mod_revision,
-            lease: record.lease.map(|lease| lease.to_string()),
-        });
-        let answer = KeysPage { keys: keys.collect(), next };
+        let answer = KeysPage {
+            keys: list.keys.iter().map(KeyRow::of).collect(),
+            next,
+        };
         response(StatusCode::OK, "application/json", json_line(&answer))
     }
 }
@@ -233,7 +245,10 @@ struct MemberDetails {
 
 impl MemberDetails {
     fn of(status: &StatusAnswer) -> Self {
-        let own = status.certificates.iter().find(|certificate| certificate.own);
+        let own = status
+            .certificates
+            .iter()
+            .find(|certificate| certificate.own);
         Self {
             name: status.node.clone(),
             version: status.version.clone(),
@@ -255,13 +270,32 @@ struct KeysPage {
 struct KeyRow {
     key: String,
     value: String,
+    /// What the value says, if the key is one of quorumd's own records.
+    sentence: Option<String>,
     revision: u64,
     lease: Option<String>,
 }
 
+impl KeyRow {
+    fn of(record: &Record) -> Self {
+        let value = record.value.as_deref().unwrap_or_default();
+        Self {
+            key: escaped(&record.key),
+            value: preview(value, VALUE_CHARS_MAX),
+            sentence: describe(&record.key, value).map(|sentence| sentence.line()),
+            revision: record.mod_revision,
+            lease: record.lease.map(|lease| lease.to_string()),
+        }
+    }
+}
+
 /// Returns the code or key that a request contains.
 fn bearer(headers: &HeaderMap) -> Option<u128> {
-    let value = headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
+    let value = headers
+        .get(AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .strip_prefix("Bearer ")?;
     u128::from_str_radix(value, 16).ok()
 }
 
@@ -275,8 +309,12 @@ fn page() -> Response<Channel<Bytes>> {
          require-trusted-types-for 'script'"
     );
     let mut response = response(StatusCode::OK, "text/html", PAGE.replace("NONCE", &nonce));
-    let policy = policy.parse().expect("the policy consists of visible ASCII characters");
-    response.headers_mut().insert("content-security-policy", policy);
+    let policy = policy
+        .parse()
+        .expect("the policy consists of visible ASCII characters");
+    response
+        .headers_mut()
+        .insert("content-security-policy", policy);
     response
 }
 

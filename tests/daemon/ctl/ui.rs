@@ -1,4 +1,5 @@
-//! Tests `quorumctl ui`: who can read its page, and what the page shows in Chromium.
+//! Tests the live views: who can read the page of `quorumctl ui`, what the page shows in Chromium,
+//! and what `quorumctl top` shows on a terminal.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, test_directory};
 use crate::support::harness::{leave_to_root, wait_until};
-use crate::support::http::{Answer, read_answer, request, send};
+use crate::support::http::{Answer, ask, post, put, read_answer, request, send};
 
 /// A running `quorumctl ui`.
 pub struct Ui {
@@ -144,6 +145,108 @@ fn top_restores_the_terminal() {
     assert_eq!(before, after, "the settings of the terminal");
 }
 
+/// `quorumctl top` on a terminal with 80 columns and 24 rows.
+struct Top {
+    output: BufReader<ChildStdout>,
+    process: Process,
+}
+
+impl Top {
+    fn start(cluster: &Cluster) -> Self {
+        let mut command = Command::new("script");
+        command.args(["-qec", "stty cols 80 rows 24; exec \"$QUORUMCTL\" top", "/dev/null"]);
+        command.env("QUORUMCTL", program("quorumctl")).env("QUORUMD_SOCKET", cluster.socket(0));
+        let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        Self { output: BufReader::new(process.0.stdout.take().unwrap()), process }
+    }
+
+    fn press(&mut self, key: &str) {
+        self.process.0.stdin.as_mut().unwrap().write_all(key.as_bytes()).unwrap();
+    }
+
+    /// Returns the words of the next screen, one space apart.
+    fn next_screen(&mut self) -> String {
+        // Each screen ends with the sequence that clears the rows below it.
+        let mut bytes = Vec::new();
+        while !bytes.ends_with(b"\x1b[J") {
+            assert!(self.output.read_until(b'J', &mut bytes).unwrap() > 0, "top has ended");
+        }
+
+        // The control sequences of `top` end with their first letter.
+        let screen = String::from_utf8(bytes).unwrap();
+        let parts = screen.split('\x1b').filter_map(|it| it.split_once(char::is_alphabetic));
+        let text: String = parts.map(|(_, text)| text).collect();
+        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the first screen that contains `wanted`.
+    fn until_shown(&mut self, wanted: &str) -> String {
+        wait_until(&format!("top shows {wanted:?}"), || {
+            Some(self.next_screen()).filter(|screen| screen.contains(wanted))
+        })
+    }
+}
+
+#[test]
+fn top_shows_a_whole_problem_at_80_columns() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = one_node();
+    let detail = "the export to the archive has stopped after 3 of 12 tables, because the volume \
+                  that is mounted on the directory of the archive is read-only";
+    let report = json!({"state": "unfit", "since_ms": 1, "detail": detail});
+    put(cluster.socket(0), "/v1/reports/job/export", &report.to_string()).expect(200);
+
+    let screen = Top::start(&cluster).until_shown("export job failed");
+    assert!(screen.contains(detail), "{screen}");
+}
+
+/// Publishes a secret as the value of a key and as the value of an election's leader.
+fn write_secrets(cluster: &Cluster, secret: &str) {
+    let secret_in_query = percent_encode(secret.as_bytes(), NON_ALPHANUMERIC);
+    let target = format!("/v1/lead/billing?for=1h&value=leader-{secret_in_query}");
+    post(cluster.socket(0), &target, "").expect(200);
+    cluster.nodes[0].put("app/password", &format!("key-{secret}")).expect(201);
+}
+
+/// Waits until a view that has just started is watching keys. `shown` returns its text.
+fn until_watching(cluster: &Cluster, mut shown: impl FnMut() -> String) {
+    wait_until("the view shows a change", || {
+        ask(cluster.socket(0), "DELETE /v1/kv/probe", &[], b"");
+        cluster.nodes[0].put("probe", "").expect(201);
+        shown().contains("key probe").then_some(())
+    });
+}
+
+#[test]
+fn top_shows_values_only_on_request() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = one_node();
+    let mut top = Top::start(&cluster);
+    until_watching(&cluster, || top.next_screen());
+    write_secrets(&cluster, "hunter2");
+
+    let screen = top.until_shown("key app/password");
+    assert!(screen.contains("election billing") && !screen.contains("hunter2"), "{screen}");
+
+    top.press("v");
+    let screen = top.until_shown("key app/password = key-hunter2");
+    assert!(screen.contains("leader-hunter2"), "{screen}");
+
+    top.press("v");
+    let screen = top.until_shown("key app/password changed");
+    assert!(!screen.contains("hunter2"), "{screen}");
+
+    // A script cannot press a key, so it gets the values.
+    for arguments in [&["top"][..], &["top", "--output", "json"]] {
+        let printed = quorumctl(cluster.socket(0)).args(arguments).output().unwrap();
+        assert!(String::from_utf8(printed.stdout).unwrap().contains("leader-hunter2"));
+    }
+}
+
 /// Chromium, controlled by the DevTools protocol through a pipe: JSON messages that end with a zero
 /// byte. Dropping it ends Chromium.
 struct Browser {
@@ -224,6 +327,16 @@ impl Browser {
         answer["result"]["value"].as_str().unwrap_or_default().to_owned()
     }
 
+    /// Runs a statement in the page.
+    fn run(&mut self, statement: &str) {
+        let result = self.call("Runtime.evaluate", json!({"expression": statement}));
+        assert!(result["exceptionDetails"].is_null(), "{statement}: {result}");
+    }
+
+    fn click(&mut self, element: &str) {
+        self.run(&format!("document.querySelector('{element}').click()"));
+    }
+
     /// Waits until the text of an element contains `wanted`.
     fn until_shown(&mut self, element: &str, wanted: &str) {
         wait_until(&format!("{element} shows {wanted:?}"), || {
@@ -257,7 +370,8 @@ fn the_page_shows_details_of_members_and_cuts_nothing_at_any_width() {
     /// Shows long names and numbers, and returns the text of all that overflows or is broken.
     const CUT: &str = r"{
         const name = 'w'.repeat(63), number = 2 ** 53 - 1;
-        const holders = [{owner: name, held_for: '10s', token: number, info: name}];
+        const holders = [{owner: name, held_for: '10s', token: number, info: name,
+            info_without_value: name}];
         showOverview({...last.view, cluster: name, leader: name,
             members: Array(9).fill({...last.view.members[0], name, address: name}),
             queues: [{kind: 'lock', name, holders, waiting: 9999}]});
@@ -325,4 +439,70 @@ fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
     cluster.restart_node(leader);
     cluster.restart_node(watched);
     browser.until_shown("#live", "live");
+}
+
+#[test]
+fn the_page_shows_values_only_on_request() {
+    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
+    let cluster = one_node();
+    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
+    browser.open(&ui.link());
+    until_watching(&cluster, || browser.text("#events"));
+    write_secrets(&cluster, HOSTILE);
+    let (of_key, of_leader) = (format!("key-{HOSTILE}"), format!("leader-{HOSTILE}"));
+
+    browser.until_shown("#queues", "billing");
+    browser.until_shown("#events", "app/password");
+    browser.until_shown("#records", "app/password");
+    let page = browser.text("body");
+    assert!(!page.contains("onerror"), "{page}");
+
+    // A click on a key shows only its own value.
+    browser.click("#records .key");
+    browser.until_shown("#records", &of_key);
+    assert_eq!(browser.text("body").matches(HOSTILE).count(), 1);
+
+    browser.click("#values");
+    browser.until_shown("#queues", &of_leader);
+    browser.until_shown("#events", &of_key);
+    assert!(browser.text("title").contains("led by"), "the page ran HTML of a value");
+
+    // This also hides the value of the key that was clicked.
+    browser.click("#values");
+    let page = browser.text("body");
+    assert!(!page.contains("onerror"), "{page}");
+}
+
+/// The real commands write the records, so that a change of their format fails here.
+#[test]
+fn the_page_shows_the_records_of_quorumd_as_sentences() {
+    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
+    let cluster = one_node();
+    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
+    browser.open(&ui.link());
+    until_watching(&cluster, || browser.text("#events"));
+
+    for (command, sentence) in [
+        ("once report --every 1d -- true", "job report succeeded on n1"),
+        ("once export --every 1d -- false", "job export failed on n1 with status 1"),
+        ("reboot slots 2", "reboot slots are all free"),
+    ] {
+        quorumctl(cluster.socket(0)).args(command.split(' ')).output().unwrap();
+        browser.until_shown("#events", sentence);
+        browser.until_shown("#records", sentence);
+    }
+    browser.click("#values");
+    let page = browser.text("body");
+    assert!(!page.contains('{'), "{page}");
+
+    browser.run("at('prefix').value = '_'; turnTo('')");
+    browser.until_shown("#records", "job export is unfit on n1: exit status 1");
+    let records = browser.text("#records");
+    assert!(!records.contains('{'), "{records}");
+
+    // A click on the key shows what is stored.
+    browser.run("at('prefix').value = 'quorumd-reboot'; turnTo('')");
+    browser.until_shown("#records", "reboot slots");
+    browser.click("#records .key");
+    browser.until_shown("#records", r#"{"slots":{"default":2}"#);
 }
