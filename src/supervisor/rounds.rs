@@ -136,7 +136,7 @@ impl Runner<'_> {
                 step => round.carry_out(step).await,
             };
 
-            // The policy only learns the kind of a failure. The failure itself waits for `Step::Fail`.
+            // The failure is kept here for `Step::Fail`, because the policy learns only its kind.
             input = match result {
                 Ok(input) => input,
                 Err(Interruption::Signalled(status)) => Input::Signalled(status),

@@ -58,7 +58,7 @@ impl Registry {
         let position = cursor.position();
         let wake_at = (position > history.newest()).then_some(position);
 
-        // Nobody has noted which of the existing revisions concern this watcher, so all of them may.
+        // No existing revision was checked for this watcher, so each of them may concern it.
         let mut backlog = Backlog::after(position);
         backlog.add_range(Revision(0)..=history.newest());
         let watcher = Watcher { filter: filter.clone(), wake_at, backlog };
