@@ -1,7 +1,8 @@
-//! Runs what the README, the tutorial, the guide for applications and the examples show.
+//! Runs what the README, the tutorial, the guides and the examples show.
 
 mod applications;
 pub mod examples;
 mod group;
+mod image;
 pub mod readme;
 pub mod tutorial;
