@@ -306,7 +306,13 @@ impl RaftStore {
             // Only a record that contains all facts can remove some.
             self.bytes_until_facts = 0;
         }
-        self.facts.extend(changed.clone());
+        for (key, value) in &changed {
+            // Nearly every record has a new hard state, which fits into the memory of the last one.
+            match self.facts.get_mut(key) {
+                Some(former) => former.clone_from(value),
+                None => drop(self.facts.insert(key.clone(), value.clone())),
+            }
+        }
 
         let entry_bytes: usize = batch.entries.iter().flatten().map(Entry::size_bytes).sum();
         let mut body = Vec::with_capacity(entry_bytes + 64);

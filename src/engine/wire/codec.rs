@@ -76,12 +76,14 @@ pub(super) trait Field<R = ()>: Sized {
 }
 
 impl<R, T: Value<R>> Field<R> for T {
+    #[inline]
     fn write_field(&self, number: u32, rule: &R, out: &mut Writer) {
         if !self.is_absent() {
             out.value(number, self, rule);
         }
     }
 
+    #[inline]
     fn read_field(reader: &mut Reader, number: u32, rule: &R) -> Result<Self, WireError> {
         if !reader.find(number, T::TYPE)? {
             return T::absent(rule);
@@ -139,26 +141,33 @@ impl Writer<'_> {
 
     /// Writes a field with its number, and with its length if the type is [`BYTES`]. `write` writes
     /// the value.
+    #[inline(always)]
     pub(super) fn field(&mut self, number: u32, wire_type: u32, write: impl Fn(&mut Writer)) {
-        self.number(VARINT, u64::from(number << 3 | wire_type));
-        if wire_type != BYTES {
-            write(self);
-        } else if self.buffer.is_some() {
+        self.varint(u64::from(number << 3 | wire_type));
+        if wire_type == BYTES { self.with_length(write) } else { write(self) }
+    }
+
+    fn with_length(&mut self, write: impl Fn(&mut Writer)) {
+        if self.buffer.is_some() {
             let length = self.lengths[self.written];
             self.written += 1;
-            self.number(VARINT, length as u64);
-            write(self);
-        } else {
-            let (place, before) = (self.lengths.len(), self.length);
-            self.lengths.push(0);
-            write(self);
-            let length = self.length - before;
-            self.lengths[place] = length;
-            self.number(VARINT, length as u64);
+            self.varint(length as u64);
+            return write(self);
         }
+
+        // The slot is taken first, because the second run needs this length before the nested ones.
+        let slot = self.lengths.len();
+        let before = self.length;
+        self.lengths.push(0);
+        write(self);
+
+        let length = self.length - before;
+        self.lengths[slot] = length;
+        self.varint(length as u64);
     }
 
     /// Writes a field that is present, whatever its value is.
+    #[inline]
     pub(super) fn value<R, T: Value<R>>(&mut self, number: u32, value: &T, _rule: &R) {
         self.field(number, T::TYPE, |out| value.write(out));
     }
@@ -172,17 +181,30 @@ impl Writer<'_> {
     }
 
     #[inline]
-    pub(super) fn number(&mut self, wire_type: u32, mut number: u64) {
-        if wire_type != VARINT {
-            let length = if wire_type == FIXED32 { 4 } else { 8 };
-            return self.bytes(&number.to_le_bytes()[..length]);
+    pub(super) fn number(&mut self, wire_type: u32, number: u64) {
+        match wire_type {
+            VARINT => self.varint(number),
+            FIXED32 => self.bytes(&number.to_le_bytes()[..4]),
+            _ => self.bytes(&number.to_le_bytes()),
         }
-        while number >= 0x80 {
-            self.bytes(&[number as u8 | 0x80]);
-            number >>= 7;
-        }
-        self.bytes(&[number as u8]);
     }
+
+    #[inline(always)]
+    fn varint(&mut self, number: u64) {
+        match &mut self.buffer {
+            Some(buffer) => append_varint(buffer, number),
+            None => self.length += ((number | 1).ilog2() / 7 + 1) as usize,
+        }
+    }
+}
+
+/// Writes seven bits in each byte, the lowest first. All bytes but the last have the top bit.
+fn append_varint(buffer: &mut BytesMut, mut number: u64) {
+    while number >= 0x80 {
+        buffer.extend_from_slice(&[number as u8 | 0x80]);
+        number >>= 7;
+    }
+    buffer.extend_from_slice(&[number as u8]);
 }
 
 /// Reads the fields of one message in the order of their numbers.
@@ -203,6 +225,11 @@ impl<'a> Reader<'a> {
     /// Returns a reader that refuses unknown fields.
     pub(super) fn strict(buffer: &'a Bytes) -> Self {
         Self { buffer, rest: buffer, skips_unknown: false, depth: DEPTH_MAX }
+    }
+
+    /// Like [`strict`](Self::strict), for a message that is only the given part of `buffer`.
+    pub(super) fn strict_within(buffer: &'a Bytes, part: &'a [u8]) -> Self {
+        Self { rest: part, ..Self::strict(buffer) }
     }
 
     /// Returns a reader that skips unknown fields. Only for messages between programs of different
@@ -242,7 +269,22 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns true if field `number` is the next one, and moves to its value.
+    #[inline]
     pub(super) fn find(&mut self, number: u32, wire_type: u32) -> Result<bool, WireError> {
+        // Nearly always, one byte shows that the field is there, or that a later one follows.
+        match *self.rest {
+            [] => Ok(false),
+            [key @ ..0x80, ref value @ ..] if u32::from(key) == number << 3 | wire_type => {
+                self.rest = value;
+                Ok(true)
+            }
+            [key @ ..0x80, ..] if u32::from(key) >> 3 > number => Ok(false),
+            _ => self.search(number, wire_type),
+        }
+    }
+
+    #[inline(never)]
+    fn search(&mut self, number: u32, wire_type: u32) -> Result<bool, WireError> {
         while !self.rest.is_empty() {
             let mut value = *self;
             let key = value.key()?;
@@ -284,6 +326,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a value, of which the number has been read.
+    #[inline]
     pub(super) fn value<R, T: Value<R>>(&mut self, rule: &R) -> Result<T, WireError> {
         if T::TYPE != BYTES {
             return T::read(self, rule);
@@ -295,6 +338,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length, and returns a reader for as many bytes.
+    #[inline]
     pub(super) fn content(&mut self) -> Result<Self, WireError> {
         let length = usize::try_from(self.number(VARINT)?).map_err(|_| WireError::Truncated)?;
         let depth = self.depth.checked_sub(1).ok_or(WireError::Malformed("too deeply nested"))?;
@@ -306,6 +350,7 @@ impl<'a> Reader<'a> {
         self.buffer.slice_ref(std::mem::take(&mut self.rest))
     }
 
+    #[inline]
     pub(super) fn number(&mut self, wire_type: u32) -> Result<u64, WireError> {
         match wire_type {
             VARINT => self.varint(),
@@ -326,18 +371,38 @@ impl<'a> Reader<'a> {
             .map_err(|_| WireError::Malformed("a field number is too large"))
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<u64, WireError> {
+        let (number, rest) = match *self.rest {
+            [only @ ..0x80, ref rest @ ..] => (only.into(), rest),
+            [low, high @ 1..0x80, ref rest @ ..] => {
+                (u64::from(high) << 7 | u64::from(low & 0x7f), rest)
+            }
+            _ => return self.long_varint(),
+        };
+        self.rest = rest;
+        Ok(number)
+    }
+
+    /// Reads a number that does not end with its first byte.
+    #[inline(never)]
+    fn long_varint(&mut self) -> Result<u64, WireError> {
         let mut number = 0;
-        for (place, &byte) in self.rest.iter().enumerate().take(10) {
-            number |= u64::from(byte & 0x7f) << (7 * place);
-            if byte >= 0x80 {
-                continue;
+        let mut shift = 0;
+        let mut bytes = self.rest.iter();
+        while shift < u64::BITS
+            && let Some(&byte) = bytes.next()
+        {
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                // The tenth byte has room for one bit.
+                if byte == 0 || (shift == 63 && byte > 1) {
+                    return Err(LONG_NUMBER);
+                }
+                self.rest = bytes.as_slice();
+                return Ok(number);
             }
-            if place > 0 && byte == 0 || place == 9 && byte > 1 {
-                return Err(LONG_NUMBER);
-            }
-            self.rest = &self.rest[place + 1..];
-            return Ok(number);
+            shift += 7;
         }
         Err(WireError::Truncated)
     }

@@ -33,14 +33,19 @@ pub fn encode_command(command: &Command) -> Bytes {
 /// Errors if this program does not know a part of the command, or if a value exceeds its limit. A
 /// leader calls this before it appends a command, so that all members can read the log.
 pub fn decode_command(bytes: &Bytes) -> Result<Command, WireError> {
+    decode_within(bytes, bytes)
+}
+
+/// Decodes a command that is a part of `buffer`.
+fn decode_within(buffer: &Bytes, command: &[u8]) -> Result<Command, WireError> {
     let limit = limits::COMMAND_BYTES_MAX;
-    if bytes.len() > limit {
+    if command.len() > limit {
         return Err(WireError::TooLong { limit });
     }
-    match bytes.first() {
-        None => Err(WireError::Truncated),
-        Some(&COMMAND_VERSION) => Reader::strict(&bytes.slice(1..)).message(),
-        Some(&version) => Err(WireError::UnknownVersion(version)),
+    match command {
+        [] => Err(WireError::Truncated),
+        [COMMAND_VERSION, fields @ ..] => Reader::strict_within(buffer, fields).message(),
+        [version, ..] => Err(WireError::UnknownVersion(*version)),
     }
 }
 
@@ -67,7 +72,7 @@ pub fn decode_stamped(payload: &Bytes) -> Result<(Stamp, Command), WireError> {
         rest = after;
         stamp.wall = Some(read_time(&mut rest)?);
     }
-    Ok((stamp, decode_command(&payload.slice_ref(rest))?))
+    Ok((stamp, decode_within(payload, rest)?))
 }
 
 /// Returns only the clock of the log in the payload of a log entry.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{Field, Reader, Value, Writer, message, one_of};
 use super::command::check_epoch;
-use super::seal::{open, seal};
+use super::seal::{open, seal, seal_with};
 use super::values::Size;
 use super::{Genesis, WireError};
 use crate::base::{Feature, Index, NodeId, Term, limits};
@@ -24,7 +24,12 @@ const GENESIS_VERSION: u8 = 1;
 pub fn encode_entry_batch(entries: &[Entry]) -> Vec<u8> {
     let first_index = entries.first().expect("a batch has at least one entry").index;
     assert_consecutive(first_index, entries);
-    seal(BATCH_VERSION, &[], &Batch { first_index, entries: entries.to_vec() })
+
+    // These are the fields of `Batch`, which would need a copy of the entries.
+    seal_with(BATCH_VERSION, &[], |out| {
+        first_index.write_field(1, &(), out);
+        entries.iter().for_each(|entry| out.value(2, entry, &()));
+    })
 }
 
 /// Decodes one batch of entries. The payloads share one copy of `bytes`.

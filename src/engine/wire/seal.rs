@@ -20,7 +20,8 @@ pub fn seal_bytes(version: u8, context: &[u8], content: &[u8]) -> Vec<u8> {
     seal_with(version, context, |out| out.bytes(content))
 }
 
-fn seal_with(version: u8, context: &[u8], write: impl Fn(&mut Writer)) -> Vec<u8> {
+/// Seals what `write` writes.
+pub(super) fn seal_with(version: u8, context: &[u8], write: impl Fn(&mut Writer)) -> Vec<u8> {
     let mut sealed = BytesMut::new();
     Writer::append(&mut sealed, &[version, 0, 0, 0, 0], write);
     let sum = checksum(&[context, &[version], &sealed[SEAL_BYTES..]]);
