@@ -295,6 +295,7 @@ impl Raft {
     }
 
     /// Returns the current role of this node.
+    #[inline(always)]
     pub fn role(&self) -> Role {
         match &self.state {
             State::Candidate(_) => Role::Candidate,

@@ -21,9 +21,12 @@ impl Replica {
         if self.stopped {
             return;
         }
+
+        // Readers wait for the whole batch, and so never see a part of an entry.
         let shared = self.shared_view();
         let mut view = Self::view_mut(&shared);
-        let (mut changed, mut began_to_lead) = (None, false);
+        let mut changed = None;
+        let mut began_to_lead = false;
         for entry in entries {
             self.checkpoint.applied(entry.size_bytes(), now);
             match entry.payload {
@@ -50,6 +53,8 @@ impl Replica {
         }
         drop(view);
         self.raft.applied(last);
+
+        // These steps lock the view themselves.
         if began_to_lead {
             self.expire_removed_hosts(now);
             self.published.status = true;
@@ -78,15 +83,18 @@ impl Replica {
                 return false;
             }
         };
-        let applied = view.machine.apply(index, term, stamp, &command);
+
+        let mut applied = view.machine.apply(index, term, stamp, &command);
         if !self.follow_format(view.machine.format()) || !self.check_sole_daemon(&view.machine) {
             return false;
         }
         self.admission.applied(&command.request);
-        if let Some(events) = &applied.events {
-            self.admission.keys_changed(events);
+
+        // The watchers' history gains the new revision, and loses what the store has compacted.
+        if let Some(events) = applied.events.take() {
+            self.admission.keys_changed(&events);
             view.history.push(events.clone());
-            self.published.events.push(events.clone());
+            self.published.events.push(events);
         }
         match applied.compacted {
             Some(revision) if revision > view.history.newest() => {
@@ -106,8 +114,9 @@ impl Replica {
             }
             None => {}
         }
+
         self.apply_to_leases(view, now, &applied);
-        self.published.queues.extend(applied.queues.iter().cloned());
+        self.published.queues.append(&mut applied.queues);
         self.complete_own_request(view, now, &command, applied);
         true
     }

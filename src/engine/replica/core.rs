@@ -5,7 +5,6 @@
 //! `routing.rs`, the output of the core is carried out in `output.rs`, and entries are applied in
 //! `apply.rs`.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::disk::{Disk, needs_no_outcome};
@@ -21,11 +20,12 @@ use super::leases::time_left::LeaseTimes;
 use super::members::Members;
 use super::members::own_membership::OwnMembership;
 use super::members::upgrade::Format;
-use super::output::Unwritten;
+use super::output::LogWrites;
 use super::requests::PendingRequests;
 use super::requests::admission::Admission;
 use super::requests::callers::Callers;
 use super::requests::reads::Reads;
+use super::requests::routing::Retries;
 use super::retention::Retention;
 use super::snapshots::checkpoint::Checkpoint;
 use super::snapshots::receiver::Receiver;
@@ -35,7 +35,7 @@ use super::{
     Ticket, UnavailableReason, View,
 };
 use crate::base::{Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term};
-use crate::engine::raft::{Body, HardState, Message, Raft, Role};
+use crate::engine::raft::{Body, Message, Raft, Role};
 use crate::engine::state::{IdempotencyKey, Operation, Outcome};
 use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
 
@@ -55,51 +55,46 @@ pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
 ///   depends is durable.
 #[derive(Debug)]
 pub struct Replica {
+    // Who this is.
     pub(super) node: NodeId,
     pub(super) boot: Boot,
-    /// The time of the last event or poll.
-    pub(super) now: Instant,
     pub(super) cluster: ClusterId,
     pub(super) options: Options,
+
+    // Consensus, and the state that it replicates.
     pub(super) raft: Raft,
+    pub(super) leadership: Leadership,
+    pub(super) writes: LogWrites,
     pub(super) view: Arc<RwLock<View>>,
-    pub(super) known_peers: Arc<Mutex<KnownPeers>>,
+
+    // Requests: `requests/`.
     pub(super) callers: Callers,
     pub(super) requests: PendingRequests,
+    pub(super) retries: Retries,
     pub(super) reads: Reads,
     pub(super) admission: Admission,
+    pub(super) contexts_used: u64,
+
+    // Leases: `leases/`.
+    pub(super) leases: LeaseRecords,
     pub(super) keepalives: Keepalives,
     pub(super) lease_times: LeaseTimes,
     pub(super) expiry: Option<ExpiryTable>,
-    pub(super) leases: LeaseRecords,
+
+    // Members and formats: `members/`.
+    pub(super) members: Members,
+    pub(super) own_membership: OwnMembership,
+    pub(super) known_peers: Arc<Mutex<KnownPeers>>,
+    pub(super) format: Format,
+
+    // Saves, snapshots and compaction: `snapshots/`, `retention.rs`, `grace.rs`.
     pub(super) checkpoint: Checkpoint,
+    pub(super) sender: Sender,
+    pub(super) receiver: Receiver,
     pub(super) retention: Retention,
     pub(super) grace: Option<Grace>,
-    pub(super) own_membership: OwnMembership,
-    pub(super) members: Members,
-    pub(super) sender: Sender,
-    /// Since when this leader has waited to commit the entry after the given one.
-    pub(super) commit_waits: Option<(Instant, Index)>,
-    pub(super) receiver: Receiver,
-    pub(super) unwritten: VecDeque<Unwritten>,
-    /// A hard state in which only the commit index is new. It waits for the next synced write.
-    pub(super) lazy_hard_state: Option<HardState>,
-    /// The term in the last write that was given to the owner.
-    pub(super) written_term: Term,
-    /// The term and index of the last entry in that write.
-    pub(super) written_last: (Term, Index),
-    /// The newest term that is durable here.
-    pub(super) durable_term: Term,
-    /// The term and index of the last entry that is durable here.
-    pub(super) durable_last: (Term, Index),
-    pub(super) writes: u64,
-    pub(super) leadership: Leadership,
-    pub(super) format: Format,
-    pub(super) contexts_used: u64,
-    /// No request is forwarded before this time, because the receiver said that it does not lead.
-    pub(super) forwarding_paused_until: Option<Instant>,
-    /// The next time at which requests without a response are sent again.
-    pub(super) resend_at: Option<Instant>,
+
+    // Whether this node is fit to serve and to lead.
     pub(super) caught_up: bool,
     pub(super) disk: Disk,
     pub(super) lag: Lag,
@@ -109,6 +104,10 @@ pub struct Replica {
     /// True after `Action::Diverged` or `Action::Fatal`: nothing more is applied, and the owner
     /// ends the process.
     pub(super) stopped: bool,
+
+    // The current batch.
+    /// The time of the last event or poll.
+    pub(super) now: Instant,
     pub(super) actions: Vec<Action>,
     pub(super) published: Published,
 }
@@ -194,44 +193,23 @@ impl Replica {
 
     /// Acts on all recorded events. The caller must carry out the actions in their order.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
-        let at = now.instant;
-        self.now = at;
-        self.step_deferred(at);
-        self.raft_timeout(at);
-        self.expire_overdue(at);
-        self.notice_hang(at);
-        self.ping_voters(at);
+        self.now = now.instant;
+        self.run_timers(now.instant);
+
+        // Applying entries can make more work, such as the rest of a large request. So repeat until
+        // Raft has nothing left to write, send or apply.
         loop {
-            self.notice_leadership(at);
-            self.notice_members(at);
-            self.renew_confirmed(at);
-            self.extend_promises(at);
-            self.report_if_unfit(at);
-            self.transfer_if_unfit(at);
-            self.continue_change(at);
-            self.route_members(at);
-            self.propose_leader_commands(now);
-            self.route_requests(now);
-            self.route_keepalives(at);
-            self.route_lease_times(at);
-            self.request_read_index(at);
-            self.probe_lag(at);
-            self.advance_snapshots(at);
+            self.feed_raft(now);
             if !self.raft.has_ready() {
                 break;
             }
             let ready = self.raft.ready();
-            self.process_ready(at, ready);
+            self.process_ready(now.instant, ready);
         }
-        let format = self.view().machine.format();
-        self.follow_format(format);
-        self.stop_if_diverged(at);
-        self.serve_reads();
-        self.publish_handover();
-        self.update_contacts();
-        self.publish_own_membership();
-        self.save_and_cut(now);
-        self.end_grace(at);
+
+        self.follow_applied_state(now);
+
+        // One action for all changes, so that a watcher is woken once for a batch.
         if !self.published.is_empty() {
             let published = std::mem::take(&mut self.published);
             self.actions.push(Action::Published(published));
@@ -239,28 +217,94 @@ impl Replica {
         std::mem::take(&mut self.actions)
     }
 
+    /// Handles the timeouts. This comes first, so that no overdue request is sent any more.
+    fn run_timers(&mut self, now: Instant) {
+        // An append that has waited for the disk shows that the leader is alive.
+        self.step_deferred(now);
+        if self.raft.next_deadline().is_some_and(|deadline| deadline <= now) {
+            self.raft.timeout(now);
+        }
+
+        self.advance_promises(now);
+        for ticket in self.callers.overdue(now) {
+            self.give_up(ticket, None);
+        }
+        self.retry_due(now);
+
+        self.notice_hang(now);
+        self.ping_voters(now);
+    }
+
+    /// Gives Raft, or sends to the leader, all work that has become possible.
+    fn feed_raft(&mut self, now: Now) {
+        let at = now.instant;
+
+        // Everything below is routed by the leadership that these steps find.
+        self.notice_leadership(at);
+        self.notice_members(at);
+
+        // A leader responds to its own keepalives in the first step, and the second completes them.
+        self.renew_confirmed(at);
+        self.extend_promises(at);
+
+        // A leader that begins a transfer appends nothing more, so this precedes the requests.
+        self.report_if_unfit(at);
+        self.transfer_if_unfit(at);
+        self.continue_change(at);
+        self.route_members(at);
+
+        // The leader's own commands join the queue of requests, and share their append.
+        self.propose_leader_commands(now);
+        self.route_requests(now);
+
+        // One confirmation by a quorum serves all reads and the keepalives that were just routed.
+        self.route_keepalives(at);
+        self.route_lease_times(at);
+        self.request_read_index(at);
+
+        self.probe_lag(at);
+        self.advance_snapshots(at);
+    }
+
+    /// Does the work that is needed only once, after the last entry of a batch was applied.
+    fn follow_applied_state(&mut self, now: Now) {
+        // The action that stops the process must precede the responses to reads.
+        let format = self.view().machine.format();
+        self.follow_format(format);
+        self.stop_if_diverged(now.instant);
+        self.serve_reads();
+
+        self.publish_handover();
+        self.update_contacts();
+        self.publish_own_membership();
+
+        self.save_and_cut(now);
+        self.end_grace(now.instant);
+    }
+
     /// Returns when [`poll`](Self::poll) must be called even if nothing happens.
     pub fn next_deadline(&self) -> Option<Instant> {
+        let mut next = self.raft.next_deadline();
+        let mut consider = |deadline| next = earliest(next, deadline);
+        consider(self.callers.next_deadline());
+        consider(self.retries.next_deadline());
+        consider(self.group_deadline());
+        consider(self.view().promises.next_deadline());
+        consider(self.snapshot_deadline());
+        consider(self.save_deadline());
+        consider(self.transfer.pings.next_deadline());
+        consider(self.grace.map(|grace| grace.ends));
+
         // Work that needs a leader has no deadline while there is none. The owner would otherwise
         // call `poll` in a busy loop, because the work could not be done.
-        let leading = self.expiry.as_ref().map(|expiry| (expiry, &self.retention));
-        let can_renew = self.leadership.leader.is_some();
-        let candidates = [
-            self.raft.next_deadline(),
-            self.callers.next_deadline(),
-            self.keepalives.next_deadline().filter(|_| can_renew),
-            self.view().promises.next_deadline(),
-            leading.and_then(|(expiry, _)| expiry.next_deadline()),
-            leading.and_then(|(_, retention)| retention.next_deadline()),
-            self.snapshot_deadline(),
-            self.save_deadline(),
-            self.group_deadline(),
-            self.transfer.pings.next_deadline(),
-            self.grace.map(|grace| grace.ends),
-            self.resend_at,
-            self.forwarding_paused_until,
-        ];
-        candidates.into_iter().flatten().min()
+        if self.leadership.leader.is_some() {
+            consider(self.keepalives.next_deadline());
+        }
+        if let Some(expiry) = &self.expiry {
+            consider(expiry.next_deadline());
+            consider(self.retention.next_deadline());
+        }
+        next
     }
 
     /// Returns the state that others may read. It changes only within [`poll`](Self::poll).
@@ -507,27 +551,12 @@ impl Replica {
     pub(super) fn known_peers(&self) -> std::sync::MutexGuard<'_, KnownPeers> {
         self.known_peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    fn raft_timeout(&mut self, now: Instant) {
-        if self.raft.next_deadline().is_some_and(|deadline| deadline <= now) {
-            self.raft.timeout(now);
-        }
-    }
-
-    fn expire_overdue(&mut self, now: Instant) {
-        self.advance_promises(now);
-        for ticket in self.callers.overdue(now) {
-            self.give_up(ticket, None);
-        }
-        if self.forwarding_paused_until.is_some_and(|until| until <= now) {
-            self.forwarding_paused_until = None;
-        }
-        if self.resend_at.is_some_and(|at| at <= now) {
-            self.resend(now - self.options.resend_interval);
-            self.resend_at = None;
-        }
-        if self.resend_at.is_none() && self.callers.len() + self.requests.own() > 0 {
-            self.resend_at = Some(now + self.options.resend_interval);
-        }
+/// Returns the earlier of two deadlines, either of which may be absent.
+pub(super) fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
     }
 }

@@ -107,6 +107,10 @@ impl Digests {
 
     /// Removes the next requested index that is applied, and returns this node's digest there.
     fn take_requested(&mut self) -> Option<DigestReport> {
+        if self.requested.is_empty() {
+            return None;
+        }
+
         let (first, last) = (self.recent.front()?.index, self.recent.back()?.index);
         self.requested.retain(|&index| index >= first);
         let index = *self.requested.first().filter(|&&index| index <= last)?;
@@ -172,15 +176,16 @@ impl Replica {
     /// Takes part in the leader's comparisons, or starts one if this node leads. This needs no
     /// deadline, because a leader is polled with every heartbeat.
     fn exchange_digests(&mut self, now: Instant) {
-        let current = report_of(&self.view().machine);
         if self.digests.recent.is_empty() {
+            let current = report_of(&self.view().machine);
             self.digests.note_recent(current);
         }
         while let Some(report) = self.digests.take_requested() {
             self.report_digest(report);
         }
         if self.leadership.leads && Feature::DigestRequests.is_in(self.format.current) {
-            let is_idle = self.digests.started.is_some_and(|(index, _)| index == current.index);
+            let applied = self.view().machine.applied_index();
+            let is_idle = self.digests.started.is_some_and(|(index, _)| index == applied);
             self.start_comparison(now, if is_idle { REPEAT_INTERVAL } else { COMPARE_INTERVAL });
         }
     }

@@ -286,7 +286,7 @@ fn idle_comparisons_write_nothing_and_send_little() {
             SENT.fetch_add(matches!(message, PeerMessage::Digest(_)).into(), Ordering::Relaxed);
             false
         };
-        let writes = |cluster: &Cluster| cluster.replicas[&leader].writes;
+        let writes = |cluster: &Cluster| cluster.replicas[&leader].writes.count;
         let before = writes(&cluster);
         cluster.advance(Span::from_secs(60));
         assert_eq!(

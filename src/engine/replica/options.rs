@@ -7,8 +7,7 @@ use crate::engine::wire::FORMAT;
 /// Timings and sizes of one replica.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The newest format that this node can read: see `upgrade.rs`. Tests use another one than that
-    /// of the program.
+    /// The newest format that this node can read: see `upgrade.rs`. Only tests change it.
     pub format: u32,
     /// Settings of the consensus core.
     pub raft: crate::engine::raft::Options,

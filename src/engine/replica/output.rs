@@ -5,15 +5,50 @@
 //! that must be synced, or at a clean stop. After a crash the node learns it from the leader again
 //! (`raft::HardState`).
 
+use std::collections::VecDeque;
+
 use super::{Action, Replica};
 use crate::base::{Index, Instant, Term};
-use crate::engine::raft::{HardState, Message, PersistToken, Ready};
+use crate::engine::raft::{Entry, HardState, LogStart, Message, PersistToken, Ready};
 use crate::engine::storage::{Cut, LogBatch};
 use crate::engine::wire::PeerMessage;
 
+/// The writes to `raft.log` that the owner was given, and how far they are durable.
+#[derive(Debug)]
+pub(super) struct LogWrites {
+    unwritten: VecDeque<Unwritten>,
+    /// A hard state in which only the commit index is new. It waits for the next synced write.
+    lazy_hard_state: Option<HardState>,
+    /// The term in the last write that was given to the owner.
+    written_term: Term,
+    /// The term and index of the last entry in that write.
+    written_last: (Term, Index),
+    /// The newest term that is durable here.
+    pub(super) durable_term: Term,
+    /// The term and index of the last entry that is durable here.
+    pub(super) durable_last: (Term, Index),
+    /// The number of synced writes since the start.
+    pub(super) count: u64,
+}
+
+impl LogWrites {
+    /// Begins with a log that is durable in `term` and up to the entry `last`.
+    pub(super) fn new(term: Term, last: (Term, Index)) -> Self {
+        Self {
+            unwritten: VecDeque::new(),
+            lazy_hard_state: None,
+            written_term: term,
+            written_last: last,
+            durable_term: term,
+            durable_last: last,
+            count: 0,
+        }
+    }
+}
+
 /// A `Ready` whose messages wait until its write is durable.
 #[derive(Debug)]
-pub(super) struct Unwritten {
+struct Unwritten {
     token: PersistToken,
     written: bool,
     /// When the write was given to the owner.
@@ -28,23 +63,36 @@ pub(super) struct Unwritten {
 
 impl Replica {
     pub(super) fn process_ready(&mut self, now: Instant, ready: Ready) {
+        // These messages promise nothing about this disk, so the peers write while this node does.
         for message in ready.messages {
             self.send(message.to, PeerMessage::Raft(message));
         }
-        if let Some(hard_state) = ready.hard_state {
-            self.lazy_hard_state = Some(hard_state);
-        }
         self.snapshots_needed(ready.snapshots);
-        let begin = ready.cut.map(|point| Cut {
-            index: point.index,
-            term: point.term,
-            membership: Some(point.membership),
+
+        if let Some(hard_state) = ready.hard_state {
+            self.writes.lazy_hard_state = Some(hard_state);
+        }
+        let mut durable = None;
+        if ready.must_sync {
+            durable = Some(self.write(ready.token, ready.entries, ready.cut));
+        } else {
+            assert!(ready.entries.is_empty(), "the core returned entries with must_sync = false");
+        }
+
+        // Even without a write of its own, a `Ready` waits for the writes before it.
+        self.writes.unwritten.push_back(Unwritten {
+            token: ready.token,
+            written: !ready.must_sync,
+            since: self.now,
+            durable,
+            is_outdated: false,
+            messages: ready.messages_after_persist,
         });
-        let write = (ready.entries, begin);
-        let after = ready.messages_after_persist;
-        self.write(ready.token, ready.must_sync, write, after);
         self.handle_finished_writes(now);
+
+        // Committed entries are durable on a quorum, so they need not wait for this disk.
         self.apply(now, ready.committed);
+
         for read in ready.reads {
             self.reads.confirmed(read.context, read.index);
             self.probe_confirmed(read.context, read.index, now);
@@ -60,71 +108,57 @@ impl Replica {
     /// Returns the last write before a clean stop. It keeps the commit index, so that the next
     /// start shows everything that this one has shown.
     pub fn last_write(&mut self) -> LogBatch {
-        let hard_state = self.lazy_hard_state.take();
+        let hard_state = self.writes.lazy_hard_state.take();
         mutant!(CommitLostAtStop, let hard_state = None);
         LogBatch { hard_state, ..LogBatch::default() }
     }
 
+    /// Gives the owner a write that must be synced. Returns the state that is durable after it.
     fn write(
         &mut self,
         token: PersistToken,
-        must_sync: bool,
-        (entries, begin): (Vec<crate::engine::raft::Entry>, Option<Cut>),
-        messages: Vec<Message>,
-    ) {
-        assert!(
-            must_sync || entries.is_empty(),
-            "the core returned entries with must_sync = false"
-        );
-        let mut durable = None;
-        if must_sync {
-            let hard_state = self.lazy_hard_state.take();
-            if let Some(HardState { term, .. }) = hard_state {
-                self.written_term = term;
-            }
-            if let Some(begin) = &begin {
-                self.written_last = (begin.term, begin.index);
-                if let Some(last) = self.raft.last_entry_after(begin.index) {
-                    self.written_last = last;
-                }
-            }
-            if let Some(last) = entries.last() {
-                self.written_last = (last.term, last.index);
-            }
-            durable = Some((self.written_term, self.written_last.0, self.written_last.1));
-            let entries = if entries.is_empty() { Vec::new() } else { vec![entries] };
-            let batch = LogBatch {
-                hard_state,
-                begin: begin.map(Box::new),
-                entries,
-                cut: None,
-                marks: self.due_marks(),
-                must_sync: true,
-            };
-            self.actions.push(Action::Write { token, batch });
+        entries: Vec<Entry>,
+        start: Option<LogStart>,
+    ) -> (Term, Term, Index) {
+        let writes = &mut self.writes;
+        let hard_state = writes.lazy_hard_state.take();
+        if let Some(HardState { term, .. }) = hard_state {
+            writes.written_term = term;
         }
-        self.unwritten.push_back(Unwritten {
-            token,
-            written: !must_sync,
-            since: self.now,
-            durable,
-            is_outdated: false,
-            messages,
+
+        // After a snapshot the log begins anew, and may keep entries that follow the snapshot.
+        if let Some(start) = &start {
+            let kept_last = self.raft.last_entry_after(start.index);
+            writes.written_last = kept_last.unwrap_or((start.term, start.index));
+        }
+        if let Some(last) = entries.last() {
+            writes.written_last = (last.term, last.index);
+        }
+        let durable = (writes.written_term, writes.written_last.0, writes.written_last.1);
+
+        let begin = start.map(|LogStart { index, term, membership }| {
+            Box::new(Cut { index, term, membership: Some(membership) })
         });
+        let entries = if entries.is_empty() { Vec::new() } else { vec![entries] };
+        let marks = self.due_marks();
+        let batch = LogBatch { hard_state, begin, entries, cut: None, marks, must_sync: true };
+        self.actions.push(Action::Write { token, batch });
+        durable
     }
 
     /// Writes a cut at once, so that an idle node frees its disk too. No message waits for a cut,
     /// so the write repeats the token of the write before it.
     pub(super) fn write_cut(&mut self, cut: Cut) {
-        let token = self.unwritten.back().map(|unwritten| unwritten.token).unwrap_or_default();
-        let hard_state = self.lazy_hard_state.take();
+        let token =
+            self.writes.unwritten.back().map(|unwritten| unwritten.token).unwrap_or_default();
+        let hard_state = self.writes.lazy_hard_state.take();
         let batch = LogBatch { hard_state, cut: Some(cut), must_sync: true, ..LogBatch::default() };
         self.actions.push(Action::Write { token, batch });
     }
 
     /// Returns when the oldest write began that is not durable yet.
     pub(super) fn writing_since(&self) -> Option<Instant> {
-        self.unwritten.front().map(|unwritten| unwritten.since)
+        self.writes.unwritten.front().map(|unwritten| unwritten.since)
     }
 
     /// Returns the marks of peers to be saved with this write. Only one write in 256 includes them,
@@ -132,8 +166,8 @@ impl Replica {
     /// a disk.
     fn due_marks(&mut self) -> Vec<crate::engine::storage::PeerMark> {
         const WRITES_BETWEEN_MARKS: u64 = 256;
-        self.writes += 1;
-        if self.writes % WRITES_BETWEEN_MARKS != 1 {
+        self.writes.count += 1;
+        if self.writes.count % WRITES_BETWEEN_MARKS != 1 {
             return Vec::new();
         }
         self.known_peers().take_changed_marks()
@@ -143,15 +177,15 @@ impl Replica {
     /// longer describe the end of the log. Their messages are still sent, and `KnownPeers` still
     /// claims what they make durable.
     pub(super) fn state_installed(&mut self, last: (Term, Index)) {
-        for unwritten in &mut self.unwritten {
+        for unwritten in &mut self.writes.unwritten {
             unwritten.is_outdated = true;
         }
-        self.durable_last = last;
+        self.writes.durable_last = last;
     }
 
     /// Handles the report that the write with this token, and all writes before it, are durable.
     pub(super) fn written(&mut self, now: Instant, token: PersistToken) {
-        for unwritten in &mut self.unwritten {
+        for unwritten in &mut self.writes.unwritten {
             unwritten.written |= unwritten.token <= token;
         }
         self.handle_finished_writes(now);
@@ -160,13 +194,13 @@ impl Replica {
     /// Sends the messages that waited for finished writes, strictly in order.
     fn handle_finished_writes(&mut self, now: Instant) {
         let mut last = None;
-        while self.unwritten.front().is_some_and(|front| front.written) {
-            let Some(front) = self.unwritten.pop_front() else { break };
+        while self.writes.unwritten.front().is_some_and(|front| front.written) {
+            let Some(front) = self.writes.unwritten.pop_front() else { break };
             if let Some(durable) = front.durable {
                 if !front.is_outdated {
-                    self.durable_last = (durable.1, durable.2);
+                    self.writes.durable_last = (durable.1, durable.2);
                 }
-                self.durable_term = durable.0;
+                self.writes.durable_term = durable.0;
                 self.known_peers().set_durable(durable);
             }
             for message in front.messages {

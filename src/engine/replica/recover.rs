@@ -1,6 +1,5 @@
 //! Creates a replica from the contents of its two files.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, RwLock};
 
 use super::core::Leadership;
@@ -14,9 +13,11 @@ use super::leases::time_left::LeaseTimes;
 use super::members::Members;
 use super::members::own_membership::OwnMembership;
 use super::members::upgrade::Format;
+use super::output::LogWrites;
 use super::requests::admission::Admission;
 use super::requests::callers::Callers;
 use super::requests::reads::Reads;
+use super::requests::routing::Retries;
 use super::requests::{PendingRequests, first_number};
 use super::retention::Retention;
 use super::snapshots::checkpoint::Checkpoint;
@@ -117,27 +118,19 @@ impl Replica {
             checkpoint: Checkpoint::new(applied, &options),
             retention: Retention::default(),
             grace: None,
-            unwritten: VecDeque::new(),
-            lazy_hard_state: None,
-            written_term: log.hard_state.term,
-            written_last: last,
-            durable_term: log.hard_state.term,
-            durable_last: last,
-            writes: 0,
+            writes: LogWrites::new(log.hard_state.term, last),
             leadership: Leadership::default(),
             format: Format::default(),
             lease_times: LeaseTimes::default(),
             contexts_used: first_number(boot),
             stopped: false,
-            forwarding_paused_until: None,
-            resend_at: None,
+            retries: Retries::default(),
             caught_up: false,
             disk: Disk::default(),
             lag: Lag::default(),
             digests: Digests::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),
-            commit_waits: None,
             receiver: Receiver::default(),
             draining: false,
             actions: Vec::new(),

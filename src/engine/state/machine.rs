@@ -151,6 +151,7 @@ impl StateMachine {
         self.wall = self.wall.max(log);
         self.drop_old_outcomes();
         self.drop_abandoned_restore();
+
         let author = Feature::Authors
             .is_in(self.format)
             .then(|| Author::of(command, wall.unwrap_or(self.wall)));
@@ -171,10 +172,13 @@ impl StateMachine {
                 outcome
             }
         };
+
+        // A refusal tells the caller that nothing was applied.
         if let Outcome::Refused(_) = outcome {
             assert!(effects.events.is_empty(), "a refused entry changed a key: {outcome:?}");
             assert!(effects.leases.is_empty(), "a refused entry changed a lease: {outcome:?}");
         }
+
         self.note_repeated_acquire(command, &outcome);
         let events = self.publish(effects.events, author);
         Applied {

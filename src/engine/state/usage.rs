@@ -55,10 +55,11 @@ impl UserTotals {
     }
 
     fn subtract(&mut self, uid: u32, amount: u64) {
-        match self.of(uid).saturating_sub(amount) {
-            0 => self.0.remove(&uid),
-            rest => self.0.insert(uid, rest),
-        };
+        let Some(total) = self.0.get_mut(&uid) else { return };
+        *total = total.saturating_sub(amount);
+        if *total == 0 {
+            self.0.remove(&uid);
+        }
     }
 }
 

@@ -96,7 +96,7 @@ impl Replica {
                 }
             }
             // Until the term is durable, a restart could make this node follow the old leader.
-            _ if message.term > self.durable_term => {}
+            _ if message.term > self.writes.durable_term => {}
             Body::VoteResponse { campaign, .. } if *campaign != Campaign::PreVote => {
                 return self.with_ages(message);
             }

@@ -227,6 +227,10 @@ impl Replica {
 
     /// Renews the leases of the confirmed keepalives, and responds.
     pub(super) fn renew_confirmed(&mut self, now: Instant) {
+        if self.leases.confirmed.is_empty() {
+            return;
+        }
+
         let applied = self.view().machine.applied_index();
         let ready = self.leases.confirmed.extract_if(.., |&mut (_, index)| index <= applied);
         let ready = ready.flat_map(|(context, _)| self.admission.keepalives_confirmed(context));

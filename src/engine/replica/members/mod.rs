@@ -147,6 +147,10 @@ impl Replica {
     /// Sends the requests of this node's callers to the leader.
     pub(super) fn route_members(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
+        if self.members.pending_changes.is_empty() {
+            return;
+        }
+
         let due = self.members.pending_changes.iter().filter(|(_, ask)| ask.sent.is_none());
         let due: Vec<(u64, MembersAction)> =
             due.map(|(&context, ask)| (context, ask.order.clone())).collect();

@@ -170,7 +170,8 @@ impl Admission {
         if is_restore && machine.staged_bytes(now) / 9 * 8 >= pressure.store_bytes_max {
             return Err(ForwardRefusal::Quota);
         }
-        self.in_flight.check_room(&demand, priority, machine, pressure.store_bytes_max)?;
+        let quota = pressure.store_bytes_max;
+        self.in_flight.check_room(&command.operation, &demand, priority, machine, quota)?;
         if key.is_some_and(|key| !machine.has_room_for(key, priority, now)) {
             return Err(ForwardRefusal::IdempotencyKeys);
         }

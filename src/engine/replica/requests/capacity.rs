@@ -21,8 +21,6 @@ use crate::engine::wire::ForwardRefusal;
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     data_bytes: u64,
-    /// The part of `data_bytes` that replaces larger values.
-    shrinking_bytes: u64,
     coordination_bytes: u64,
     leases: usize,
     /// The queue that gets another entry.
@@ -59,8 +57,8 @@ impl Demand {
                 let queue = QueueName { kind: QueueKind::Election, name: name.clone() };
                 demand.add_entry_value(&queue, value);
             }
-            Operation::Put { key, value, .. } => demand.add_put(key, value, machine),
-            Operation::Txn(txn) => demand.add_txn(txn, machine),
+            Operation::Put { key, value, .. } => demand.add_key(key, value),
+            Operation::Txn(txn) => for_each_put(txn, &mut |key, value| demand.add_key(key, value)),
             // A backup has a quota of its own, and only an administrator can unmanage a service.
             Operation::AbortRestore { .. }
             | Operation::AdoptLeases { .. }
@@ -92,14 +90,6 @@ impl Demand {
         self.data_bytes > 0
     }
 
-    fn add_put(&mut self, key: &[u8], value: &[u8], machine: &StateMachine) {
-        self.add_key(key, value);
-        let bytes = stored_bytes(key, value);
-        if !is_coordination(key, value) && bytes < machine.bytes_of_key(key) {
-            self.shrinking_bytes += bytes;
-        }
-    }
-
     fn add_key(&mut self, key: &[u8], value: &[u8]) {
         let bytes = stored_bytes(key, value);
         if is_coordination(key, value) {
@@ -118,15 +108,32 @@ impl Demand {
         // The lease may not exist yet, and only the length of its id matters.
         self.add_key(&queue_key(queue, LeaseId(u64::MAX), Mode::Exclusive), value);
     }
+}
 
-    fn add_txn(&mut self, txn: &Txn, machine: &StateMachine) {
-        for operation in txn.then.iter().chain(&txn.or_else) {
-            match operation {
-                TxnOperation::Delete(_) | TxnOperation::Get(_) => {}
-                TxnOperation::Put { key, value, .. } => self.add_put(key, value, machine),
-                TxnOperation::Txn(nested) => self.add_txn(nested, machine),
-            }
+fn for_each_put(txn: &Txn, visit: &mut impl FnMut(&[u8], &[u8])) {
+    for operation in txn.then.iter().chain(&txn.or_else) {
+        match operation {
+            TxnOperation::Delete(_) | TxnOperation::Get(_) => {}
+            TxnOperation::Put { key, value, .. } => visit(key, value),
+            TxnOperation::Txn(nested) => for_each_put(nested, visit),
         }
+    }
+}
+
+/// Returns true if all data of the operation replaces larger values. This looks up each key, so it
+/// is asked only of a full store.
+fn only_shrinks(operation: &Operation, machine: &StateMachine) -> bool {
+    let grows = |key: &[u8], value: &[u8]| {
+        !is_coordination(key, value) && stored_bytes(key, value) >= machine.bytes_of_key(key)
+    };
+    match operation {
+        Operation::Put { key, value, .. } => !grows(key, value),
+        Operation::Txn(txn) => {
+            let mut has_growth = false;
+            for_each_put(txn, &mut |key, value| has_growth |= grows(key, value));
+            !has_growth
+        }
+        _ => false,
     }
 }
 
@@ -176,12 +183,13 @@ impl InFlight {
     /// Refuses a request that needs a resource which is used up for its priority.
     pub(super) fn check_room(
         &self,
+        operation: &Operation,
         demand: &Demand,
         priority: Priority,
         machine: &StateMachine,
         quota: u64,
     ) -> Result<(), ForwardRefusal> {
-        if demand.adds_data() && !self.has_room_for_data(demand, machine, quota) {
+        if demand.adds_data() && !self.has_room_for_data(operation, machine, quota) {
             return Err(ForwardRefusal::Quota);
         }
 
@@ -213,10 +221,9 @@ impl InFlight {
     /// Old versions are about to be compacted, and writes in flight may only replace keys. So both
     /// count only against the higher limit, which protects the memory.
     /// That limit also bounds writes that shrink keys, since the keys may change before they apply.
-    fn has_room_for_data(&self, demand: &Demand, machine: &StateMachine, quota: u64) -> bool {
+    fn has_room_for_data(&self, operation: &Operation, machine: &StateMachine, quota: u64) -> bool {
         let excess = (machine.history_bytes() + self.bytes()).saturating_sub(quota);
-        let only_shrinks = demand.shrinking_bytes == demand.data_bytes;
-        (only_shrinks || machine.live_bytes() < quota)
+        (machine.live_bytes() < quota || only_shrinks(operation, machine))
             && excess < limits::OVER_QUOTA_BYTES_MAX as u64
     }
 

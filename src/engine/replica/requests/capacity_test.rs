@@ -35,7 +35,9 @@ fn burst(operation: &Operation, expected: ForwardRefusal) -> [u64; 3] {
     let machine = StateMachine::new(Epoch(1));
     let request = |number| RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(number) };
     let demand = || Demand::of(NodeId(1), operation, &machine);
-    let check = |all: &InFlight, priority| all.check_room(&demand(), priority, &machine, 1 << 20);
+    let check = |all: &InFlight, priority| {
+        all.check_room(operation, &demand(), priority, &machine, 1 << 20)
+    };
 
     let mut in_flight = InFlight::default();
     let mut total = 0;

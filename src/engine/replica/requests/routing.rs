@@ -7,7 +7,7 @@ use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
 use crate::base::{Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits};
 use crate::engine::raft::{Payload, ProposeError, Raft, Role};
-use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER};
+use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
 use crate::engine::replica::log_clock::stamp;
 use crate::engine::replica::retention::Retention;
 use crate::engine::replica::{Action, Now, Replica, RequestError, Ticket};
@@ -21,7 +21,35 @@ use crate::engine::wire::{
 /// loop.
 const FORWARDING_PAUSE: Span = Span::from_millis(20);
 
+/// When requests are sent again.
+#[derive(Debug, Default)]
+pub(crate) struct Retries {
+    /// No request is forwarded before this time, because the receiver said that it does not lead.
+    paused_until: Option<Instant>,
+    /// The next time at which requests without a response are sent again.
+    resend_at: Option<Instant>,
+}
+
+impl Retries {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        earliest(self.paused_until, self.resend_at)
+    }
+}
+
 impl Replica {
+    /// Ends the pause of forwarding, and resends requests without a response, if that is due.
+    pub(crate) fn retry_due(&mut self, now: Instant) {
+        self.retries.paused_until.take_if(|until| *until <= now);
+        if self.retries.resend_at.take_if(|due| *due <= now).is_some() {
+            self.resend(now - self.options.resend_interval);
+        }
+
+        // An idle node needs no timer.
+        if self.retries.resend_at.is_none() && self.callers.len() + self.requests.own() > 0 {
+            self.retries.resend_at = Some(now + self.options.resend_interval);
+        }
+    }
+
     /// Handles a change of leader, term or role since the last call.
     pub(crate) fn notice_leadership(&mut self, now: Instant) {
         let leads = self.raft.role() == Role::Leader;
@@ -39,7 +67,7 @@ impl Replica {
             self.leadership = current;
             self.leases.role_since = now;
             self.format.proposed = 0;
-            self.forwarding_paused_until = None;
+            self.retries.paused_until = None;
             self.published.status = true;
             self.resend_all(now);
             self.transfer.leader_changed(now);
@@ -114,7 +142,9 @@ impl Replica {
                 return;
             }
             self.release_backlog(now.instant);
-            let mut commands = Vec::new();
+
+            // The leader's own requests pass the same checks as forwarded ones.
+            let mut commands = self.requests.take_queued(usize::MAX, now.instant);
             while self.requests.has_queued() {
                 commands.extend(self.requests.take_queued(usize::MAX, now.instant));
             }
@@ -124,7 +154,7 @@ impl Replica {
             return;
         }
         let Some(leader) = self.leadership.leader else { return };
-        if self.forwarding_paused_until.is_some() {
+        if self.retries.paused_until.is_some() {
             return;
         }
         while self.requests.has_queued() {
@@ -258,7 +288,7 @@ impl Replica {
     }
 
     pub(crate) fn pause_forwarding(&mut self, now: Instant) {
-        self.forwarding_paused_until = Some(now + FORWARDING_PAUSE);
+        self.retries.paused_until = Some(now + FORWARDING_PAUSE);
     }
 
     /// Requests one read index for all waiting reads and keepalives. For that, a quorum confirms

@@ -115,9 +115,9 @@ impl Replica {
         // Both indexes are needed. An entry that was durable here may have been replaced by one
         // that is not durable yet, which only the core knows. And where the log begins anew after
         // an install, only the finished write shows what is durable.
-        let durable = self.durable_last.1.min(self.raft.durable());
+        let durable = self.writes.durable_last.1.min(self.raft.durable());
         mutant!(SaveAheadOfLog, let durable = Index(u64::MAX));
-        mutant!(SaveTrustsReplacedEntry, let durable = self.durable_last.1);
+        mutant!(SaveTrustsReplacedEntry, let durable = self.writes.durable_last.1);
         if self.checkpoint.held.is_some()
             && self.checkpoint.saving.is_some_and(|index| index <= durable)
             && let Some(changes) = self.checkpoint.held.take()

@@ -33,8 +33,8 @@ impl Replica {
     pub(crate) fn confirm_snapshots(&mut self, now: Instant) {
         let commit = self.raft.commit();
         let waits = self.leadership.leads && commit < self.raft.last_index();
-        let unchanged = self.commit_waits.filter(|&(_, index)| index == commit);
-        self.commit_waits = waits.then_some(unchanged.unwrap_or((now, commit)));
+        let unchanged = self.sender.commit_waits.filter(|&(_, index)| index == commit);
+        self.sender.commit_waits = waits.then_some(unchanged.unwrap_or((now, commit)));
         for (to, held) in self.sender.take_held() {
             if let Some(held) = self.confirm_snapshot(now, to, held) {
                 self.sender.hold(to, held);
@@ -71,7 +71,8 @@ impl Replica {
         } else {
             None
         };
-        let is_stalled = self.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
+        let is_stalled =
+            self.sender.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
         let is_needed = Feature::NeededSnapshots.is_in(self.format.current)
             && is_stalled
             && self.raft.membership().is_voter(to);

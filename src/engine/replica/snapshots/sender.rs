@@ -54,6 +54,8 @@ pub(crate) struct Sender {
     ids_used: u64,
     /// The next chunk may not be sent before this time. This limits the bytes per second.
     pace: Instant,
+    /// Since when this leader has waited to commit the entry after the given one.
+    pub(super) commit_waits: Option<(Instant, Index)>,
 }
 
 #[derive(Debug)]
@@ -256,6 +258,10 @@ impl Sender {
     /// Returns all steps that are due at `now`, within the limit of bytes per second.
     pub(crate) fn advance(&mut self, bytes_per_second: u64, now: Instant) -> Vec<Step> {
         let mut steps = Vec::new();
+        if self.waiting.is_empty() && self.resting.is_empty() && self.active.is_empty() {
+            return steps;
+        }
+
         let rested = self.resting.iter().filter(|(_, until)| **until <= now);
         for to in rested.map(|(&to, _)| to).collect::<Vec<_>>() {
             self.resting.remove(&to);

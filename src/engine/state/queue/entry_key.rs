@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::base::LeaseId;
+use crate::base::{LeaseId, is_reserved};
 use crate::engine::state::{Mode, QueueKind, QueueName};
 
 /// The end of the key of a shared queue entry.
@@ -47,6 +47,11 @@ fn prefix_with_room(queue: &QueueName) -> Vec<u8> {
 /// Returns the queue, the lease and the mode that a key names. `None` if `queue_key` would write
 /// another key for them. Only locks have shared queue entries.
 pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
+    // Each put asks several times, and nearly always about a key of an application.
+    if !is_reserved(key) {
+        return None;
+    }
+
     let kinds = [QueueKind::Barrier, QueueKind::Election, QueueKind::Lock];
     let kind = kinds.into_iter().find(|kind| key.starts_with(kind_prefix(*kind)))?;
 
