@@ -23,7 +23,8 @@
 
 // docs/architecture.md is the map of the other modules.
 
-#![forbid(unsafe_code)]
+// Only `server/node/heap.rs` has an exception.
+#![deny(unsafe_code)]
 #![warn(missing_docs)]
 #![warn(
     clippy::unwrap_used,

@@ -8,9 +8,8 @@ use clap::{CommandFactory, Parser};
 
 use quorumd::server::daemon;
 
-/// Returns freed memory to the system, while the allocator of glibc keeps most of it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: daemon::Allocator = daemon::Allocator;
 
 /// Cluster coordination as a sidecar: one daemon per host.
 #[derive(Parser)]

@@ -10,4 +10,6 @@ pub(crate) mod systemd;
 #[cfg(feature = "daemon")]
 pub(crate) mod terminal;
 #[cfg(feature = "daemon")]
+pub(crate) mod when_woken;
+#[cfg(feature = "daemon")]
 pub(crate) mod yaml;

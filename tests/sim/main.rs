@@ -60,7 +60,7 @@ use trace::{Keep, Trace};
 /// A run allocates and frees many small objects. With libc's allocator this takes a quarter more
 /// time.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: quorumd::server::daemon::Allocator = quorumd::server::daemon::Allocator;
 
 /// Panics with the name of the invariant if the condition is false.
 #[macro_export]

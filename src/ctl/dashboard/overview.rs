@@ -168,12 +168,7 @@ impl Observations {
     /// Remembers an event whose text contains no value.
     fn record(&mut self, subject: String, text: impl Into<String>, at: Instant) {
         let text = text.into();
-        self.remember(Event {
-            at,
-            subject,
-            text_without_value: text.clone(),
-            text,
-        });
+        self.remember(Event { at, subject, text_without_value: text.clone(), text });
     }
 
     fn remember(&mut self, event: Event) {
@@ -185,14 +180,10 @@ impl Observations {
     pub fn overview(&mut self, responses: Responses, now: Instant) -> Overview {
         let mut overview = status_overview(&responses.status);
         let mut problem = |what: &str, error: Error| {
-            overview
-                .problems
-                .push(format!("the {what} cannot be shown: {error}"));
+            overview.problems.push(format!("the {what} cannot be shown: {error}"));
         };
         let locks = responses.locks.map_err(|error| problem("locks", error));
-        let elections = responses
-            .elections
-            .map_err(|error| problem("elections", error));
+        let elections = responses.elections.map_err(|error| problem("elections", error));
         let leases = responses.leases.map_err(|error| problem("leases", error));
         if let Some(all) = &responses.services {
             overview.services = all.services.iter().map(ServiceRow::of).collect();
@@ -215,10 +206,7 @@ impl Observations {
             let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
             let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
             let row = self.queue(kind, name, leader, &mut holders, clock);
-            overview.queues.push(QueueRow {
-                waiting: election.candidates.len(),
-                ..row
-            });
+            overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);
         let leases = leases.iter().flat_map(|answer| &answer.leases);
@@ -233,10 +221,7 @@ impl Observations {
     pub fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
         let events = self.event_rows(now);
         self.last.unavailable = Some(error.to_string());
-        Overview {
-            events,
-            ..self.last.clone()
-        }
+        Overview { events, ..self.last.clone() }
     }
 
     /// Returns the row of a queue without its `waiting`. Moves its holders from the last responses
@@ -263,9 +248,8 @@ impl Observations {
             });
             holders.insert(place.token, subject);
             let held_for = place.since_ms.map(|since| now_ms.saturating_sub(since));
-            let held_for = held_for
-                .map(|time| age(Duration::from_millis(time)))
-                .unwrap_or_default();
+            let held_for =
+                held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
 
             // The value of a virtual IP's election is the address, which is never hidden.
             let value = place.value.as_deref();
@@ -278,13 +262,7 @@ impl Observations {
                 info_without_value: info(place, public_value),
             });
         }
-        QueueRow {
-            kind,
-            name,
-            slots: 1,
-            holders: rows,
-            waiting: 0,
-        }
+        QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
     }
 
     /// Replaces the holders of the last responses by the current ones. Records the queues that
@@ -308,10 +286,7 @@ impl Observations {
             self.record(format!("node {}", overview.node), "answers again", now);
         }
         for member in &overview.members {
-            let before = last
-                .members
-                .iter()
-                .find(|before| before.name == member.name);
+            let before = last.members.iter().find(|before| before.name == member.name);
             let text = match (before.map(|before| before.connected), member.connected) {
                 (Some(Some(true)), Some(false)) => "connection lost",
                 (Some(Some(false)), Some(true)) => "connected again",
@@ -342,11 +317,8 @@ impl Observations {
 
 /// Returns an overview with everything that the status of the node contains.
 fn status_overview(status: &StatusAnswer) -> Overview {
-    let mut members: Vec<MemberRow> = status
-        .members
-        .iter()
-        .map(|member| member_row(status, member))
-        .collect();
+    let mut members: Vec<MemberRow> =
+        status.members.iter().map(|member| member_row(status, member)).collect();
     members.sort_by_key(|member| member.role == "learner");
     Overview {
         cluster: status.cluster.clone(),
@@ -356,11 +328,7 @@ fn status_overview(status: &StatusAnswer) -> Overview {
         revision: status.revision,
         outdated: (!status.ready).then_some(OUT_OF_DATE),
         members,
-        problems: status
-            .health
-            .iter()
-            .map(|note| note.detail.clone())
-            .collect(),
+        problems: status.health.iter().map(|note| note.detail.clone()).collect(),
         ..Overview::default()
     }
 }
@@ -375,11 +343,7 @@ fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
     };
     // A new leader does not know yet how far an unresponsive member has replicated.
     let matched = member.matched_index.filter(|index| *index > 0);
-    let applied = if is_self {
-        Some(status.applied_index)
-    } else {
-        matched
-    };
+    let applied = if is_self { Some(status.applied_index) } else { matched };
     MemberRow {
         name: member.name.clone(),
         role: match member.role {
@@ -397,9 +361,7 @@ fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
 /// daemon reports `at_risk` from half of the time to live on.
 fn lease_at_risk(lease: &LeaseView) -> Option<LeaseRow> {
     let valid_for = lease.valid_for_ms?;
-    let is_late = lease
-        .remaining_ms
-        .is_none_or(|remaining| remaining <= lease.ttl_ms / 2);
+    let is_late = lease.remaining_ms.is_none_or(|remaining| remaining <= lease.ttl_ms / 2);
     is_late.then(|| LeaseRow {
         lease: lease.lease.to_string(),
         owner: owner(lease.node.as_deref(), lease.pid),
@@ -421,11 +383,7 @@ fn info(place: &Place, value: Option<&[u8]>) -> String {
     let texts = [value.unwrap_or_default(), place.info.as_bytes()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());
     let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
-    shared
-        .into_iter()
-        .chain(texts)
-        .collect::<Vec<_>>()
-        .join(", ")
+    shared.into_iter().chain(texts).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.
@@ -479,9 +437,7 @@ mod tests {
         let leases = json!({"revision": 5, "leases": [
             lease("a", json!(9_000), json!(8_500)), lease("b", json!(4_000), json!(3_500)),
             lease("c", Value::Null, json!(0)), lease("d", Value::Null, Value::Null)]});
-        let forbidden = Error::Invalid {
-            detail: "not allowed".to_owned(),
-        };
+        let forbidden = Error::Invalid { detail: "not allowed".to_owned() };
         Responses {
             status: serde_json::from_value(status).unwrap(),
             locks: Ok(serde_json::from_value(locks).unwrap()),
@@ -506,22 +462,13 @@ mod tests {
             .iter()
             .map(|member| (&*member.name, member.role, member.connected, member.lag))
             .collect();
-        let wanted = [
-            ("n1", "leader", Some(true), None),
-            ("n2", "voter", Some(true), Some(2)),
-        ];
+        let wanted = [("n1", "leader", Some(true), None), ("n2", "voter", Some(true), Some(2))];
         assert_eq!(members, wanted);
         assert_eq!(overview.queues[0].holders[0].owner, "n1, process 4");
-        let late: Vec<_> = overview
-            .leases_at_risk
-            .iter()
-            .map(|lease| (&*lease.lease, &*lease.left))
-            .collect();
+        let late: Vec<_> =
+            overview.leases_at_risk.iter().map(|lease| (&*lease.lease, &*lease.left)).collect();
         assert_eq!(late, [("b", "3s"), ("c", "lost")]);
-        assert_eq!(
-            overview.problems,
-            ["the elections cannot be shown: not allowed"]
-        );
+        assert_eq!(overview.problems, ["the elections cannot be shown: not allowed"]);
         assert!(overview.events.is_empty());
         assert_eq!(overview.queues[0].holders[0].held_for, "1m");
     }

@@ -60,10 +60,7 @@ impl Screen {
         // Ctrl-C and Ctrl-Z arrive as keys. Otherwise Ctrl-Z would leave the terminal like this.
         raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         let (sender, keys) = mpsc::channel(KEYS_MAX);
-        let screen = Self {
-            before: before.clone(),
-            keys,
-        };
+        let screen = Self { before: before.clone(), keys };
         // Release builds abort on a panic, without dropping anything.
         let report = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
@@ -83,10 +80,7 @@ impl Screen {
         let size = tcgetwinsize(io::stdout())?;
         // Serial consoles do not know their size.
         let or_usual = |size: u16, usual| if size == 0 { usual } else { usize::from(size) };
-        let size = Size {
-            rows: or_usual(size.ws_row, 24),
-            columns: or_usual(size.ws_col, 80),
-        };
+        let size = Size { rows: or_usual(size.ws_row, 24), columns: or_usual(size.ws_col, 80) };
         write(&frame(&layout(size), size.rows, size.columns))
     }
 
@@ -153,18 +147,9 @@ mod tests {
 
     #[test]
     fn a_frame_fits_on_the_terminal() {
-        let line = |style, text: &str| Line {
-            style,
-            text: text.to_owned(),
-        };
-        let lines = [
-            line(Style::Heading, "a"),
-            line(Style::Plain, "übrig"),
-            line(Style::Alert, "c"),
-        ];
-        assert_eq!(
-            frame(&lines, 2, 3),
-            "\x1b[H\x1b[1ma\x1b[0m\x1b[K\nübr\x1b[0m\x1b[K\x1b[J"
-        );
+        let line = |style, text: &str| Line { style, text: text.to_owned() };
+        let lines =
+            [line(Style::Heading, "a"), line(Style::Plain, "übrig"), line(Style::Alert, "c")];
+        assert_eq!(frame(&lines, 2, 3), "\x1b[H\x1b[1ma\x1b[0m\x1b[K\nübr\x1b[0m\x1b[K\x1b[J");
     }
 }

@@ -71,9 +71,7 @@ impl Ui {
             key: random_number(),
             overviews: follow(reader, &overview),
         });
-        session
-            .output
-            .print(&serde_json::json!({ "link": &link }), &link)?;
+        session.output.print(&serde_json::json!({ "link": &link }), &link)?;
         print_note("open this link in a browser; it works once, and until you press Ctrl-C here");
         let response = move |request| {
             let server = server.clone();
@@ -131,24 +129,15 @@ impl Server {
         if request.uri().path() == "/" {
             return page();
         }
-        if headers
-            .get("sec-fetch-site")
-            .is_some_and(|site| site != "same-origin")
-        {
-            return refusal(
-                StatusCode::FORBIDDEN,
-                "other web pages may not use this one",
-            );
+        if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
+            return refusal(StatusCode::FORBIDDEN, "other web pages may not use this one");
         }
         if request.uri().path() == "/key" {
             return self.exchange_code(headers);
         }
         // A comparison of numbers takes the same time for every wrong key.
         if bearer(headers) != Some(self.key) {
-            return refusal(
-                StatusCode::FORBIDDEN,
-                "run `quorumctl ui` again for a new link",
-            );
+            return refusal(StatusCode::FORBIDDEN, "run `quorumctl ui` again for a new link");
         }
         match request.uri().path() {
             "/overviews" => self.overviews(),
@@ -191,10 +180,7 @@ impl Server {
     /// takes a connection to every member, and seconds if one is dead.
     async fn members(&self) -> Response<Channel<Bytes>> {
         let (statuses, note): (Vec<StatusAnswer>, _) = match self.client.cluster().await {
-            Ok(all) => (
-                all.members.into_iter().filter_map(|it| it.status).collect(),
-                None,
-            ),
+            Ok(all) => (all.members.into_iter().filter_map(|it| it.status).collect(), None),
             // Only administrators may query the other members.
             Err(error) => {
                 let note = format!("Details of other members cannot be shown: {error}");
@@ -224,10 +210,7 @@ impl Server {
         };
         let last = list.keys.last().filter(|_| list.more);
         let next = last.map(|last| percent_encode(&last.key, NON_ALPHANUMERIC).to_string());
-        let answer = KeysPage {
-            keys: list.keys.iter().map(KeyRow::of).collect(),
-            next,
-        };
+        let answer = KeysPage { keys: list.keys.iter().map(KeyRow::of).collect(), next };
         response(StatusCode::OK, "application/json", json_line(&answer))
     }
 }
@@ -245,10 +228,7 @@ struct MemberDetails {
 
 impl MemberDetails {
     fn of(status: &StatusAnswer) -> Self {
-        let own = status
-            .certificates
-            .iter()
-            .find(|certificate| certificate.own);
+        let own = status.certificates.iter().find(|certificate| certificate.own);
         Self {
             name: status.node.clone(),
             version: status.version.clone(),
@@ -291,11 +271,7 @@ impl KeyRow {
 
 /// Returns the code or key that a request contains.
 fn bearer(headers: &HeaderMap) -> Option<u128> {
-    let value = headers
-        .get(AUTHORIZATION)?
-        .to_str()
-        .ok()?
-        .strip_prefix("Bearer ")?;
+    let value = headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
     u128::from_str_radix(value, 16).ok()
 }
 
@@ -309,12 +285,8 @@ fn page() -> Response<Channel<Bytes>> {
          require-trusted-types-for 'script'"
     );
     let mut response = response(StatusCode::OK, "text/html", PAGE.replace("NONCE", &nonce));
-    let policy = policy
-        .parse()
-        .expect("the policy consists of visible ASCII characters");
-    response
-        .headers_mut()
-        .insert("content-security-policy", policy);
+    let policy = policy.parse().expect("the policy consists of visible ASCII characters");
+    response.headers_mut().insert("content-security-policy", policy);
     response
 }
 

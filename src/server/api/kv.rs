@@ -5,7 +5,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use super::http::answer::{StoreVersion, etag, json, stamp};
+use super::http::answer::{StoreVersion, etag, json, number, stamp};
 use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
@@ -31,6 +31,8 @@ const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revi
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");
 const VERSION: HeaderName = HeaderName::from_static("quorumd-version");
 const LEASE: HeaderName = HeaderName::from_static("quorumd-lease");
+/// The response with a value has more headers than a new map has room for.
+const RECORD_HEADERS_MAX: usize = 8;
 
 /// `GET /v1/kv/{key}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
@@ -72,6 +74,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         fit(&account, record.value.len(), encode).await?
     } else {
         let mut response = Response::new(Body::full(record.value.clone()));
+        response.headers_mut().reserve(RECORD_HEADERS_MAX);
         let media_type = HeaderValue::from_static("application/octet-stream");
         response.headers_mut().insert(CONTENT_TYPE, media_type);
         response
@@ -151,9 +154,9 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
     let headers = response.headers_mut();
     stamp(headers, store_version);
     etag(headers, record.mod_revision);
-    headers.insert(CREATE_REVISION, HeaderValue::from(record.create_revision.get()));
-    headers.insert(MOD_REVISION, HeaderValue::from(record.mod_revision.get()));
-    headers.insert(VERSION, HeaderValue::from(record.version));
+    headers.insert(CREATE_REVISION, number(record.create_revision.get()));
+    headers.insert(MOD_REVISION, number(record.mod_revision.get()));
+    headers.insert(VERSION, number(record.version));
     if let Some(lease) = record.lease {
         let text = HeaderValue::from_maybe_shared(Bytes::from(lease.to_string()));
         headers.insert(LEASE, text.expect("hexadecimal digits are a legal header"));
@@ -165,23 +168,29 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.conditional_params(&["lease"])?;
     reservation::check_key(context, &key)?;
-    let (lease, timeout) = (params.lease("lease")?, params.timeout()?);
+    let lease = params.lease("lease")?;
+    let timeout = params.timeout()?;
     let is_reservation = reservation::name(&key).is_some();
     if is_reservation && lease.is_some() {
         return Err(ApiError::invalid("\"lease\": a reservation cannot be attached to a lease"));
     }
     let condition = params::condition(&request.parts.headers)?;
     let idempotency = request.idempotency()?;
+
+    // The rights are checked before the body is read, so a refused caller takes no memory.
     context.permit(&request.subject, vec![write_key(&key)])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, lease).await?;
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
+
+    // The claims count against the user's quota until the store itself counts the value.
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
     let _claims = context.claim_quotas(&requester, &operation).await?;
     let outcome =
         context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
+
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, create_revision, version } => {
             let created = version == 1;

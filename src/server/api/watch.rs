@@ -25,6 +25,7 @@ use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, 
 use crate::engine::state::{Event, EventKind, Record, RevisionEvents, Selection};
 use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
 use crate::server::node::{Clock, Consistency, Subscription, Topic, Watcher};
+use crate::support::when_woken::when_woken;
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.
@@ -198,7 +199,7 @@ impl Stream {
         let silence = limits::PROGRESS_INTERVAL.as_duration();
         let mut sent_at = Instant::now();
         let context = self.context.clone();
-        let stopped = context.must_end(permit);
+        let stopped = when_woken(context.must_end(permit));
         tokio::pin!(stopped);
 
         loop {

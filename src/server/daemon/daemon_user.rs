@@ -16,7 +16,7 @@ use crate::server::config::Config;
 const PACKAGED_CONFIG: &str = "/etc/quorumd/quorumd.yaml";
 
 /// Continues this process as the `named` user, or else as the one that runs the daemon with the
-/// configuration in `file`. Returns the name of the user if it is another one than before.
+/// configuration in `file`. Returns the name of the user if the user has changed.
 pub(super) fn assume(
     config: &Config,
     file: &Path,

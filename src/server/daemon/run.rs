@@ -28,7 +28,7 @@ use crate::server::api::{self, ReloadRequest, Services};
 use crate::server::config::Config;
 use crate::server::enroll::{self, EnrollOptions};
 use crate::server::host::check_open_files;
-use crate::server::node::{self, Node, NodeStatus, Starting, Topic};
+use crate::server::node::{self, Node, NodeStatus, Starting, Topic, sleep_at_most};
 use crate::server::pki::LiveTls;
 use crate::server::{peer, telemetry};
 use crate::support::systemd::{NotifyState, notify, try_notify};
@@ -319,7 +319,10 @@ async fn report_status(node: &Node) -> Infallible {
             is_reported = try_notify(&[NotifyState::Status(&last_line)]);
         }
         // A link that goes down wakes no follower.
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(5), follower.changed()).await;
+        tokio::select! {
+            () = follower.changed() => {}
+            () = sleep_at_most(Duration::from_secs(5)) => {}
+        }
     }
 }
 

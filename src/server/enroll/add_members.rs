@@ -19,8 +19,10 @@ use super::store::{
 use super::{joins, ownership};
 use crate::base::{NodeId, Revision, Span};
 use crate::engine::raft;
+use crate::engine::watch::{Delivery, Filter, WatchRequest};
 use crate::server::node::{
     Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, Topic, WantedMembers,
+    sleep_at_most,
 };
 use crate::support::os::Backoff;
 
@@ -50,14 +52,35 @@ pub(super) async fn run(node: Node) {
             changes.changed().await;
             continue;
         }
+
+        // Opened before the records are read, so that no new one is missed.
+        let join_records = node.watch(WatchRequest {
+            filter: Filter::Prefix(JOINS.into()),
+            from: None,
+            initial: false,
+            previous: false,
+            resume_after: None,
+            epoch: None,
+        });
+        let is_idle = status.replica.ready && list::<JoinRecord>(&node, JOINS).is_empty();
+
         if status.replica.ready {
-            if last_deletion.is_none_or(|at| at.elapsed() >= DELETE_EXPIRED_INTERVAL) {
+            if is_idle || last_deletion.is_none_or(|at| at.elapsed() >= DELETE_EXPIRED_INTERVAL) {
                 delete_expired(&node).await;
                 last_deletion = Some(Instant::now());
             }
             process_joins(&node, &mut schedule).await;
         }
         sleep(POLL_INTERVAL).await;
+
+        // Most of the time no host is joining, and polling would keep waking the leader.
+        if is_idle && let Ok(mut watcher) = join_records {
+            let change = async { while let Delivery::Synced { .. } = watcher.next(0).await {} };
+            tokio::select! {
+                () = change => {}
+                () = sleep_at_most(DELETE_EXPIRED_INTERVAL) => {}
+            }
+        }
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 
 use super::issuer::Issuer;
 use super::keyring::Keyring;
@@ -20,7 +19,7 @@ use super::{
 use crate::base::Span;
 use crate::engine::replica::Seed;
 use crate::engine::wire::{JoinAnswer, JoinRequest};
-use crate::server::node::{Node, Topic};
+use crate::server::node::{Node, Topic, sleep_at_most};
 use crate::server::peer::JoinRequester;
 use crate::server::pki::GuardedFiles;
 
@@ -311,7 +310,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
         }
         tokio::select! {
             () = follower.changed() => {}
-            () = sleep(ANNOUNCE_EVERY) => {}
+            () = sleep_at_most(ANNOUNCE_EVERY) => {}
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::enrolment::{EnrollOptions, LiveOptions};
 use super::records::decode;
 use crate::engine::replica::Seed;
-use crate::server::node::{Node, NodeStatus, Past, Topic};
+use crate::server::node::{Node, NodeStatus, Past, Topic, sleep_at_most};
 use crate::server::pki::{PkiError, replace_file};
 
 /// Longest time between two comparisons of the file with the members.
@@ -181,7 +181,7 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
         tokio::select! {
             () = members_changed => {}
             Ok(()) = options.changed() => {}
-            () = sleep(CHECK_INTERVAL) => {}
+            () = sleep_at_most(CHECK_INTERVAL) => {}
         }
     }
 }

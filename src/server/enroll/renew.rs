@@ -15,14 +15,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use tokio::task::block_in_place;
-use tokio::time::sleep;
 
 use super::enrolment::LiveOptions;
 use super::keyring::Keyring;
 use super::records::{SIGNERS, SignerRecord};
 use super::store::list;
 use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
-use crate::server::node::{Node, NodeStatus};
+use crate::server::node::{Node, NodeStatus, sleep_at_most};
 use crate::server::pki::{
     CheckedRequest, Credentials, KeyRequest, Pair, PkiError, PreviousCertificates, Renewal,
     read_pem, replace_file, replace_obstacle,
@@ -54,7 +53,7 @@ pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions
         has_failed = matches!(renewal, Renewal::Failed(_));
         node.tls().set_renewal(renewal);
         tokio::select! {
-            () = sleep(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)) => {}
+            () = sleep_at_most(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)) => {}
             Ok(()) = live.changed() => {}
         }
     }

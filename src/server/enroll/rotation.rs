@@ -28,13 +28,13 @@ use super::records::{
 use super::store::{Change, Stored, find, list, wait_until_current};
 use super::{EnrollError, joins, ownership, renew, tokens};
 use crate::base::{Feature, Revision};
-use crate::server::node::{Node, NodeStatus};
+use crate::server::node::{Node, NodeStatus, sleep_at_most};
 use crate::server::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 use crate::support::os::millis_since_1970;
 
 /// Wait between two checks of the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// The same wait while there is no rotation, and this node has reported its certificate.
+/// The same wait while there is no rotation, and this node has nothing to report.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Wait after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -66,9 +66,13 @@ pub(super) async fn follow(
                 sleep(RETRY_DELAY).await;
             }
         }
-        let has_reported = find::<NodeRecord>(&node, &own_key).is_some();
-        let is_idle = has_reported && find::<RotationRecord>(&node, ROTATION).is_none();
-        sleep(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
+
+        // With certificates from elsewhere, the cluster has no CA and there is nothing to report.
+        let has_no_ca =
+            options.borrow().renewed.is_none() && list::<SignerRecord>(&node, SIGNERS).is_empty();
+        let is_reported = has_no_ca || find::<NodeRecord>(&node, &own_key).is_some();
+        let is_idle = is_reported && find::<RotationRecord>(&node, ROTATION).is_none();
+        sleep_at_most(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 

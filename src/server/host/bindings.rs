@@ -6,18 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::fd_store::FdStore;
 use super::process::watch_readable;
 use super::{Process, ProcessIdentity, priority_for_file};
 use crate::base::{LeaseId, Priority, limits};
-use crate::server::node::Node;
+use crate::server::node::{Node, sleep_at_most};
 
 /// The leases of this host that are bound to processes. Clones are cheap and share the same table.
 #[derive(Clone, Debug)]
@@ -276,12 +276,11 @@ async fn watch(bindings: Weak<BindingsInner>) {
         exits.inspect_err(|error| tracing::error!(%error, "cannot watch processes")).ok()
     });
     let Some(exits) = watched else { return };
-    let mut cleanup = interval(CLEANUP_INTERVAL);
-    cleanup.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut cleanup = pin!(sleep_at_most(CLEANUP_INTERVAL));
     loop {
         let ready = tokio::select! {
             ready = exits.readable() => Some(ready),
-            _ = cleanup.tick() => None,
+            () = cleanup.as_mut() => None,
         };
         let Some(shared) = bindings.upgrade() else { return };
         match ready {
@@ -294,7 +293,10 @@ async fn watch(bindings: Weak<BindingsInner>) {
                 tracing::error!(%error, "no longer watching processes: their leases do not end");
                 return;
             }
-            None => shared.cleanup(),
+            None => {
+                shared.cleanup();
+                cleanup.set(sleep_at_most(CLEANUP_INTERVAL));
+            }
         }
     }
 }

@@ -86,6 +86,10 @@ fn decoded(text: &[u8], may_be_cut: bool) -> Option<Bytes> {
 
 /// Decodes percent-encoded text. Returns `None` if a `%` is not followed by two hexadecimal digits.
 pub fn percent_decoded(text: &[u8]) -> Option<Cow<'_, [u8]>> {
+    if !text.contains(&b'%') {
+        return Some(Cow::Borrowed(text));
+    }
+
     let is_escape =
         |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
     let escapes = text.split(|byte| *byte == b'%').skip(1);

@@ -11,6 +11,8 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
+use super::alarm::Alarm;
+use super::error::Ended;
 use super::runner::Runner;
 use super::threads::report_end;
 
@@ -26,12 +28,24 @@ impl ConsensusThread {
     pub(super) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
+        let alarm = {
+            let _context = handle.enter();
+            Alarm::new()?
+        };
+
         let (sender, receiver) = oneshot::channel::<Runner>();
         let body = move || {
             // Fails if the node could not start.
             let Ok(runner) = runtime.block_on(receiver) else { return };
-            let (shared, links) = (Arc::clone(&runner.shared), Arc::clone(&runner.links));
-            report_end("replica", &shared, || runtime.block_on(runner.run()));
+            let shared = Arc::clone(&runner.shared);
+            let links = Arc::clone(&runner.links);
+
+            // A connection can wake a task directly. Waking the future of `block_on` would take
+            // another call of epoll for each message.
+            let task = runtime.spawn(runner.run(alarm));
+            let ended = || runtime.block_on(task).unwrap_or(Err(Ended::Thread("replica")));
+            report_end("replica", &shared, ended);
+
             // The last messages of the replica are still in the queues.
             runtime.block_on(links.shutdown());
         };

@@ -8,16 +8,15 @@
 //! Shrinking `raft.log` gives up that space. So on a nearly full disk the file shrinks only if that
 //! frees enough to allocate the space again.
 
+use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
-use super::heap;
 use super::mailbox::Mailbox;
 use super::runner::Gauges;
 use crate::engine::replica::Event;
@@ -31,7 +30,7 @@ const AMPLE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 const ALLOCATE_RETRY: Duration = Duration::from_secs(60);
 /// Time between two attempts to return unused memory and disk space. `raft.log` keeps twice what it
 /// has needed in this time, so half of the time between two saves keeps it stable under load.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const SHRINK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
 const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -60,85 +59,123 @@ impl Threshold {
     }
 }
 
-/// Reports the free space until the node stops. Below `reserve` bytes, the node as a leader rejects
-/// writes. Below half of `reserve`, and with less than a quarter of the log's spare space left, the
-/// disk counts as full, and the node also rejects entries from other leaders.
-pub(super) async fn run(
+/// The thread that reports the free space. It is no task, because even statvfs(3) can wait for the
+/// disk.
+pub(super) struct DiskMonitor {
     data_dir: PathBuf,
-    reserve: u64,
+    log_path: PathBuf,
     gauges: Gauges,
     mailbox: Mailbox,
-    mut stopped: watch::Receiver<bool>,
-) {
-    let mut low = Threshold { bytes: reserve, reached: false };
-    let mut full = Threshold { bytes: reserve / 2, reached: false };
-    let spare_max = if is_copy_on_write(&data_dir) { 0 } else { SPARE_BYTES_MAX };
-    let (log_path, spare_wanted) = (data_dir.join("raft.log"), spare_max.min(reserve / 4));
-    let (mut allocate_from, mut shrink_from) = (Instant::now(), Instant::now() + SHRINK_INTERVAL);
-    let mut pause = Duration::ZERO;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            // An error means that the last handle and all threads of the node are gone.
-            _ = stopped.wait_for(|&stopped| stopped) => return,
-        }
-        // Even statvfs(3) can wait for the disk, which the callers' tasks on this thread must not.
-        let measured = {
-            let data_dir = data_dir.clone();
-            let gauges = gauges.clone();
-            spawn_blocking(move || measure(&data_dir, &gauges)).await.ok().flatten()
-        };
-        let is_ample = measured.is_some_and(|(bytes, _)| bytes > reserve + AMPLE_BYTES);
-        pause = if is_ample { AMPLE_INTERVAL } else { INTERVAL };
-        let Some((bytes, spare)) = measured else { continue };
-        // An earlier version may have allocated space that cannot be relied on.
-        let spare = if spare_max == 0 { 0 } else { spare };
-        // The spare space is a part of the reserve.
-        let (is_low, tell_low) = low.compare(bytes + spare.min(spare_wanted));
-        if is_low != low.reached {
-            log(is_low, bytes, reserve);
-        }
-        if !tell_low || mailbox.send_event(Event::DiskLow { low: is_low }) {
-            low.reached = is_low;
-        }
-        let needed_to_allocate = reserve / 2 + 2 * spare_wanted;
-        if spare < spare_wanted / 2
-            && bytes >= needed_to_allocate
-            && Instant::now() >= allocate_from
-        {
-            // Without it, the node only stops earlier on a full disk.
-            let path = log_path.clone();
-            let has_grown = spawn_blocking(move || {
-                allocate_ahead(&path, spare_wanted).is_ok() && length_and_spare(&path).1 > spare
-            });
-            if !has_grown.await.unwrap_or(false) {
-                allocate_from = Instant::now() + ALLOCATE_RETRY;
-            }
-        } else if Instant::now() >= shrink_from {
-            shrink_from = Instant::now() + SHRINK_INTERVAL;
-            heap::collect();
-            mailbox.shrink(needed_to_allocate.saturating_sub(bytes + spare));
-        }
-        // Repeated while the disk is full, because the writer reports "not full" after each
-        // successful write.
-        let (is_full, tell_full) =
-            full.compare(if spare > spare_wanted / 4 { u64::MAX } else { bytes });
-        if !tell_full || mailbox.send_event(Event::Disk { full: is_full }) {
-            full.reached = is_full;
-        }
-    }
+    /// The reserve. Below it, the node as a leader rejects writes.
+    low: Threshold,
+    /// Half of the reserve. Below it, and with less than a quarter of the log's spare space left,
+    /// the node also rejects entries from other leaders.
+    full: Threshold,
+    allocate_from: Instant,
+    shrink_from: Instant,
 }
 
-/// Updates the gauges. Returns the free bytes, and those that are preallocated for the log.
-fn measure(data_dir: &Path, gauges: &Gauges) -> Option<(u64, u64)> {
-    let free = free_bytes(data_dir).ok()?;
-    let (log_bytes, spare) = length_and_spare(&data_dir.join("raft.log"));
-    let (state_bytes, _) = length_and_spare(&data_dir.join("state.redb"));
+/// One measurement of the disk.
+#[derive(Clone, Copy)]
+struct Space {
+    free_bytes: u64,
+    /// Bytes that are preallocated for the log.
+    spare_bytes: u64,
+    spare_bytes_wanted: u64,
+}
 
-    gauges.free_bytes.store(free, Ordering::Relaxed);
-    gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
-    gauges.state_bytes.store(state_bytes, Ordering::Relaxed);
-    Some((free, spare))
+impl DiskMonitor {
+    pub(super) fn new(data_dir: PathBuf, reserve: u64, gauges: &Gauges, mailbox: &Mailbox) -> Self {
+        Self {
+            log_path: data_dir.join("raft.log"),
+            data_dir,
+            gauges: gauges.clone(),
+            mailbox: mailbox.clone(),
+            low: Threshold { bytes: reserve, reached: false },
+            full: Threshold { bytes: reserve / 2, reached: false },
+            allocate_from: Instant::now(),
+            shrink_from: Instant::now() + SHRINK_INTERVAL,
+        }
+    }
+
+    /// Runs until the sender of `stopped` is dropped.
+    pub(super) fn run(mut self, stopped: &Receiver<Infallible>) {
+        let can_preallocate = !is_copy_on_write(&self.data_dir);
+        let mut pause = Duration::ZERO;
+        while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            pause = INTERVAL;
+            let Some(mut space) = self.measure() else { continue };
+            if !can_preallocate {
+                // An earlier version may have allocated space that cannot be relied on.
+                space = Space { spare_bytes: 0, spare_bytes_wanted: 0, ..space };
+            }
+
+            self.report_low(space);
+            self.resize_log(space);
+            self.report_full(space);
+            if space.free_bytes > self.low.bytes + AMPLE_BYTES {
+                pause = AMPLE_INTERVAL;
+            }
+        }
+    }
+
+    /// Measures the disk, and updates the gauges.
+    fn measure(&self) -> Option<Space> {
+        let free_bytes = free_bytes(&self.data_dir).ok()?;
+        let (log_bytes, spare_bytes) = length_and_spare(&self.log_path);
+        let (state_bytes, _) = length_and_spare(&self.data_dir.join("state.redb"));
+
+        self.gauges.free_bytes.store(free_bytes, Ordering::Relaxed);
+        self.gauges.raft_bytes.store(log_bytes, Ordering::Relaxed);
+        self.gauges.state_bytes.store(state_bytes, Ordering::Relaxed);
+        let spare_bytes_wanted = SPARE_BYTES_MAX.min(self.low.bytes / 4);
+        Some(Space { free_bytes, spare_bytes, spare_bytes_wanted })
+    }
+
+    fn report_low(&mut self, space: Space) {
+        // The spare space is a part of the reserve.
+        let usable = space.free_bytes + space.spare_bytes.min(space.spare_bytes_wanted);
+        let (is_low, must_report) = self.low.compare(usable);
+        if is_low != self.low.reached {
+            log(is_low, space.free_bytes, self.low.bytes);
+        }
+        if !must_report || self.mailbox.send_event(Event::DiskLow { low: is_low }) {
+            self.low.reached = is_low;
+        }
+    }
+
+    /// Preallocates space for the log, or else has unused space and memory returned, if that is due.
+    fn resize_log(&mut self, space: Space) {
+        let Space { free_bytes, spare_bytes, spare_bytes_wanted } = space;
+        let needed_to_allocate = self.full.bytes + 2 * spare_bytes_wanted;
+        let now = Instant::now();
+
+        if spare_bytes < spare_bytes_wanted / 2
+            && free_bytes >= needed_to_allocate
+            && now >= self.allocate_from
+        {
+            // If this fails, the node only stops earlier on a full disk.
+            let has_grown = allocate_ahead(&self.log_path, spare_bytes_wanted).is_ok()
+                && length_and_spare(&self.log_path).1 > spare_bytes;
+            if !has_grown {
+                self.allocate_from = Instant::now() + ALLOCATE_RETRY;
+            }
+        } else if now >= self.shrink_from {
+            self.shrink_from = now + SHRINK_INTERVAL;
+            self.mailbox.shrink(needed_to_allocate.saturating_sub(free_bytes + spare_bytes));
+        }
+    }
+
+    /// Repeats the report while the disk is full, because the writer reports "not full" after each
+    /// successful write.
+    fn report_full(&mut self, space: Space) {
+        let has_spare = space.spare_bytes > space.spare_bytes_wanted / 4;
+        let (is_full, must_report) =
+            self.full.compare(if has_spare { u64::MAX } else { space.free_bytes });
+        if !must_report || self.mailbox.send_event(Event::Disk { full: is_full }) {
+            self.full.reached = is_full;
+        }
+    }
 }
 
 fn is_copy_on_write(path: &Path) -> bool {

@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use rustix::thread::gettid;
 
+thread_local! {
+    /// Saves a system call for each write.
+    static THREAD_ID: i32 = gettid().as_raw_pid();
+}
+
 /// The id of the thread that is in a call to the store, or zero.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskWait(Arc<AtomicI32>);
@@ -15,7 +20,7 @@ pub(super) struct DiskWait(Arc<AtomicI32>);
 impl DiskWait {
     /// Runs `work`, which must wait for nothing but the disk.
     pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.0.store(gettid().as_raw_pid(), Ordering::Relaxed);
+        self.0.store(THREAD_ID.with(|id| *id), Ordering::Relaxed);
         let result = work();
         self.0.store(0, Ordering::Relaxed);
         result

@@ -99,8 +99,8 @@ impl Node {
         idempotency: Option<IdempotencyKey>,
         timeout: Span,
     ) -> Result<Outcome, RequestError> {
-        let deadline = self.deadline(timeout);
         let start = Clock.instant();
+        let deadline = start + timeout.min(limits::TIMEOUT_MAX);
         let priority = self.priority;
         let event =
             |ticket| Event::Submit { ticket, operation, idempotency, uid, priority, deadline };

@@ -57,7 +57,7 @@ pub enum IntroductionError {
     /// The node sent a response that is invalid here.
     #[error("it did not report its identity: compare the versions of both nodes")]
     Odd,
-    /// The node could not be reached, or is another one than expected.
+    /// The node could not be reached, or is not the expected one.
     #[error("{0}")]
     Peer(PeerError),
     /// The node rejected this one.

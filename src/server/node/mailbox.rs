@@ -1,6 +1,6 @@
 //! The queue of events for the replica thread.
 //!
-//! Senders are the callers' tasks, the disk task, and the writer and saver threads. The queue is
+//! Senders are the callers' tasks, and the disk, writer and saver threads. The queue is
 //! closed when the node has stopped. It holds at most `limits::MAILBOX_EVENTS_MAX` events. When it
 //! is full:
 //!
@@ -134,6 +134,10 @@ impl Mailbox {
 impl Inbox {
     pub(super) fn is_empty(&self) -> bool {
         self.receiver.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.receiver.len()
     }
 
     /// Waits for the next item. Returns `None` if all senders are gone. Nothing is lost if the

@@ -10,7 +10,7 @@
 //! | `writer` thread (`writer.rs`) | `raft.log` | writes, in order | after the replica thread |
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
 //! | address task (`addresses.rs`) | nothing | announcements | with the callers' runtime |
-//! | disk task (`disk.rs`) | nothing | a timer | when the node stops |
+//! | `disk` thread (`disk.rs`) | nothing | a timer | after the replica thread |
 //! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
 //! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
 //!
@@ -24,6 +24,7 @@
 //! (Rebello et al., USENIX ATC 2020).
 
 mod addresses;
+mod alarm;
 mod bootstrap;
 mod clock;
 mod consensus_thread;
@@ -37,6 +38,7 @@ mod error;
 mod failed_disk_test;
 mod handle;
 mod heap;
+mod housekeeping;
 mod introduce;
 mod mailbox;
 #[cfg(test)]
@@ -63,6 +65,8 @@ pub use disk::free_bytes;
 pub use diverged_file::refuse_diverged;
 pub use error::{Ended, StartError};
 pub use handle::{Consistency, Node};
+pub use heap::Allocator;
+pub(crate) use housekeeping::sleep_at_most;
 pub use introduce::{Introduced, IntroductionError};
 pub use start::Options;
 pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};

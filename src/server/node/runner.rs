@@ -2,6 +2,7 @@
 //! carries out its actions in order.
 
 use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
@@ -9,7 +10,9 @@ use std::sync::{Arc, PoisonError};
 
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
 
+use super::alarm::Alarm;
 use super::courier::Responses;
 use super::defragment::Defragmenter;
 use super::disk_wait::DiskWait;
@@ -23,12 +26,15 @@ use super::writer::Write;
 use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
 use crate::base::{Instant, NodeId, Span};
 use crate::engine::raft::{Member, PersistToken};
-use crate::engine::replica::{Action, Event, Replica, ReplicaStatus, SnapshotJob, Ticket, View};
+use crate::engine::replica::{
+    Action, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
+};
 use crate::engine::wire::PeerMessage;
 use crate::server::peer::{Inbound, Links, Target};
 
-/// Maximum number of events between two polls of the replica. Large enough that many requests share
-/// one disk write, and small enough that callers do not wait long for each other.
+/// Maximum number of events from each queue between two polls of the replica. Large enough that
+/// many requests share one disk write, and small enough that callers do not wait long for each
+/// other.
 const BATCH_EVENTS_MAX: usize = 4_096;
 /// Longest time that a stop waits for the last requests. They release the queue entries of the
 /// callers that have just left, which would otherwise block their queues until their leases expire.
@@ -85,75 +91,95 @@ pub(super) struct Runner {
     pub(super) defragmenter: Defragmenter,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
+    /// True since `Mail::Stop`.
+    pub(super) is_stopping: bool,
+    /// The disk thread ends when this is dropped.
+    pub(super) _running: Sender<Infallible>,
+}
+
+/// What has woken the replica thread.
+enum Input {
+    Mail(Mail),
+    Peer(Inbound),
 }
 
 impl Runner {
     /// Runs until the node is stopped, or until a fatal error.
-    pub(super) async fn run(mut self) -> Result<(), Ended> {
+    pub(super) async fn run(mut self, mut alarm: Alarm) -> Result<(), Ended> {
         self.update_contacts();
         self.refresh_status();
-        // One timer for all rounds: tokio would wake this thread once more for each new one.
-        let mut timer = std::pin::pin!(tokio::time::sleep(std::time::Duration::ZERO));
+
         let mut stop_by = None;
+        let mut round_end = Clock.instant();
         loop {
             let deadlines =
                 [self.replica.next_deadline(), self.defragmenter.next_deadline(), stop_by];
-            let deadline = deadlines.into_iter().flatten().min();
-            if let Some(deadline) = deadline {
-                let at =
-                    tokio::time::Instant::now() + deadline.since(Clock.instant()).as_duration();
-                // Most rounds move the deadline, and a round too many costs less than following it.
-                if timer.is_elapsed() || at < timer.deadline() {
-                    timer.as_mut().reset(at);
-                }
+            if let Some(deadline) = deadlines.into_iter().flatten().min() {
+                alarm.set(deadline, round_end);
             }
-            let start;
-            let mut stop = tokio::select! {
+
+            // Without this, the connections would wait for as long as there is mail.
+            if !self.inbox.is_empty() {
+                yield_now().await;
+            }
+            let first = tokio::select! {
+                biased;
+                Some(inbound) = self.inbound.recv() => Some(Input::Peer(inbound)),
                 mail = self.inbox.receive() => match mail {
-                    Some(mail) => {
-                        start = Clock.instant();
-                        self.take(mail)
-                    }
+                    Some(mail) => Some(Input::Mail(mail)),
                     None => return Ok(()),
                 },
-                Some(inbound) = self.inbound.recv() => {
-                    start = Clock.instant();
-                    self.receive(inbound);
-                    false
-                }
-                () = timer.as_mut(), if deadline.is_some() => {
-                    start = Clock.instant();
-                    false
+                () = alarm.ringing() => {
+                    // After a stall, the messages that have arrived meanwhile prevent the timeout.
+                    yield_now().await;
+                    None
                 }
             };
-            for _ in 1..BATCH_EVENTS_MAX {
-                if let Ok(inbound) = self.inbound.try_recv() {
-                    self.receive(inbound);
-                } else if let Some(mail) = self.inbox.try_receive() {
-                    stop |= self.take(mail);
-                } else {
-                    break;
-                }
-            }
+
+            let round_start = self.handle_batch(first);
             let actions = self.replica.poll(Clock.now());
             self.perform_all(actions)?;
-            self.defragment(start);
-            if Clock.instant() >= self.status_due {
+            self.defragment(round_start);
+            if round_start >= self.status_due {
                 self.refresh_status();
             }
-            self.pauses.add(start, Clock.instant());
-            stop_by = stop_by.or(stop.then(|| start + LAST_REQUESTS_WAIT));
-            if stop_by.is_some_and(|end| start >= end || !self.expects_responses()) {
-                let last = Box::new(self.replica.last_write());
-                // Closed only if the writer has failed, which itself ends the process.
-                let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
-                return Ok(());
-            }
-            // Without this, the connections would wait for as long as there are events.
-            if !self.inbox.is_empty() || timer.is_elapsed() {
-                tokio::task::yield_now().await;
+            round_end = Clock.instant();
+            self.pauses.add(round_start, round_end);
+
+            if self.is_stopping {
+                let latest = *stop_by.get_or_insert(round_start + LAST_REQUESTS_WAIT);
+                if round_start >= latest || !self.expects_responses() {
+                    let last = Box::new(self.replica.last_write());
+                    // Closed only if the writer has failed, which itself ends the process.
+                    let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
+                    return Ok(());
+                }
             }
         }
+    }
+
+    /// Gives `first` and the inputs that wait behind it to the replica. Returns their time.
+    fn handle_batch(&mut self, first: Option<Input>) -> Instant {
+        // One reading of the clock serves the whole batch. No event may get a time from before its
+        // arrival, so later mail waits for the next round. The peers' tasks run on this thread, and
+        // can add nothing meanwhile.
+        let waiting_mail = self.inbox.len().min(BATCH_EVENTS_MAX);
+        let now = Clock.now();
+
+        match first {
+            Some(Input::Peer(inbound)) => self.receive(inbound, now),
+            Some(Input::Mail(mail)) => self.take(mail, now),
+            None => {}
+        }
+        for _ in 0..self.inbound.len().min(BATCH_EVENTS_MAX) {
+            let Ok(inbound) = self.inbound.try_recv() else { break };
+            self.receive(inbound, now);
+        }
+        for _ in 0..waiting_mail {
+            let Some(mail) = self.inbox.try_receive() else { break };
+            self.take(mail, now);
+        }
+        now.instant
     }
 
     /// Returns true if requests are pending that the cluster can still complete.
@@ -163,8 +189,7 @@ impl Runner {
     }
 
     /// Handles an event or a message of `peer/`.
-    fn receive(&mut self, inbound: Inbound) {
-        let now = Clock.now();
+    fn receive(&mut self, inbound: Inbound, now: Now) {
         let event = match inbound {
             Inbound::Down { peer, .. } => Event::PeerDown { peer },
             Inbound::Message { from, message: PeerMessage::Addresses { own, voters } } => {
@@ -183,16 +208,16 @@ impl Runner {
         self.replica.handle(now, event);
     }
 
-    /// Handles one item of the mailbox. Returns true if the thread must stop.
-    fn take(&mut self, mail: Mail) -> bool {
+    /// Handles one item of the mailbox.
+    fn take(&mut self, mail: Mail, now: Now) {
         match mail {
             Mail::Request(event, ticket, sender) => {
                 self.waiting.insert(ticket, sender);
-                self.replica.handle(Clock.now(), event);
+                self.replica.handle(now, event);
             }
             Mail::OrderMembers(event, ticket, sender) => {
                 self.waiting_orders.insert(ticket, sender);
-                self.replica.handle(Clock.now(), event);
+                self.replica.handle(now, event);
             }
             Mail::CheckThreads(answer) if self.gauges.disk_wait.is_waiting() => {
                 // The caller may no longer wait.
@@ -208,17 +233,16 @@ impl Runner {
                 // Closed only if the writer has failed, which itself ends the process.
                 let _ = self.writes.send(Write::Shrink { bytes_min: log_bytes_min });
             }
-            Mail::Defragment => self.defragmenter.begin_pass(Clock.instant()),
-            Mail::Stop => return true,
+            Mail::Defragment => self.defragmenter.begin_pass(now.instant),
+            Mail::Stop => self.is_stopping = true,
             Mail::OneWay(event) => {
                 if let Event::Abandon(ticket) = &event {
                     self.waiting.remove(ticket);
                     self.waiting_orders.remove(ticket);
                 }
-                self.replica.handle(Clock.now(), event);
+                self.replica.handle(now, event);
             }
         }
-        false
     }
 
     fn perform_all(&mut self, actions: Vec<Action>) -> Result<(), Ended> {
@@ -275,7 +299,7 @@ impl Runner {
             }
             Action::Snapshot(job) => self.send_to_saver(Work::Snapshot(job)),
             Action::Send { to, message } => {
-                self.round_trips.sent(to, &message, Clock.instant());
+                self.round_trips.sent(to, &message, || Clock.instant());
                 // A message to a node without a link is dropped.
                 self.links.send(to, message);
             }
@@ -307,6 +331,8 @@ impl Runner {
         }
     }
 
+    // `benches/work` leaves this function out by its name.
+    #[inline(never)]
     fn refresh_status(&mut self) {
         self.update_own_address();
         let replica = self.replica.status();

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::consensus_thread::ConsensusThread;
 use super::defragment::Defragmenter;
+use super::disk::DiskMonitor;
 use super::error::Ended;
 use super::handle::NodeInner;
 use super::introduce::Introducer;
@@ -21,7 +22,7 @@ use super::saver::Saver;
 use super::timings::{RoundTrips, Timings};
 use super::wakeups::Wakeups;
 use super::writer::Writer;
-use super::{Clock, Node, Options, courier, disk};
+use super::{Clock, Node, Options, courier, disk, heap, sleep_at_most};
 use crate::base::Priority;
 use crate::engine::replica::{OpenSnapshots, Replica};
 use crate::engine::storage::{Identity, RaftStore, StateStore};
@@ -52,13 +53,16 @@ pub(super) fn spawn(
     let gauges = measure(&options.data_dir);
     let facts = facts(&options);
     let shared = share(&mailbox, (&facts, &gauges), &replica, introducer);
-    tokio::spawn(disk::run(
-        options.data_dir,
-        options.reserve_bytes,
-        gauges.clone(),
-        mailbox.clone(),
-        shared.stopped.subscribe(),
-    ));
+    let (running, stopped) = mpsc::channel();
+    let monitor = DiskMonitor::new(options.data_dir, options.reserve_bytes, &gauges, &mailbox);
+    // A stop does not wait for this thread, which may hang with its disk and has nothing to finish.
+    supervise("disk", &shared, move || {
+        monitor.run(&stopped);
+        Ok(())
+    });
+
+    tokio::spawn(collect_heaps());
+
     let (courier, answers) = unbounded_channel();
     tokio::spawn(courier::run(answers));
     let (writes, write_queue) = mpsc::channel();
@@ -102,9 +106,19 @@ pub(super) fn spawn(
         defragmenter: Defragmenter::new(stores.saved_bytes),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
+        is_stopping: false,
+        _running: running,
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
     Node { shared, priority: Priority::System }
+}
+
+/// Returns the unused memory of the callers' threads, of whichever one runs this task.
+async fn collect_heaps() {
+    loop {
+        sleep_at_most(disk::SHRINK_INTERVAL).await;
+        heap::collect();
+    }
 }
 
 fn facts(options: &Options) -> Facts {

@@ -122,13 +122,13 @@ impl RoundTrips {
         }
     }
 
-    /// Notes a message that is sent to a member.
-    pub(super) fn sent(&mut self, to: NodeId, message: &PeerMessage, now: Instant) {
+    /// Notes a message that is sent to a member. Most messages need no reading of the clock.
+    pub(super) fn sent(&mut self, to: NodeId, message: &PeerMessage, now: impl Fn() -> Instant) {
         if let Some(message) = message.raft()
             && let Body::Heartbeat { .. } = message.body
             && let Some(peer) = self.peers.get_mut(&to)
         {
-            peer.sent.get_or_insert(now);
+            peer.sent.get_or_insert_with(now);
         }
     }
 
@@ -194,11 +194,11 @@ mod tests {
             message(Body::Heartbeat { commit: Index(0), round: 0, all_matched: Index(0) });
         let response = message(Body::HeartbeatResponse { round: 0, last_index: Index(0) });
         let at = |millis| Instant::ZERO + Span::from_millis(millis);
-        trips.sent(NodeId(2), &heartbeat, at(0));
-        trips.sent(NodeId(2), &heartbeat, at(100));
+        trips.sent(NodeId(2), &heartbeat, || at(0));
+        trips.sent(NodeId(2), &heartbeat, || at(100));
         trips.received(NodeId(2), &response, at(150));
         trips.received(NodeId(2), &response, at(160));
-        trips.sent(NodeId(2), &heartbeat, at(200));
+        trips.sent(NodeId(2), &heartbeat, || at(200));
         trips.reconnected(NodeId(2));
         trips.received(NodeId(2), &response, at(900));
         let histogram = timings.peer_round_trip.get_or_create_owned(&[("peer", "n2".to_owned())]);

@@ -18,6 +18,7 @@ use super::outbox::Outbox;
 use super::{Inbound, PeerError, PeerFault};
 use crate::base::NodeId;
 use crate::engine::wire::{LinkDecoder, LinkFrame};
+use crate::support::when_woken::when_woken;
 
 /// A write buffer that has grown beyond this size is freed after use.
 const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
@@ -83,10 +84,12 @@ impl Connection {
         shared: &LinkContext,
     ) -> Result<(), PeerError> {
         let Self { receiving, writer, unsent, flow } = self;
+        let reading = when_woken(receiving.run(flow, &shared.inbound));
+        let writing = when_woken(write(writer, unsent, flow, outbox, shared));
         tokio::select! {
             biased;
-            ended = receiving.run(flow, &shared.inbound) => ended.and(Err(PeerError::Closed)),
-            written = write(writer, unsent, flow, outbox, shared) => Ok(written?),
+            ended = reading => ended.and(Err(PeerError::Closed)),
+            written = writing => Ok(written?),
         }
     }
 
@@ -136,6 +139,7 @@ async fn write(
                 return Ok(());
             }
             tokio::select! {
+                biased;
                 () = outbox.changed() => {}
                 () = flow.changed.notified() => {}
             }

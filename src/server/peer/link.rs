@@ -18,6 +18,7 @@ use super::{Inbound, PeerError, Search, bulk};
 use crate::base::Rng;
 use crate::engine::wire::{HelloRefusal, LinkClass};
 use crate::support::os::Backoff;
+use crate::support::when_woken::when_woken;
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
 /// waiting.
@@ -138,7 +139,7 @@ async fn carry_frames(
     accepted: &mut mpsc::Receiver<Accepted>,
     rng: &mut Rng,
 ) -> Result<(), PeerError> {
-    let sending_bulk = bulk::send(shared, peer);
+    let sending_bulk = when_woken(bulk::send(shared, peer));
     tokio::pin!(sending_bulk);
     loop {
         let Accepted { mut connection, verified, remote } = newest;
@@ -154,13 +155,13 @@ async fn carry_frames(
                     let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
                     return Ok(());
                 }
-                Some(newer) = accepted.recv() => {
+                Some(newer) = when_woken(accepted.recv()) => {
                     // Two daemons may both have been accepted while there was no link.
                     if newer.remote.boot == remote.boot {
                         break newer;
                     }
                 }
-                opened = renewal.open_connection() => {
+                opened = when_woken(renewal.open_connection()) => {
                     let newer = exchange_hello(shared, peer, opened?, accepted);
                     match timeout(RENEWAL_TIMEOUT, newer).await {
                         Ok(Ok(newer)) => break newer,

@@ -1,4 +1,4 @@
-//! Tests that a daemon returns the memory of deleted keys, without a restart or further writes.
+//! Tests that a daemon takes little memory, and returns that of deleted keys without a restart.
 
 use std::fs;
 use std::time::Duration;
@@ -117,4 +117,12 @@ fn keys_are_repacked_after_a_deletion_that_is_replayed_at_startup() {
     wait_within(RETURNED_WITHIN, "the keys are repacked", || {
         cluster.nodes[0].log().contains("repacked the remaining keys").then_some(())
     });
+}
+
+/// Where huge pages are always on, they would double the memory of an idle daemon.
+#[test]
+fn a_daemon_turns_transparent_huge_pages_off() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let status = fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid())).unwrap();
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
 }

@@ -31,8 +31,13 @@ impl StoreVersion {
 
 /// Adds the headers with revision and epoch.
 pub fn stamp(headers: &mut HeaderMap, stamp: StoreVersion) {
-    headers.insert(REVISION, HeaderValue::from(stamp.revision.get()));
-    headers.insert(EPOCH, HeaderValue::from(stamp.epoch.get()));
+    headers.insert(REVISION, number(stamp.revision.get()));
+    headers.insert(EPOCH, number(stamp.epoch.get()));
+}
+
+/// Returns a number as the value of a header, with one allocation. `HeaderValue::from` needs two.
+pub fn number(number: u64) -> HeaderValue {
+    HeaderValue::from_str(itoa::Buffer::new().format(number)).expect("digits are a legal header")
 }
 
 /// Returns a JSON response that reflects the version `store_version`.
@@ -53,7 +58,8 @@ pub fn json<T: Serialize>(
 
 /// Adds the entity tag of a key that `revision` last changed.
 pub fn etag(headers: &mut HeaderMap, revision: Revision) {
-    let tag = HeaderValue::from_maybe_shared(bytes::Bytes::from(format!("\"{revision}\"")));
+    let quoted = ["\"", itoa::Buffer::new().format(revision.get()), "\""].concat();
+    let tag = HeaderValue::try_from(quoted);
     headers.insert(ETAG, tag.expect("digits in quotes are a legal header"));
 }
 

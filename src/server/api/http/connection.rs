@@ -26,7 +26,7 @@ const SILENT_AFTER: Span = Span::from_secs(1);
 /// The current activity of a connection and its start.
 ///
 /// The task of the connection writes these fields, with a few relaxed stores for each request. The
-/// server checks them about once a second. So no request needs a timer.
+/// server checks them every other second. So no request needs a timer.
 #[derive(Debug)]
 pub struct Activity {
     started: Instant,

@@ -3,22 +3,27 @@
 //! The caller claims the reserve, and its rights decide how much it gets. This protects against
 //! accidents of root's applications, and against everything that other users send.
 
+use http::HeaderName;
+
 use super::request::ApiRequest;
 use super::route::{Access, Route};
 use crate::base::{Priority, RESERVE_HEADER};
 use crate::server::api::shared::context::Context;
 use crate::server::host::RequiredRight;
 
+/// Parsed once, because every request looks it up.
+static RESERVE: HeaderName = HeaderName::from_static(RESERVE_HEADER);
+
 /// Returns true if the request has the header that claims the reserve.
 pub fn claims_reserve(request: &ApiRequest) -> bool {
-    request.parts.headers.get(RESERVE_HEADER).is_some_and(|it| it == "true" || it == "half")
+    request.parts.headers.get(&RESERVE).is_some_and(|it| it == "true" || it == "half")
 }
 
 /// Returns the priority of a request.
 pub fn of(context: &Context, request: &ApiRequest, route: &Route) -> Priority {
     if claims_reserve(request) || is_never_for_applications(route) {
         if context.may(&request.subject, RequiredRight::Admin) {
-            let is_half = request.parts.headers.get(RESERVE_HEADER).is_some_and(|it| it == "half");
+            let is_half = request.parts.headers.get(&RESERVE).is_some_and(|it| it == "half");
             return if is_half { Priority::Supervisor } else { Priority::System };
         }
         if context.services.host.access().may_supervise(&request.subject) {

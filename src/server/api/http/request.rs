@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
 
 use super::body::RequestBody;
@@ -64,9 +65,9 @@ impl ApiRequest {
     /// Refuses other parameters than `allowed` and `timeout`, and refuses `If-Match` and
     /// `If-None-Match`: a precondition that the handler does not know must not be ignored.
     pub fn params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
-        for name in ["if-match", "if-none-match"] {
-            if self.parts.headers.contains_key(name) {
-                return Err(ApiError::invalid(format!("this request does not accept {name:?}")));
+        for name in [IF_MATCH, IF_NONE_MATCH] {
+            if self.parts.headers.contains_key(&name) {
+                return Err(ApiError::invalid(format!("this request does not accept \"{name}\"")));
             }
         }
         self.conditional_params(allowed)

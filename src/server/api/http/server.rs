@@ -22,7 +22,6 @@ use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OnceCell, Semaphore, watch};
-use tokio::time::{Instant, MissedTickBehavior};
 
 use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage};
 use super::body::RequestBody;
@@ -39,6 +38,7 @@ use crate::server::api::shared::counters::RequestMetrics;
 use crate::server::api::shared::services::Services;
 use crate::server::api::{etcd, lead};
 use crate::server::host::{Caller, Subject, priority_for_file};
+use crate::server::node::sleep_at_most;
 use crate::support::accept::next_connection;
 
 /// The sockets on which the API accepts connections.
@@ -111,7 +111,7 @@ impl Entrance {
 }
 
 /// Interval at which overdue connections are closed.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest time for responding to a connection that exceeds a limit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of such connections whose request is awaited. Further ones get their response and
@@ -163,6 +163,7 @@ pub async fn serve(
         let accepting = accept(&contexts, &connections, &listeners, loopback, stop);
         tokio::select! {
             () = accepting => {}
+            never = close_overdue(&connections) => match never {},
             never = apply_options(&contexts, options.clone()) => match never {},
             never = behind::attend(context.clone()) => match never {},
             never = lead::hand_over(context) => match never {},
@@ -177,6 +178,13 @@ pub async fn serve(
         connections.wait_until_empty().await;
     }
     Ok(())
+}
+
+async fn close_overdue(connections: &Connections) -> Infallible {
+    loop {
+        sleep_at_most(SWEEP_INTERVAL).await;
+        connections.sweep();
+    }
 }
 
 /// Applies new limits as they arrive. Never returns.
@@ -204,8 +212,6 @@ async fn accept(
         let address = listener.local_addr().ok()?;
         Some((listener, Entrance::Etcd(address)))
     });
-    let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP_INTERVAL, SWEEP_INTERVAL);
-    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tokio::pin!(stop);
     let make_room = |error: &io::Error| {
         tracing::warn!(%error, "cannot accept a connection to the local API");
@@ -218,7 +224,6 @@ async fn accept(
     loop {
         tokio::select! {
             () = &mut stop => return,
-            _ = sweep.tick() => connections.sweep(),
             (socket, _) = next_connection(|| listeners.unix.accept(), make_room) => {
                 accept_unix(contexts, connections, socket);
             }

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::base::{Span, limits};
 use crate::client::messages::{ServiceId, ServiceKind};
@@ -12,7 +11,7 @@ use crate::engine::replica::Handover;
 use crate::engine::state::Operation;
 use crate::server::api::services::applications::{self, CHECK_OBSTACLE_EVERY};
 use crate::server::api::shared::context::Context;
-use crate::server::node::Clock;
+use crate::server::node::{Clock, sleep_at_most};
 
 /// A host without candidates can still get one, from a request that has timed out.
 const IDLE_PAUSE: Span = Span::from_secs(4);
@@ -37,7 +36,7 @@ pub(crate) async fn hand_over(context: Arc<Context>) -> Infallible {
         submissions.join_all().await;
 
         tokio::select! {
-            () = sleep(pause.as_duration()) => {}
+            () = sleep_at_most(pause.as_duration()) => {}
             () = context.candidate_joined.notified(), if pause == IDLE_PAUSE => {}
         }
     }

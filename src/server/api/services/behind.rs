@@ -23,7 +23,7 @@ use crate::server::api::shared::context::Context;
 use crate::server::api::shared::handovers::Handover;
 use crate::server::api::shared::permit::read_queue;
 use crate::server::host::Subject;
-use crate::server::node::{Node, NodeStatus, Topic};
+use crate::server::node::{Node, NodeStatus, Topic, sleep_at_most};
 
 /// Follows the name of the host in the key of its marker.
 const MARKER_SUFFIX: &str = "/behind";
@@ -68,7 +68,10 @@ pub(crate) async fn attend(context: Arc<Context>) -> Infallible {
             let unmark = Operation::Delete { selection, condition: Condition::None };
             let _ = node.submit(unmark, None, limits::TIMEOUT_DEFAULT).await;
         }
-        let _ = timeout(MARK_EVERY, changes.changed()).await;
+        tokio::select! {
+            () = changes.changed() => {}
+            () = sleep_at_most(MARK_EVERY) => {}
+        }
     }
 }
 

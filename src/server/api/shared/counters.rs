@@ -1,6 +1,8 @@
 //! Counts the requests and connections of the local API.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{PoisonError, RwLock};
 
 use http::StatusCode;
 use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
@@ -33,6 +35,9 @@ pub struct RequestMetrics {
     /// The time that requests waited in a queue until they were granted.
     queue_waits: Histograms<[(&'static str, &'static str); 1]>,
     requests: Family<(RouteLabels, StatusLabel), Counter>,
+    /// The members of `durations` and `requests` that were used. A daemon uses few of them, so
+    /// finding one here takes a fraction of the time that hashing the labels does.
+    used: RwLock<BTreeMap<(StatusCode, RouteLabels), (Histogram, Counter)>>,
 }
 
 impl Default for RequestMetrics {
@@ -42,13 +47,14 @@ impl Default for RequestMetrics {
             durations: Family::new_with_constructor(duration_histogram),
             queue_waits: Family::new_with_constructor(|| Histogram::new(QUEUE_BUCKETS)),
             requests: Family::default(),
+            used: RwLock::default(),
         }
     }
 }
 
 /// The route of a request. The labels contain no names from the request, so their number is
 /// limited.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct RouteLabels {
     method: &'static str,
     pattern: &'static str,
@@ -71,8 +77,21 @@ impl RequestMetrics {
         took: Duration,
     ) {
         let labels = RouteLabels { method, pattern };
-        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
-        self.requests.get_or_create(&(labels, [("code", status.as_u16())])).inc();
+        let count = |(durations, requests): &(Histogram, Counter)| {
+            durations.observe(took.as_secs_f64());
+            requests.inc();
+        };
+
+        let used = self.used.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(series) = used.get(&(status, labels)) {
+            return count(series);
+        }
+        drop(used);
+
+        let durations = self.durations.get_or_create_owned(&labels);
+        let requests = self.requests.get_or_create_owned(&(labels, [("code", status.as_u16())]));
+        let mut used = self.used.write().unwrap_or_else(PoisonError::into_inner);
+        count(used.entry((status, labels)).or_insert((durations, requests)));
     }
 
     /// Counts a completed request of an etcd client. `method` is its name in gRPC.
