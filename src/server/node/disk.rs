@@ -144,7 +144,7 @@ impl DiskMonitor {
         }
     }
 
-    /// Preallocates space for the log, or else has unused space and memory returned, if that is due.
+    /// Preallocates space for the log, or else has unused space and memory returned, if due.
     fn resize_log(&mut self, space: Space) {
         let Space { free_bytes, spare_bytes, spare_bytes_wanted } = space;
         let needed_to_allocate = self.full.bytes + 2 * spare_bytes_wanted;
