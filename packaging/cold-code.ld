@@ -4,7 +4,7 @@
 SECTIONS {
     .text.cold : {
         /* The etcd-compatible API. */
-        *(.text.*server*api*etcd* .text.*[0-9T$]h2[0-9.]* .text.*tonic* .text.*prost*)
+        *(.text.*server*api*etcd* .text._ZN2h2* .text.*$h2..* .text.*tonic* .text.*prost*)
         *(.text.*miniz_oxide* .text.*flate2*)
 
         /* Administration. */
