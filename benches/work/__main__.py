@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ from recorded import Counts
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+NEEDS_REAL_TIME = "counting needs real-time priority: run as root, with CAP_SYS_NICE"
 IDLE = "idle"
 ROWS = [*LOADS, IDLE]
 
@@ -26,9 +28,12 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep callgrind's profiles")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--build", action="store_true", help="only build the daemon")
-    mode.add_argument("--check", action="store_true", help="fail if a count has risen by 5 %%")
+    mode.add_argument("--check", action="store_true", help="fail if a count has changed by 5 %%")
     mode.add_argument("--record", action="store_true", help="update recorded.json")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.build and arguments.quorumd:
+        parser.error("--build and --quorumd exclude each other")
+    return arguments
 
 
 def build() -> Path:
@@ -71,30 +76,46 @@ def select(texts: list[str]) -> list[str]:
     return [row for row in ROWS if any(text in row for text in texts)]
 
 
+def obstacle_to_check() -> str | None:
+    if not callgrind.has_real_time():
+        return NEEDS_REAL_TIME
+    return None if recorded.load() else "no counts are recorded for this architecture"
+
+
 def main() -> None:
     arguments = parse_arguments()
     rows = select(arguments.only or ROWS)
+    repeatable_rows = [row for row in rows if row != IDLE]
     if arguments.quorumd and not arguments.quorumd.is_file():
         raise Failure(f"{arguments.quorumd} is not a file")
-    program = arguments.quorumd.resolve() if arguments.quorumd else build()
+    if (arguments.check or arguments.record) and not repeatable_rows:
+        raise Failure("the wake-ups of an idle daemon are neither checked nor recorded")
 
     if arguments.build:
+        print(build())
         return
-    if arguments.check and not recorded.load():
-        print("NOT TESTED: the work per request: no counts are recorded for this architecture")
+    if arguments.check and (obstacle := obstacle_to_check()):
+        print(f"NOT TESTED: the work per request: {obstacle}")
         return
+    if repeatable_rows and not callgrind.has_real_time():
+        raise Failure(NEEDS_REAL_TIME)
 
-    counted = count_repeatable(program, [row for row in rows if row != IDLE], arguments.profiles)
+    program = arguments.quorumd.resolve() if arguments.quorumd else build()
+    counted = count_repeatable(program, repeatable_rows, arguments.profiles)
     if arguments.record:
         recorded.update(counted)
     elif not arguments.check:
         count_switches(program, rows)
-    elif findings := recorded.risen(recorded.load(), counted):
-        advice = "Find the cause with --profiles. If the work is needed, run again with --record."
+    elif findings := recorded.differences(recorded.load(), counted):
+        advice = "Find the cause with --profiles. To accept the change, run again with --record."
         raise Failure("\n".join([*findings, advice]))
 
 
+# Both signals raise KeyboardInterrupt, which stops the daemons and removes their files.
+signal.signal(signal.SIGTERM, signal.default_int_handler)
 try:
     main()
+except KeyboardInterrupt:
+    sys.exit("interrupted")
 except (Failure, OSError, subprocess.CalledProcessError) as error:
     sys.exit(f"error: {error}")

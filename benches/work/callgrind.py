@@ -41,6 +41,12 @@ ALLOCATORS = re.compile(r"mi_(malloc|zalloc|realloc)(_aligned)?\b")
 CLOCKS = re.compile(r"clock_gettime|gettimeofday")
 
 
+def has_real_time() -> bool:
+    """Returns true if this process may use real-time priority."""
+    probe = ["chrt", "--fifo", str(CLIENT_PRIORITY), "true"]
+    return subprocess.run(probe, stderr=subprocess.DEVNULL).returncode == 0
+
+
 def count(program: Path, load: Callable[[Cluster], Passes], keep: Path | None) -> dict[str, float]:
     """Returns the work of all daemons for one operation. Copies their profiles to `keep`."""
     with (
@@ -91,11 +97,7 @@ def _one_processor() -> Iterator[None]:
 
 @contextmanager
 def _real_time(running: Cluster) -> Iterator[None]:
-    try:
-        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(CLIENT_PRIORITY))
-    except PermissionError as error:
-        raise Failure("counting needs real-time priority: run as root, or `ulimit -r 2`") from error
-
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(CLIENT_PRIORITY))
     try:
         for daemon in running.daemons:
             for thread in daemon.threads():

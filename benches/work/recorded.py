@@ -5,7 +5,7 @@ import platform
 from pathlib import Path
 
 FILE = Path(__file__).with_name("recorded.json")
-RISE_MAX = 0.05
+CHANGE_MAX = 0.05
 
 Counts = dict[str, dict[str, float]]
 
@@ -21,14 +21,18 @@ def update(counted: Counts) -> None:
     FILE.write_text(json.dumps(by_architecture, indent=2) + "\n")
 
 
-def risen(recorded: Counts, counted: Counts) -> list[str]:
-    """Describes each count that exceeds its recorded value by more than the limit."""
+def differences(recorded: Counts, counted: Counts) -> list[str]:
+    """Describes each count that has left its recorded value by more than the limit.
+
+    A fall counts too, because a gain that is not recorded could be lost again unnoticed.
+    """
     findings = []
     for row, counts in counted.items():
         for name, value in counts.items():
             before = recorded.get(row, {}).get(name)
             if before is None:
                 findings.append(f"{row}: the {name} are not recorded")
-            elif value > before * (1 + RISE_MAX):
-                findings.append(f"{row}: the {name} rose from {before:,} to {value:,.2f}")
+            elif abs(value - before) > before * CHANGE_MAX:
+                verb = "rose" if value > before else "fell"
+                findings.append(f"{row}: the {name} {verb} from {before:,} to {value:,}")
     return findings

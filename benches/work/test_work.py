@@ -5,7 +5,7 @@ import unittest
 from pathlib import Path
 
 from callgrind import read_profile
-from recorded import risen
+from recorded import differences
 
 PROFILE = """\
 events: Ir sysCount sysTime
@@ -36,11 +36,11 @@ class Work(unittest.TestCase):
             totals = read_profile(Path(file.name))
         self.assertEqual(totals, {"instructions": 180, "allocations": 3, "system calls": 1})
 
-    def test_only_a_rise_of_more_than_five_percent_fails(self) -> None:
+    def test_only_a_change_of_more_than_five_percent_fails(self) -> None:
         recorded = {"put": {"instructions": 1000.0}}
-        for count, findings in [(500, 0), (1049, 0), (1051, 1)]:
-            self.assertEqual(len(risen(recorded, {"put": {"instructions": count}})), findings)
+        for count, findings in [(949, 1), (951, 0), (1049, 0), (1051, 1)]:
+            self.assertEqual(len(differences(recorded, {"put": {"instructions": count}})), findings)
 
     def test_a_count_without_a_record_fails(self) -> None:
-        findings = risen({}, {"put": {"allocations": 1}})
+        findings = differences({}, {"put": {"allocations": 1}})
         self.assertEqual(findings, ["put: the allocations are not recorded"])
