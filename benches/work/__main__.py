@@ -17,6 +17,8 @@ from recorded import Counts
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 NEEDS_REAL_TIME = "counting needs real-time priority: run as root, with CAP_SYS_NICE"
+# How often a timer is set depends on the time, so the system calls vary by a few percent.
+REPEATABLE = ["instructions", "allocations"]
 IDLE = "idle"
 ROWS = [*LOADS, IDLE]
 
@@ -50,7 +52,7 @@ def count_repeatable(program: Path, rows: list[str], profiles: Path | None) -> C
     for row in rows:
         keep = profiles / row.replace(",", "").replace(" ", "-") if profiles else None
         counts = callgrind.count(program, LOADS[row], keep)
-        counted[row] = {name: round(value, 2) for name, value in counts.items()}
+        counted[row] = {name: round(counts[name], 2) for name in REPEATABLE}
         cells = f"{counts['instructions']:,.0f} | {counts['allocations']:.1f}"
         print(f"| {row} | {cells} | {counts['system calls']:.2f} |", flush=True)
     return counted

@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -26,6 +26,10 @@ class Daemon:
         connection = Connection(self.directory / "quorumd.sock")
         self.cleanup.callback(connection.close)
         return connection
+
+    def node_id(self) -> str:
+        with closing(Connection(self.directory / "quorumd.sock")) as connection:
+            return str(connection.call("GET", "/v1/status")["incarnation"])
 
     def role_if_ready(self) -> str | None:
         try:
@@ -99,6 +103,9 @@ def start(
             return all(map(Daemon.role_if_ready, daemons))
 
         wait_until("all daemons are ready", are_ready)
+
+        # The leader sends in the order of the random node ids, which changes who responds first.
+        daemons.sort(key=Daemon.node_id)
 
         def with_role(role: str) -> list[Daemon]:
             return [daemon for daemon in daemons if daemon.role_if_ready() == role]
