@@ -104,6 +104,12 @@ fn gunicorn_workers_elect_a_leader_and_follow_settings() {
     // A reload replaces both workers.
     gunicorn.signal_parent(Signal::HUP);
     wait_until("a new worker leads", || last_token(&gunicorn).filter(|token| *token > standby));
+
+    // gunicorn loses a signal for a worker that has not installed its handlers yet.
+    wait_until("the other new worker is a candidate", || {
+        let election = cluster.nodes[0].get("/v1/elections/billing").json();
+        election["candidates"][0]["token"].as_u64().filter(|token| *token > standby)
+    });
     stop_billing(&cluster, gunicorn);
 }
 
