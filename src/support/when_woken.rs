@@ -1,7 +1,6 @@
 //! Spares a branch of `select!` the polls that were meant for another branch.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -23,13 +22,14 @@ impl Wake for Relay {
     }
 }
 
-/// Runs `future`, but polls it only if its own waker was used. This costs an allocation, so it pays
-/// for a long wait in a busy task.
-pub(crate) async fn when_woken<F: Future>(future: F) -> F::Output {
-    let mut future = pin!(future);
+/// Runs `future`, but polls it only if its own waker was used. This costs two allocations, so it
+/// pays for a long wait in a busy task.
+pub(crate) fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    // An `async fn` would have room for the future twice: as its argument, and pinned.
+    let mut future = Box::pin(future);
     let mut current: Option<(Arc<Relay>, Waker)> = None;
 
-    poll_fn(|context| {
+    poll_fn(move |context| {
         // A future can move to another task.
         current.take_if(|(relay, _)| !relay.task.will_wake(context.waker()));
         let (relay, waker) = current.get_or_insert_with(|| {
@@ -43,7 +43,6 @@ pub(crate) async fn when_woken<F: Future>(future: F) -> F::Output {
         }
         future.as_mut().poll(&mut Context::from_waker(waker))
     })
-    .await
 }
 
 #[cfg(test)]
@@ -55,6 +54,12 @@ mod tests {
     use tokio::task::yield_now;
 
     use super::when_woken;
+
+    #[test]
+    fn a_large_future_takes_its_memory_once() {
+        let large = std::future::ready([0_u8; 10_000]);
+        assert!(size_of_val(&when_woken(large)) < 100);
+    }
 
     #[tokio::test]
     async fn a_branch_is_polled_only_at_first_and_when_it_is_woken() {
