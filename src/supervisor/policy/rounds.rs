@@ -335,7 +335,10 @@ impl Rounds {
             preference.preempts = false;
         }
         self.must_probe = outcome.is_lost || tenure.has_lost_addresses;
-        self.wait = Wait::default();
+
+        // A candidate that has yielded is still wanted, so its next wait survives a daemon outage
+        // from the start. Otherwise a command would exit if the daemon restarts during a pause.
+        self.wait = Wait { has_begun: outcome.has_yielded, ..Wait::default() };
         steps
     }
 
