@@ -163,7 +163,11 @@ fn prometheus_reads_the_examples() {
     let checked = Command::new("promtool").args(["check", "rules"]).arg(&rules).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
-    let (mut cluster, ports) = cluster_with_metrics(&Options::default());
+    // A cluster is healthy only on a fast disk. On one that other programs keep busy, a single
+    // slow fsync rightly fires `QuorumdDiskSlow` for five minutes.
+    let in_memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let options = Options { data: Some(in_memory.path().to_owned()), ..Options::default() };
+    let (mut cluster, ports) = cluster_with_metrics(&options);
     let prometheus = Prometheus::start(&ports);
     let leader = cluster.leader();
     let socket = cluster.nodes[leader].socket.clone();
