@@ -160,6 +160,12 @@ fn open_released_cluster(archive: &[u8]) {
     let mut cluster = Cluster { nodes: nodes.into(), authority, network: None, directory };
     cluster.nodes.iter_mut().for_each(Node::until_ready);
     wait_until("the format rises", || (formats(&cluster) == [FORMAT; 3]).then_some(()));
+    // The files may contain the host lease of a node's last boot, which its next boot revokes.
+    wait_until("the host leases of the last boot have ended", || {
+        let leases = cluster.nodes[0].get("/v1/leases").expect(200).json();
+        leases["leases"].as_array()?.iter().all(|lease| lease["bind"] != "node").then_some(())
+    });
+
     let read = |file: &str| fs::read(cluster.directory.path().join(file)).unwrap();
     let responses: Value = serde_json::from_slice(&read("answers.json")).unwrap();
     let targets = responses.as_object().unwrap().iter().filter(|(name, _)| name.starts_with('/'));
