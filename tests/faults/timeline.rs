@@ -83,7 +83,7 @@ pub fn summary(history: &[Record]) -> String {
         (exclusion::refused_writes(history), resources::long_lives(history).len());
     format!(
         "{operations} operations, {changes} watched changes, {holds} holds, {steps} steps of \
-         {leaders} leaders, {refused} late writes fenced off, {lives} processes old enough to show \
+         {leaders} leaders, {refused} writes with old tokens, {lives} processes old enough to show \
          leaks, {count} faults {faults:?}"
     )
 }

@@ -2,7 +2,8 @@
 //!
 //! One rule covers overlaps and the order of fencing tokens: once a token has been used, no smaller
 //! one is valid or at work. Only work on a frozen host can break the rule, because nothing could
-//! stop it. Its token is then smaller than one that the store has seen, so the store refuses it.
+//! stop it. The test has no store that checks fencing tokens. It only counts the writes that such a
+//! store would refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,7 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
     violations
 }
 
-/// Replays the writes of all work on a store that checks fencing tokens, and counts its refusals.
+/// Counts the writes that a store which checks fencing tokens would refuse.
 pub fn refused_writes(history: &[Record]) -> usize {
     let mut registered = BTreeMap::new();
     let is_refused = |record: &&Record| {
