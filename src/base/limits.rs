@@ -126,12 +126,14 @@ pub const PAST_HOLDS_OF_QUEUE_MAX: usize = 10;
 /// Maximum number of past holders of all locks and elections together, with up to about a kilobyte
 /// each. Must be equal on all replicas.
 pub const PAST_HOLDS_MAX: usize = 10_000;
-/// Maximum number of compacted versions in the trail of a key. Must be equal on all replicas.
+/// Maximum number of versions that a key retains after compaction. Must be equal on all replicas.
 pub const TRAIL_VERSIONS_MAX: usize = 5;
-/// Size in bytes above which a trail counts as large. Must be equal on all replicas.
+/// Size in bytes above which the retained versions of a key count as large. Must be equal on all
+/// replicas.
 pub const TRAIL_LARGE_BYTES: u64 = 64 * 1024;
-/// Maximum memory in bytes for the trails of changed keys. Those of deleted keys and the large ones
-/// each have as much again. Must be equal on all replicas, as must `VERSION_OVERHEAD_BYTES`.
+/// Maximum memory in bytes for the retained versions of changed keys. Those of deleted keys and the
+/// large ones each have as much again. Must be equal on all replicas, as must
+/// `VERSION_OVERHEAD_BYTES`.
 pub const TRAIL_POOL_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Minimum time in milliseconds for which an idempotency key is remembered, measured by the log's
 /// clock. It is ten minutes plus a tenth, because that clock may run up to a tenth too fast.

@@ -144,7 +144,7 @@ impl Client {
             sleep(RESUME_PAUSE).await;
             match self.stream(call).await {
                 Err(error) if error.is_transient() => {}
-                answer => return answer,
+                response => return response,
             }
         }
     }

@@ -14,7 +14,7 @@ impl Client {
     /// daemon stops meanwhile, the end of the backup is missing.
     pub async fn backup(&self, options: &ReadOptions) -> Result<Backup, Error> {
         let call = Call::new(Method::GET, "/v1/backup").read(options);
-        Ok(Backup { answer: self.stream(&call).await? })
+        Ok(Backup { response: self.stream(&call).await? })
     }
 
     /// Replaces all keys that are not attached to a lease by those of a backup. `chunks` sends the
@@ -27,12 +27,12 @@ impl Client {
 
 /// A backup that the daemon sends.
 pub struct Backup {
-    answer: Lines,
+    response: Lines,
 }
 
 impl Backup {
     /// Returns the next bytes, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        self.answer.chunk().await
+        self.response.chunk().await
     }
 }

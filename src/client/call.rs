@@ -30,7 +30,7 @@ const SOCKET_DEFAULT: &str = "/run/quorumd/quorumd.sock";
 /// Time limit of a request, unless the caller sets another one. It is also the daemon's default.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Additional time for a response that the daemon sends just before the time limit.
-const ANSWER_GRACE: Duration = Duration::from_secs(2);
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 /// A client of one daemon. It is cheap to clone, and all clones share their connections.
 #[derive(Clone)]
@@ -304,7 +304,7 @@ impl Client {
 
     /// Sends a request, and retries it if its options allow that. Returns only successful
     /// responses.
-    pub(super) async fn answer(&self, call: &Call) -> Result<RawResponse, Error> {
+    pub(super) async fn response(&self, call: &Call) -> Result<RawResponse, Error> {
         let Some(retry_for) = call.retry_for else { return self.once(call).await };
         assert!(call.has_idempotency_key, "a write without an idempotency key cannot be retried");
         let mut sent = BootInstant::now();
@@ -314,7 +314,7 @@ impl Client {
         loop {
             let error = match self.once(&call.shortened(longest)).await {
                 Err(error) if error.is_transient() => error,
-                answer => return answer,
+                response => return response,
             };
             let pause = retries.failed(&error, sent, BootInstant::now());
             let error = match (error.applied(), perhaps_applied.take()) {
@@ -336,13 +336,13 @@ impl Client {
 
     /// Sends a request like [`Client::answer`], and parses the JSON of the response.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
-        let response = self.answer(call).await?;
+        let response = self.response(call).await?;
         let status = response.head.status.as_u16();
         serde_json::from_slice(&response.body).map_err(|error| Error::unexpected(status, error))
     }
 
     async fn once(&self, call: &Call) -> Result<RawResponse, Error> {
-        let waited = call.timeout + ANSWER_GRACE;
+        let waited = call.timeout + RESPONSE_GRACE;
         let response =
             tokio::time::timeout(waited, self.connections.send_request(call.request(self)?));
         let response = response.await.map_err(|_| Error::TimedOut { waited })??;
@@ -372,7 +372,7 @@ impl Client {
     /// Sends a request whose response is a stream of messages. The time limit applies only to the
     /// response headers.
     pub(super) async fn stream(&self, call: &Call) -> Result<Lines, Error> {
-        let waited = call.timeout + ANSWER_GRACE;
+        let waited = call.timeout + RESPONSE_GRACE;
         let opening = async {
             let call = call.clone().header("accept", "application/x-ndjson");
             let (head, lines) = self.connections.open_stream(call.request(self)?).await?;
@@ -410,7 +410,7 @@ mod tests {
         let daemon = ScriptedDaemon::start(|_| Reply::Drop);
         let call = Call::new(Method::PUT, "/v1/kv/k").write(&WriteOptions::retrying(Duration::MAX));
         let call = Call { repeat_within: Duration::from_secs(1), ..call };
-        let error = Client::new(&daemon.socket).answer(&call).await.err().unwrap();
+        let error = Client::new(&daemon.socket).response(&call).await.err().unwrap();
         assert_eq!((error.applied(), daemon.seen().len()), (Applied::Maybe, 1));
     }
 

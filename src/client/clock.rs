@@ -5,14 +5,14 @@
 
 use std::io;
 use std::ops::{Add, Sub};
-use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::time::{
     ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
     timerfd_create, timerfd_settime,
 };
-use tokio::io::unix::AsyncFd;
+
+use crate::support::os::watch_readable;
 
 /// A point in time, as the time since the host booted, including suspend. Instants of different
 /// hosts or boots cannot be compared.
@@ -87,18 +87,10 @@ impl BootInstant {
         let once = Timespec { tv_sec: 0, tv_nsec: 0 };
         let setting = Itimerspec { it_interval: once, it_value: value };
         timerfd_settime(&timer, TimerfdTimerFlags::ABSTIME, &setting)?;
-        let timer = register(timer)?;
+        let timer = watch_readable(timer)?;
         let _ready = timer.readable().await?;
         Ok(())
     }
-}
-
-/// Registers a descriptor with tokio. tokio deprecates this safe constructor, because a type may
-/// return another descriptor later. An `OwnedFd` keeps the same one until it is dropped, and the
-/// unsafe constructor requires nothing else.
-#[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd keeps its contract")]
-fn register(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    AsyncFd::new(descriptor)
 }
 
 impl Add<Duration> for BootInstant {

@@ -29,7 +29,7 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 const IDLE_FOR_MAX: Duration = Duration::from_secs(60);
 /// Maximum length in bytes of a response that is not a stream. A page of a list has up to 4 MiB of
 /// keys and values, which become longer in JSON, but not this long.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum length in bytes of a line in a stream. The largest are changes with up to 16 MiB of
 /// previous values, which become longer in JSON.
 const LINE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -202,8 +202,8 @@ async fn read_whole(mut body: Incoming, status: u16) -> Result<Bytes, Error> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Broken { detail: error.to_string() })?;
         if let Ok(data) = frame.into_data() {
-            if whole.len() + data.len() > ANSWER_BYTES_MAX {
-                let detail = format!("longer than {ANSWER_BYTES_MAX} bytes");
+            if whole.len() + data.len() > RESPONSE_BYTES_MAX {
+                let detail = format!("longer than {RESPONSE_BYTES_MAX} bytes");
                 return Err(Error::unexpected(status, detail));
             }
             whole.extend_from_slice(&data);

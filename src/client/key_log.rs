@@ -72,17 +72,17 @@ impl Client {
             let Some(former) = self.change_at(key, Some(to)).await? else { return Ok(None) };
             Some(former)
         };
-        let present = if last.value.is_some() { last.revision } else { 0 };
+        let current = if last.value.is_some() { last.revision } else { 0 };
         let write = options.write.clone();
         Ok(Some(match former {
             Some(KeyChange { value: Some(value), lease, revision, .. }) => {
                 let lease = lease.filter(|_| !options.no_lease);
-                let put = PutOptions { condition: PutCondition::Revision(present), lease, write };
+                let put = PutOptions { condition: PutCondition::Revision(current), lease, write };
                 let response = self.put_with(key, value, &put).await?;
                 Undone { revision: response.revision, value_of: Some(revision) }
             }
             _ => {
-                let delete = DeleteOptions { if_revision: Some(present), write };
+                let delete = DeleteOptions { if_revision: Some(current), write };
                 Undone { revision: self.delete_with(key, &delete).await?.revision, value_of: None }
             }
         }))

@@ -84,7 +84,7 @@ impl Client {
             .name(key.as_ref())
             .read(&options.read)
             .query_some("revision", options.revision);
-        let response = match self.answer(&call).await {
+        let response = match self.response(&call).await {
             Ok(response) => response,
             Err(error) if error.code() == Some(Code::KeyNotFound) => return Ok(None),
             Err(error) => return Err(error),

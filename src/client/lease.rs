@@ -56,9 +56,9 @@ impl Client {
     ) -> Result<WithValidity<LeaseAnswer>, Error> {
         let call = Call::new(Method::POST, "/v1/leases").json(request)?.write(options);
         let before = BootInstant::now();
-        let answer: LeaseAnswer = self.json(&call).await?;
-        let valid_until = before.plus_validity(Duration::from_millis(answer.valid_for_ms));
-        Ok(WithValidity { answer, valid_until })
+        let response: LeaseAnswer = self.json(&call).await?;
+        let valid_until = before.plus_validity(Duration::from_millis(response.valid_for_ms));
+        Ok(WithValidity { answer: response, valid_until })
     }
 
     /// Grants a lease that ends when the returned stream is dropped. The first message contains its
@@ -76,10 +76,10 @@ impl Client {
     /// Renews a lease.
     pub async fn keep_alive(&self, lease: HexId) -> Result<WithValidity<KeepaliveAnswer>, Error> {
         let before = BootInstant::now();
-        let answer: KeepaliveAnswer =
+        let response: KeepaliveAnswer =
             self.json(&lease_call(Method::POST, lease, "/keepalive")).await?;
-        let valid_until = before.plus_validity(Duration::from_millis(answer.valid_for_ms));
-        Ok(WithValidity { answer, valid_until })
+        let valid_until = before.plus_validity(Duration::from_millis(response.valid_for_ms));
+        Ok(WithValidity { answer: response, valid_until })
     }
 
     /// Revokes a lease and deletes the keys that are attached to it, in one revision.
@@ -143,11 +143,11 @@ impl Client {
         options: &ReadOptions,
     ) -> Result<WithValidity<LeaseView>, Error> {
         let before = BootInstant::now();
-        let answer: LeaseView =
+        let response: LeaseView =
             self.json(&lease_call(Method::GET, lease, "").read(options)).await?;
         let valid_until =
-            before.plus_validity(Duration::from_millis(answer.valid_for_ms.unwrap_or(0)));
-        Ok(WithValidity { answer, valid_until })
+            before.plus_validity(Duration::from_millis(response.valid_for_ms.unwrap_or(0)));
+        Ok(WithValidity { answer: response, valid_until })
     }
 
     /// Returns all leases, without their keys. Requests as many pages as there are.

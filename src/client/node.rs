@@ -25,7 +25,7 @@ impl Client {
 
     /// Returns the metrics of this node, as text for Prometheus.
     pub async fn metrics(&self) -> Result<String, Error> {
-        let response = self.answer(&Call::new(Method::GET, "/metrics")).await?;
+        let response = self.response(&Call::new(Method::GET, "/metrics")).await?;
         Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
@@ -74,12 +74,12 @@ impl Client {
 
     /// Returns true if the daemon responds.
     pub async fn is_alive(&self) -> bool {
-        self.answer(&Call::new(Method::GET, "/healthz")).await.is_ok()
+        self.response(&Call::new(Method::GET, "/healthz")).await.is_ok()
     }
 
     /// Succeeds if this node knows a leader and has caught up with it. The error gives the reason.
     pub async fn ready(&self) -> Result<(), Error> {
-        self.answer(&Call::new(Method::GET, "/readyz")).await.map(|_| ())
+        self.response(&Call::new(Method::GET, "/readyz")).await.map(|_| ())
     }
 }
 

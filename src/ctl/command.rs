@@ -143,7 +143,7 @@ pub(super) enum Command {
     Doctor(Doctor),
     /// Move all services and jobs off a host until it is undrained
     Drain(Drain),
-    /// Run a command as the leader of an election, or show the current leader
+    /// Run a command as the leader of an election, or show the leader with --list
     Elect(Elect),
     #[command(name = "__exec", hide = true)]
     Exec {

@@ -27,25 +27,25 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// Prints `answer`, or `text`. Flushes the output, because somebody may wait for it.
-    pub(crate) fn print(self, answer: &impl Serialize, text: impl AsRef<str>) -> io::Result<()> {
+    /// Prints `response`, or `text`. Flushes the output, because somebody may wait for it.
+    pub(crate) fn print(self, response: &impl Serialize, text: impl AsRef<str>) -> io::Result<()> {
         match self {
-            Self::Json => print_line(&visible_json(&serde_json::to_string(answer)?)),
+            Self::Json => print_line(&visible_json(&serde_json::to_string(response)?)),
             Self::Text => print_line(text.as_ref()),
-            Self::Yaml => print_line(&yaml::document(answer)?),
+            Self::Yaml => print_line(&yaml::document(response)?),
         }
     }
 
-    /// Prints `answer`, or the pages one below the other. Prints no text without pages.
+    /// Prints `response`, or the pages one below the other. Prints no text without pages.
     pub(crate) fn print_pages(
         self,
-        answer: &impl Serialize,
+        response: &impl Serialize,
         pages: impl Iterator<Item = String>,
     ) -> io::Result<()> {
         let pages: Vec<String> = pages.collect();
         match self {
             Self::Text if pages.is_empty() => Ok(()),
-            _ => self.print(answer, pages.join("\n")),
+            _ => self.print(response, pages.join("\n")),
         }
     }
 }

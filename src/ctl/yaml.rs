@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::support::os::is_invisible;
 
 /// Returns one document. It begins with `---`, so that several can follow each other.
-pub(super) fn document(answer: &impl Serialize) -> serde_json::Result<String> {
-    let value = serde_json::to_value(answer)?;
+pub(super) fn document(response: &impl Serialize) -> serde_json::Result<String> {
+    let value = serde_json::to_value(response)?;
     Ok(format!("---\n{}", block(&value).map_or_else(|| scalar(&value), |lines| lines.join("\n"))))
 }
 

@@ -156,16 +156,16 @@ pub(crate) fn groups_of(user: &User) -> Vec<u32> {
     groups.into_iter().chain([user.gid]).map(Gid::as_raw).collect()
 }
 
-fn verdict(question: &str, request: &AccessCheckRequest, answer: &AccessCheckAnswer) -> String {
-    let AccessSubject { uid, gids, unit, cgroup } = &answer.subject;
+fn verdict(question: &str, request: &AccessCheckRequest, response: &AccessCheckAnswer) -> String {
+    let AccessSubject { uid, gids, unit, cgroup } = &response.subject;
     let listed =
         |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let groups = listed(gids.iter().map(u32::to_string).collect());
     let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
     let who = format!("user {uid} (groups: {groups}{})", place.unwrap_or_default());
-    let about = listed(answer.applies.clone());
-    match &answer.rule {
-        Some(rule) if !answer.allowed => format!(
+    let about = listed(response.applies.clone());
+    match &response.rule {
+        Some(rule) if !response.allowed => format!(
             "no: {who} may not {question}: the rule {rule} allows it, but {}\n\
              rules that apply: {about}",
             obstacle(request)

@@ -66,14 +66,14 @@ async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
     Ok(response)
 }
 
-fn page(answer: &CaAnswer) -> String {
+fn page(response: &CaAnswer) -> String {
     let text = |text: &str| escaped(text.as_bytes());
-    let pin = answer.pin.as_deref().map_or("unknown".to_owned(), text);
-    let signers: Vec<String> = answer.signers.iter().map(|name| text(name)).collect();
+    let pin = response.pin.as_deref().map_or("unknown".to_owned(), text);
+    let signers: Vec<String> = response.signers.iter().map(|name| text(name)).collect();
     let signers = if signers.is_empty() { "no voter".to_owned() } else { signers.join(", ") };
     let mut lines = vec![format!("authority: {pin}"), format!("key held by: {signers}")];
-    let next = answer.next_pin.as_deref().map(text).unwrap_or_default();
-    lines.extend(answer.phase.map(|phase| match phase {
+    let next = response.next_pin.as_deref().map(text).unwrap_or_default();
+    lines.extend(response.phase.map(|phase| match phase {
         CaPhase::Issue => format!("rotation: every member gets a certificate from {next}"),
         CaPhase::Retire => "rotation: every member stops trusting the old CA".to_owned(),
         CaPhase::Trust => format!("rotation: every member starts trusting {next} too"),
@@ -81,7 +81,7 @@ fn page(answer: &CaAnswer) -> String {
     }));
     let heads = ["MEMBER", "SIGNED BY", "EXPIRES IN", "ROTATION"];
     let mut rows = vec![heads.map(str::to_owned).to_vec()];
-    rows.extend(answer.members.iter().map(row));
+    rows.extend(response.members.iter().map(row));
     lines.push(table(&rows));
     lines.join("\n")
 }

@@ -14,8 +14,8 @@ pub(crate) async fn cluster_status(session: &Session) -> Result<u8, Failure> {
 }
 
 fn cluster_page(cluster: &ClusterAnswer) -> String {
-    let answers = cluster.members.iter().filter_map(|member| member.status.as_ref());
-    let newest = answers.map(|status| status.commit_index).max().unwrap_or_default();
+    let responses = cluster.members.iter().filter_map(|member| member.status.as_ref());
+    let newest = responses.map(|status| status.commit_index).max().unwrap_or_default();
     let head = ["NAME", "ROLE", "VERSION", "LAG", "FREE DISK", "CERTIFICATE", "CLOCK", "PROBLEMS"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(cluster.members.iter().map(|member| match &member.status {

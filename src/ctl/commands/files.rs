@@ -25,7 +25,7 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let wrong = |mistakes| Failure::new(USAGE, mistakes);
+        let wrong = |errors| Failure::new(USAGE, errors);
         if self.check {
             for warning in files::check(&self.config).map_err(wrong)?.warnings {
                 print_note(&format!("{warning} (warning)"));

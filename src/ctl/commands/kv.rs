@@ -318,10 +318,10 @@ impl Txn {
     }
 }
 
-fn txn_page(answer: &TxnAnswer) -> String {
-    let branch = if answer.succeeded { "then" } else { "else" };
-    let mut lines = vec![format!("{branch}, revision {}", answer.revision)];
-    for result in &answer.results {
+fn txn_page(response: &TxnAnswer) -> String {
+    let branch = if response.succeeded { "then" } else { "else" };
+    let mut lines = vec![format!("{branch}, revision {}", response.revision)];
+    for result in &response.results {
         match result {
             TxnResult::Delete { deleted } => lines.push(format!("deleted {deleted}")),
             TxnResult::Get { count, keys } => {

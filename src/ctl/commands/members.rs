@@ -290,9 +290,9 @@ fn edited_members(
             &named.how
         }
         MembersCommand::Replace { name, address, how } => {
-            let present = now.members.iter().find(|member| member.name == *name);
-            let present = present.ok_or_else(|| no_member(name))?;
-            let address = address.clone().unwrap_or_else(|| present.address.clone());
+            let current = now.members.iter().find(|member| member.name == *name);
+            let current = current.ok_or_else(|| no_member(name))?;
+            let address = address.clone().unwrap_or_else(|| current.address.clone());
             wanted.get_mut(name).ok_or_else(|| no_member(name))?.1 = Some(address);
             how
         }

@@ -193,7 +193,7 @@ impl Observations {
         }
         let mut holders = BTreeMap::new();
         let clock = (now, responses.status.time_ms);
-        for lock in locks.iter().flat_map(|answer| &answer.locks) {
+        for lock in locks.iter().flat_map(|response| &response.locks) {
             let row = self.queue("lock", &lock.name, &lock.holders, &mut holders, clock);
             overview.queues.push(QueueRow {
                 slots: lock.slots,
@@ -201,7 +201,7 @@ impl Observations {
                 ..row
             });
         }
-        for election in elections.iter().flat_map(|answer| &answer.elections) {
+        for election in elections.iter().flat_map(|response| &response.elections) {
             let leader = election.leader.as_slice();
             let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
             let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
@@ -209,7 +209,7 @@ impl Observations {
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);
-        let leases = leases.iter().flat_map(|answer| &answer.leases);
+        let leases = leases.iter().flat_map(|response| &response.leases);
         overview.leases_at_risk = leases.filter_map(lease_at_risk).collect();
         self.compare_members(&overview, now);
         overview.events = self.event_rows(now);

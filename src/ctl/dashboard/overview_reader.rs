@@ -121,10 +121,10 @@ async fn ask(client: &Client) -> Result<Responses, Error> {
     })
 }
 
-fn unless_unavailable<T>(answer: Result<T, Error>) -> Result<Result<T, Error>, Error> {
-    match answer {
+fn unless_unavailable<T>(response: Result<T, Error>) -> Result<Result<T, Error>, Error> {
+    match response {
         Err(error) if error.is_transient() => Err(error),
-        answer => Ok(answer),
+        response => Ok(response),
     }
 }
 

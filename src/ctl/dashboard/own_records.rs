@@ -12,9 +12,7 @@ use crate::base::{
     SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
 use crate::client::messages::{Drained, Move, Reboot, Reboots};
-
-/// The key in which `supervisor/fence/failed_stop.rs` records the last reset of a host.
-const RESET_KEY: &str = "quorumd-reset";
+use crate::supervisor::fence::failed_stop::RESET_KEY;
 
 /// The records whose key says all that a viewer needs: the prefix, the words before the rest of the
 /// key, and the predicate.

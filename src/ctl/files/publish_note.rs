@@ -85,9 +85,9 @@ impl Note {
         }
     }
 
-    fn remember(&mut self, name: &str, before: Written, present: &str) {
+    fn remember(&mut self, name: &str, before: Written, current: &str) {
         let hashes = [before.hash].into_iter().chain(before.next);
-        for hash in hashes.filter(|hash| !hash.is_empty() && hash != present) {
+        for hash in hashes.filter(|hash| !hash.is_empty() && hash != current) {
             let earlier = self.earlier.entry(name.to_owned()).or_default();
             earlier.revision = earlier.revision.max(before.revision);
             earlier.hashes.retain(|known| *known != hash);

@@ -46,9 +46,9 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
                     running.set(options).await;
                     tracing::info!("configuration reloaded");
                 }
-                Err(mistakes) => tracing::warn!(
+                Err(errors) => tracing::warn!(
                     "configuration not reloaded, still using the previous one: {}",
-                    mistakes.replace('\n', "; ")
+                    errors.replace('\n', "; ")
                 ),
             },
         }

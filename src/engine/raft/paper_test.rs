@@ -352,11 +352,11 @@ fn section_5_4_1_the_vote_goes_to_a_log_that_is_at_least_as_complete() {
             let (last_index, last_term) = (Index(last.0), Term(last.1));
             let request = Body::VoteRequest { campaign, last_index, last_term };
             let (sent, _) = step(&mut raft, 2, 3, request);
-            let Body::VoteResponse { campaign: kind, granted: answer, .. } = sent[0].body else {
+            let Body::VoteResponse { campaign: kind, granted: response, .. } = sent[0].body else {
                 panic!("{sent:?}")
             };
             assert_eq!(
-                (kind, answer),
+                (kind, response),
                 (campaign, granted),
                 "voter's log {log:?}, candidate's last entry {last:?}"
             );

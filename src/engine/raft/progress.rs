@@ -235,7 +235,7 @@ impl PeerProgress {
 
     /// Processes a response to a heartbeat. `last_index` is the member's last entry, equal to the
     /// leader's or not. Returns what has been without a response for too long.
-    pub(super) fn heartbeat_answered(
+    pub(super) fn heartbeat_acknowledged(
         &mut self,
         last_index: Index,
         now: Instant,
@@ -412,11 +412,11 @@ mod tests {
         for arrived in 1..8 {
             let now = at(3 * arrived);
             progress.stop_replicating(now);
-            assert_eq!(progress.heartbeat_answered(Index(arrived), now, &options), None);
+            assert_eq!(progress.heartbeat_acknowledged(Index(arrived), now, &options), None);
             progress.accepted(Index(arrived), Index(0), now);
             assert_eq!(progress.next(), Index(9), "appends are sent again");
         }
-        let overdue = progress.heartbeat_answered(Index(7), at(30), &options);
+        let overdue = progress.heartbeat_acknowledged(Index(7), at(30), &options);
         assert_eq!((overdue, progress.next()), (Some(Overdue::Appends), Index(9)));
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct Rounds {
 struct Round {
     number: u64,
     index: Index,
-    answered: BTreeSet<NodeId>,
+    confirmed_by: BTreeSet<NodeId>,
     reads: BTreeSet<(NodeId, ReadContext)>,
 }
 
@@ -131,9 +131,9 @@ impl Raft {
         let (now, interval) = (self.now, self.options.heartbeat_interval);
         let State::Follower(follower) = &mut self.state else { return };
         let mut overdue = Vec::new();
-        for (context, asked) in &mut follower.reads {
-            if now.since(*asked) >= interval {
-                *asked = now;
+        for (context, requested_at) in &mut follower.reads {
+            if now.since(*requested_at) >= interval {
+                *requested_at = now;
                 overdue.push(*context);
             }
         }
@@ -159,8 +159,8 @@ impl Raft {
         leader.rounds.last_number += 1;
         let number = leader.rounds.last_number;
         let reads = std::mem::take(&mut leader.rounds.waiting);
-        let answered = BTreeSet::from([self.node]);
-        leader.rounds.current = Some(Round { number, index: self.commit, answered, reads });
+        let confirmed_by = BTreeSet::from([self.node]);
+        leader.rounds.current = Some(Round { number, index: self.commit, confirmed_by, reads });
         if self.finish_round() {
             return;
         }
@@ -179,7 +179,7 @@ impl Raft {
         if round.number != number {
             return;
         }
-        round.answered.insert(from);
+        round.confirmed_by.insert(from);
         self.finish_round();
     }
 
@@ -206,7 +206,7 @@ impl Raft {
         let membership = self.configurations.current();
         let Some(round) = leader.rounds.current.take_if(|round| {
             mutant!(ReadWithoutQuorum, return true);
-            quorum::is_quorum(membership, |voter| round.answered.contains(&voter))
+            quorum::is_quorum(membership, |voter| round.confirmed_by.contains(&voter))
         }) else {
             return false;
         };

@@ -58,19 +58,25 @@ impl Raft {
 
     /// Processes an acknowledgement: `from` holds everything up to `matched`, durably.
     pub(super) fn append_accepted(&mut self, from: NodeId, matched: Index) {
-        let (now, last, start) = (self.now, self.log.last_index(), self.log.start_index());
+        let now = self.now;
+        let last = self.log.last_index();
+        let start = self.log.start_index();
         let commit = self.commit;
         let Some(peer_progress) = self.peer_progress(from) else { return };
         peer_progress.last_contact(now);
+
         // A member cannot have received more than this leader's log contains.
         if matched > last || !peer_progress.accepted(matched, start, now) {
             return;
         }
         peer_progress.compare_with(commit);
-        // Otherwise each of hundreds of learners would cause a look at all of them.
+
+        // A dirty leader checks every member for entries to send. With hundreds of learners, that
+        // is too much work for each acknowledgement.
         if peer_progress.needs_append(last, commit) {
             self.set_dirty();
         }
+
         self.advance_commit();
         self.request_campaign(from);
         self.forget_removed();
@@ -79,7 +85,8 @@ impl Raft {
     /// Processes a rejection: the append after `rejection.prev_index` did not fit the log of
     /// `from`.
     pub(super) fn append_rejected(&mut self, from: NodeId, rejection: AppendRejection) {
-        let (now, last) = (self.now, self.log.last_index());
+        let now = self.now;
+        let last = self.log.last_index();
         let AppendRejection { prev_index, hint_index, hint_term, .. } = rejection;
         let hint = self.log.last_possible_agreement(hint_index.min(prev_index), hint_term);
         let Some(peer_progress) = self.peer_progress(from) else { return };
@@ -97,15 +104,20 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(peer_progress) = leader.progress.get_mut(&from) else { return };
         peer_progress.last_contact(now);
-        let overdue = peer_progress.heartbeat_answered(last_index, now, &self.options);
+        let overdue = peer_progress.heartbeat_acknowledged(last_index, now, &self.options);
         let last_sent = peer_progress.next().previous();
-        leader.dirty |= overdue == Some(Overdue::Probe);
+        if overdue == Some(Overdue::Probe) {
+            leader.dirty = true;
+        }
+
         // A member that was silent was not listed as needing a snapshot. The next `Ready` lists it
         // now.
-        leader.dirty |=
-            peer_progress.needs_snapshot(&self.log) && peer_progress.snapshot_index().is_none();
+        if peer_progress.needs_snapshot(&self.log) && peer_progress.snapshot_index().is_none() {
+            leader.dirty = true;
+        }
+
         if overdue == Some(Overdue::Appends) {
-            self.ask_whether_arrived(from, last_sent);
+            self.probe_arrival(from, last_sent);
         }
         self.record_round_response(from, round);
         self.request_campaign(from);
@@ -114,10 +126,11 @@ impl Raft {
     /// Sends an empty append after the entry `prev_index`. It stays behind the appends in flight,
     /// so the member rejects it only if one of them was lost. Repeating the entries instead would
     /// jam a slow link, which would make the next appends late too.
-    fn ask_whether_arrived(&mut self, member: NodeId, prev_index: Index) {
+    fn probe_arrival(&mut self, member: NodeId, prev_index: Index) {
         // Without this entry in the log, the member gets a snapshot.
         let Some(prev_term) = self.log.term_at(prev_index) else { return };
-        let (entries, commit) = (Vec::new(), self.commit);
+        let entries = Vec::new();
+        let commit = self.commit;
         self.send(member, Body::AppendRequest { prev_index, prev_term, entries, commit });
     }
 
@@ -131,18 +144,23 @@ impl Raft {
             self.campaign_soon();
             return;
         }
-        let (now, interval) = (self.now, self.options.heartbeat_interval);
+
+        let now = self.now;
+        let interval = self.options.heartbeat_interval;
         let timeout = self.options.member_timeout();
         let State::Leader(leader) = &mut self.state else { return };
+
         // The next heartbeat follows the schedule and not the time of this call, or delays would
         // add up.
         let scheduled = leader.heartbeat_at + interval;
         leader.heartbeat_at = if scheduled > now { scheduled } else { now + interval };
+
         for peer_progress in leader.progress.values_mut() {
             if !peer_progress.is_active(now, timeout) {
                 peer_progress.stop_replicating(now);
             }
         }
+
         let round = leader.rounds.current_number();
         self.all_matched = self.matched_by_all();
         let nodes = self.heartbeat_receivers();
@@ -157,6 +175,8 @@ impl Raft {
         for node in nodes {
             let commit = self.commit;
             let Some(peer_progress) = self.peer_progress(*node) else { continue };
+
+            // Beyond `matched`, the member may have other entries, which it must not commit.
             let commit = commit.min(peer_progress.matched());
             mutant!(HeartbeatCommitsUnmatched, let commit = self.commit);
             self.send(*node, Body::Heartbeat { commit, round, all_matched });
@@ -188,6 +208,7 @@ impl Raft {
                 leader.progress.get(&voter).map_or(Index(0), PeerProgress::matched)
             }
         });
+
         let own_term = self.log.term_at(quorum_index) == Some(self.term);
         mutant!(CommitOldTermByCounting, let own_term = true);
         if quorum_index <= self.commit || !own_term {
@@ -196,6 +217,7 @@ impl Raft {
         let term_start = leader.term_start;
         mutant!(CommitOldTermByCounting, let term_start = quorum_index);
         assert!(quorum_index >= term_start, "{quorum_index} commits before the term's first entry");
+
         let bytes = self.log.bytes_between(self.commit, quorum_index);
         self.commit_to(quorum_index);
         let State::Leader(leader) = &mut self.state else { return };

@@ -25,7 +25,7 @@ impl Replica {
         // Readers wait for the whole batch, and so never see a part of an entry.
         let shared = self.shared_view();
         let mut view = Self::view_mut(&shared);
-        let mut changed = None;
+        let mut new_membership = None;
         let mut began_to_lead = false;
         for entry in entries {
             self.checkpoint.applied(entry.size_bytes(), now);
@@ -46,7 +46,7 @@ impl Replica {
                 Payload::Membership(membership) => {
                     view.machine
                         .change_members(entry.index, entry.term, |it| membership.contains(it));
-                    changed = Some((entry.index, membership));
+                    new_membership = Some((entry.index, membership));
                 }
             }
             self.note_digest(&view.machine);
@@ -59,12 +59,13 @@ impl Replica {
             self.expire_removed_hosts(now);
             self.published.status = true;
         }
-        if let Some((index, membership)) = changed {
+        if let Some((index, membership)) = new_membership {
             self.members_applied(now, index, &membership);
         }
     }
 
-    /// Returns false if the process must stop.
+    /// Applies one command, and passes its effects on to watchers, leases and the caller. Returns
+    /// false if the process must stop.
     fn apply_command(
         &mut self,
         view: &mut View,
@@ -150,26 +151,35 @@ impl Replica {
         if (request.node, request.boot) != (self.node, self.boot) {
             return;
         }
-        let settled = self.requests.applied(request.sequence);
+
+        // If the entry has applied only a part of a large request, the caller waits for the rest.
+        let finished = self.requests.applied(request.sequence);
         if let Some(rest) = applied.rest.take() {
-            self.requests.submit_rest(settled, rest, command, now);
+            self.requests.submit_rest(finished, rest, command, now);
             return;
         }
+
         let new_lease = new_lease(&command.operation, &applied);
+        let caller_waits = finished.as_ref().is_some_and(|finished| finished.ticket.is_some());
         let is_bound = |id| view.machine.lease(id).is_some_and(|lease| lease.parent.is_some());
-        if let Some(id) = new_lease.filter(|&id| is_bound(id))
-            && settled.as_ref().is_none_or(|settled| settled.ticket.is_none())
+        if let Some(id) = new_lease
+            && is_bound(id)
+            && !caller_waits
         {
             // The caller was told "unknown" or has left, so nobody would ever end this lease. The
             // host's keepalives would keep it alive as long as this daemon runs.
             self.requests.submit_own(Operation::RevokeLeases { leases: vec![id], by: None }, now);
             return;
         }
-        let Some(settled) = settled else { return };
+
+        let Some(finished) = finished else { return };
         if let Operation::AdoptLeases { leases } = &command.operation {
-            self.adopted(view, leases, settled.received);
+            self.promise_adopted_leases(view, leases, finished.received);
         }
-        let received = settled.received;
+
+        // The lease deadline counts from the request and not from now, because the leader may have
+        // started the lease at any time in between.
+        let received = finished.received;
         mutant!(PromiseFromAnswer, let received = now);
         if let Some(id) = new_lease {
             let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
@@ -180,17 +190,16 @@ impl Replica {
             }
             self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), received);
         }
-        if let Some(ticket) = settled.ticket {
-            self.answer(ticket, Ok(applied.outcome));
+
+        if let Some(ticket) = finished.ticket {
+            self.respond(ticket, Ok(applied.outcome));
         }
     }
-}
 
-impl Replica {
     /// Starts promises for leases of earlier boots that this boot has adopted. The entry gave them
     /// their full time to live on every leader's clock. This node requested the entry at `since`,
     /// so the promises count from then, as for a grant.
-    fn adopted(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
+    fn promise_adopted_leases(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
         let own = (self.node, self.boot);
         for lease in leases.iter().filter_map(|&id| view.machine.lease(id)) {
             if lease.bind == Bind::Process && (lease.node, lease.boot) == own {

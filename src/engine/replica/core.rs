@@ -161,7 +161,7 @@ impl Replica {
                 self.callers.add(ticket, deadline);
                 match self.refuses() {
                     None => self.members.queue(ticket, order),
-                    Some(error) => self.members_answer(ticket, Err(error)),
+                    Some(error) => self.respond_to_members_request(ticket, Err(error)),
                 }
             }
             Event::AddressesChanged(changes) => self.change_addresses(at, changes),
@@ -386,7 +386,7 @@ impl Replica {
     }
 
     /// Responds to a caller, unless it has left.
-    pub(super) fn answer(&mut self, ticket: Ticket, result: Result<Outcome, RequestError>) {
+    pub(super) fn respond(&mut self, ticket: Ticket, result: Result<Outcome, RequestError>) {
         if !self.callers.remove(ticket) {
             return;
         }
@@ -403,7 +403,7 @@ impl Replica {
     /// the request may still be applied. Without `error`, the request has timed out.
     pub(super) fn give_up(&mut self, ticket: Ticket, error: Option<RequestError>) {
         if let Some(error) = self.members.give_up(ticket, error) {
-            self.members_answer(ticket, Err(error));
+            self.respond_to_members_request(ticket, Err(error));
             return;
         }
         let error = self.requests.give_up(ticket, error).or(error);
@@ -412,7 +412,7 @@ impl Replica {
             Some(_) => RequestError::Timeout,
             None => RequestError::NoLeader,
         });
-        self.answer(ticket, Err(error));
+        self.respond(ticket, Err(error));
     }
 
     pub(super) fn next_context(&mut self) -> ReadContext {
@@ -436,7 +436,7 @@ impl Replica {
             _ => self.requests.submit(ticket, operation, idempotency, uid, priority, now),
         };
         if let Err(error) = submitted {
-            self.answer(ticket, Err(error));
+            self.respond(ticket, Err(error));
         }
     }
 
@@ -448,7 +448,7 @@ impl Replica {
         self.callers.add(ticket, deadline);
         let refused = self.refuses();
         if let Some(error) = refused {
-            self.answer(ticket, Err(error));
+            self.respond(ticket, Err(error));
         }
         refused.is_none()
     }
@@ -487,12 +487,14 @@ impl Replica {
                 for (sequence, attempt) in requests {
                     if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason)
                     {
-                        self.answer(ticket, Err(error));
+                        self.respond(ticket, Err(error));
                     }
                 }
             }
             PeerMessage::Keepalive(request) => self.receive_keepalive(from, request, now),
-            PeerMessage::KeepaliveAnswer(answer) => self.receive_keepalive_response(now, &answer),
+            PeerMessage::KeepaliveAnswer(response) => {
+                self.receive_keepalive_response(now, &response)
+            }
             PeerMessage::LeaseTime { context, lease } => {
                 self.send_lease_time(now, from, context, lease)
             }
@@ -500,8 +502,8 @@ impl Replica {
                 self.receive_lease_time(context, left)
             }
             PeerMessage::Members(request) => self.receive_change(now, from, &request),
-            PeerMessage::MembersAnswer(answer) => {
-                self.receive_change_reply(answer.context, answer.reply);
+            PeerMessage::MembersAnswer(response) => {
+                self.receive_change_reply(response.context, response.reply);
             }
             // Only the code that dials needs them.
             PeerMessage::Addresses { .. } => {}

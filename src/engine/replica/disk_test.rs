@@ -7,7 +7,7 @@ use crate::engine::state::{Bind, Operation, Outcome};
 
 const TTL: Span = Span::from_secs(3);
 
-fn is_promised(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
+fn has_deadline(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
     cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
 }
 
@@ -38,9 +38,9 @@ fn a_follower_renews_the_leases_that_its_missing_entries_do_not_affect() {
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.submit(leader, Operation::RevokeLeases { leases: vec![revoked], by: Some(0) }, TTL);
     cluster.advance(TTL);
-    assert!(!is_promised(&cluster, full, revoked));
+    assert!(!has_deadline(&cluster, full, revoked));
     cluster.advance(TTL.times(3));
-    assert!(is_promised(&cluster, full, kept));
+    assert!(has_deadline(&cluster, full, kept));
 }
 
 #[test]
@@ -83,14 +83,14 @@ fn a_follower_of_an_older_cluster_renews_nothing_while_it_is_full() {
 
     assert_keepalive_is_refused(&mut cluster, full, unbound);
     cluster.advance(TTL);
-    assert!(!is_promised(&cluster, full, bound));
+    assert!(!has_deadline(&cluster, full, bound));
     assert!(cluster.replicas[&leader].view().machine.lease(bound).is_none());
 
     cluster.event(full, Event::Disk { full: false });
     cluster.advance(Span::from_secs(1));
     let next = cluster.grant(full, TTL, Bind::Connection);
     cluster.advance(TTL.times(3));
-    assert!(is_promised(&cluster, full, next));
+    assert!(has_deadline(&cluster, full, next));
 }
 
 /// Nobody else could take their locks, so that stopping the holders would gain nothing.
@@ -104,7 +104,7 @@ fn holders_go_on_while_full_disks_let_nothing_commit() {
     }
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.advance(TTL.times(3));
-    assert!(is_promised(&cluster, full, bound));
+    assert!(has_deadline(&cluster, full, bound));
 }
 
 /// The leader repeats a large append only after the time that a slow link needs for it.
@@ -179,7 +179,7 @@ fn a_renewal_that_the_host_cannot_use_does_not_prolong_a_lost_lease() {
     assert!(cluster.replicas[&leader].view().machine.lease(waiter).is_some());
 
     cluster.advance(Span::from_secs(1));
-    assert!(!is_promised(&cluster, full, waiter));
+    assert!(!has_deadline(&cluster, full, waiter));
     assert!(cluster.replicas[&leader].view().machine.lease(waiter).is_none());
 }
 

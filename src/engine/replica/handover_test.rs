@@ -23,8 +23,8 @@ fn write_everywhere(cluster: &mut Cluster, key: &str) -> Vec<(NodeId, Ticket)> {
 
 fn assert_written(cluster: &Cluster, writes: &[(NodeId, Ticket)]) {
     for &(node, ticket) in writes {
-        let answer = cluster.answer(node, ticket);
-        assert!(matches!(answer, Some(Ok(_))), "{node}: {answer:?}");
+        let response = cluster.answer(node, ticket);
+        assert!(matches!(response, Some(Ok(_))), "{node}: {response:?}");
     }
 }
 

@@ -13,7 +13,8 @@ use crate::engine::raft::{Entry, HardState, LogStart, Message, PersistToken, Rea
 use crate::engine::storage::{Cut, LogBatch};
 use crate::engine::wire::PeerMessage;
 
-/// The writes to `raft.log` that the owner was given, and how far they are durable.
+/// The writes to `raft.log` that the owner was given, and how far they are durable. The owner is
+/// the code that polls the replica and carries out its actions.
 #[derive(Debug)]
 pub(super) struct LogWrites {
     unwritten: VecDeque<Unwritten>,
@@ -101,6 +102,7 @@ impl Replica {
         for context in ready.reads_aborted {
             self.reads.aborted(context);
             self.lag.read_aborted(context);
+            // Despite its name, this call only discards the keepalives: no lease is renewed.
             self.admission.keepalives_confirmed(context);
         }
     }
@@ -134,7 +136,8 @@ impl Replica {
         if let Some(last) = entries.last() {
             writes.written_last = (last.term, last.index);
         }
-        let durable = (writes.written_term, writes.written_last.0, writes.written_last.1);
+        let (last_term, last_index) = writes.written_last;
+        let durable = (writes.written_term, last_term, last_index);
 
         let begin = start.map(|LogStart { index, term, membership }| {
             Box::new(Cut { index, term, membership: Some(membership) })
@@ -186,29 +189,34 @@ impl Replica {
     /// Handles the report that the write with this token, and all writes before it, are durable.
     pub(super) fn written(&mut self, now: Instant, token: PersistToken) {
         for unwritten in &mut self.writes.unwritten {
-            unwritten.written |= unwritten.token <= token;
+            if unwritten.token <= token {
+                unwritten.written = true;
+            }
         }
         self.handle_finished_writes(now);
     }
 
     /// Sends the messages that waited for finished writes, strictly in order.
     fn handle_finished_writes(&mut self, now: Instant) {
-        let mut last = None;
+        let mut last_token = None;
         while self.writes.unwritten.front().is_some_and(|front| front.written) {
             let Some(front) = self.writes.unwritten.pop_front() else { break };
             if let Some(durable) = front.durable {
+                let (term, last_term, last_index) = durable;
                 if !front.is_outdated {
-                    self.writes.durable_last = (durable.1, durable.2);
+                    self.writes.durable_last = (last_term, last_index);
                 }
-                self.writes.durable_term = durable.0;
+                self.writes.durable_term = term;
                 self.known_peers().set_durable(durable);
             }
             for message in front.messages {
                 self.send(message.to, PeerMessage::Raft(message));
             }
-            last = Some(front.token);
+            last_token = Some(front.token);
         }
-        if let Some(token) = last {
+
+        // Only from now on does a leader count its own copy of these entries towards a quorum.
+        if let Some(token) = last_token {
             self.raft.persisted(now, token);
         }
     }

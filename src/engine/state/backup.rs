@@ -170,7 +170,7 @@ impl StateMachine {
         self.unsaved.discard(former, std::mem::take(&mut self.changed));
         self.unsaved.add_versions(kept);
         // The history that would lead from the retained versions to the current values is gone.
-        self.trails.clear(&mut self.unsaved);
+        self.retained.clear(&mut self.unsaved);
         self.jump_to(revision, effects);
         self.enter_epoch(epoch);
         Outcome::Done { revision }

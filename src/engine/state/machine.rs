@@ -1,7 +1,7 @@
 //! Applies entries: defines the order of their effects, and keeps the counters of the whole state.
 //!
-//! The operations are in the files of their subjects: `keys.rs`, `txn.rs`, `lease.rs`, `queue.rs`,
-//! `compact.rs`, `backup.rs` and `epoch.rs`. `dedupe.rs` finds requests that were applied before.
+//! The operations are in the files of their subjects: `keys/`, `lease.rs`, `queue/`, `backup.rs`
+//! and `epoch.rs`. `dedupe.rs` finds requests that were applied before.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::digest::{Counters, Digest};
 use super::idempotency::Idempotency;
 use super::keys::Keys;
 use super::keys::query::RevisionTimes;
-use super::keys::trail::Trails;
+use super::keys::retained::RetainedVersions;
 use super::lease::Leases;
 use super::queue::Queue;
 use super::queue::history::{EndCause, EndReason, Holds};
@@ -48,7 +48,7 @@ pub struct StateMachine {
     pub(super) leases_created: u64,
     pub(super) wall: WallMillis,
     pub(super) keys: Keys,
-    pub(super) trails: Trails,
+    pub(super) retained: RetainedVersions,
     /// The changes of each retained revision, shared with the watchers' history. The first element
     /// belongs to the revision after `max(compact_revision, 1)`.
     pub(super) changed: VecDeque<Arc<RevisionEvents>>,
@@ -117,7 +117,7 @@ impl StateMachine {
             leases_created: 0,
             wall: WallMillis(0),
             keys: Keys::default(),
-            trails: Trails::default(),
+            retained: RetainedVersions::default(),
             changed: VecDeque::new(),
             leases: Leases::default(),
             queues: BTreeMap::new(),
@@ -145,6 +145,7 @@ impl StateMachine {
         stamp: impl Into<Stamp>,
         command: &Command,
     ) -> Applied {
+        // `skip` only advances the applied index and term, which every entry does.
         self.skip(index, term);
         let Stamp { log, wall } = stamp.into();
         mutant!(HoldTimedByLogClock, let wall = None);
@@ -158,10 +159,7 @@ impl StateMachine {
         let mut effects =
             Effects { wall, author, cause: EndCause::of(command), ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
-            Some(outcome) => {
-                assert!(effects.events.is_empty(), "a request that was not executed changed a key");
-                outcome
-            }
+            Some(outcome) => outcome,
             None => {
                 let outcome = self.execute(command, &mut effects);
                 // Only the last part of a request is remembered, so that a retry continues an
@@ -259,7 +257,8 @@ impl StateMachine {
             Operation::RaiseFormat { term, format } => {
                 if *term == self.applied_term && *format > self.format {
                     // The last change of the members may no longer be in any log.
-                    (self.format, self.members_index) = (*format, self.applied_index);
+                    self.members_index = self.applied_index;
+                    self.format = *format;
                 }
                 Outcome::Done { revision: self.revision }
             }
@@ -286,6 +285,7 @@ impl StateMachine {
         if events.is_empty() {
             return None;
         }
+
         events.sort_by(|a, b| a.record.key.cmp(&b.record.key));
         let revision = self.revision.next();
         for pair in events.windows(2) {
@@ -294,6 +294,7 @@ impl StateMachine {
                 "one key changed twice in revision {revision}"
             );
         }
+
         self.revision = revision;
         self.revision_times.add_sample(self.wall, revision);
         let events = Arc::new(RevisionEvents { revision, events });
@@ -367,7 +368,7 @@ impl StateMachine {
     /// Costs nothing, because the digest is kept up to date.
     pub fn digest(&self) -> u64 {
         let staged = self.staged.as_ref().map(Staged::digest).unwrap_or_default();
-        self.digest.and(self.keys.digest).and(self.trails.digest).and(staged).fold(Counters {
+        self.digest.and(self.keys.digest).and(self.retained.digest).and(staged).fold(Counters {
             revision: self.revision,
             compact_revision: self.compact_revision,
             leases_created: self.leases_created,

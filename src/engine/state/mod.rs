@@ -12,7 +12,7 @@
 //! Every entry that changes keys makes exactly one new revision; other entries make none. A key
 //! keeps its versions until the history is compacted. Reads of past revisions, reads in
 //! transactions and the events of retained revisions all use these versions. Each version names its
-//! author, and the last few outlive their compaction (`trail.rs`).
+//! author, and the last few outlive their compaction (`retained.rs`).
 //!
 //! Only two functions in `keys/mod.rs` change a single key. They also update everything that
 //! depends on the key: the key set of its lease, its queue entry, the digest and the event. The
@@ -91,7 +91,7 @@ pub use invariants::check;
 pub use keys::author::{Author, Cause};
 pub use keys::coordination::is_coordination;
 pub use keys::query::{Page, PageReader, QueryError, RangeContent, RangeQuery};
-pub use keys::trail::KeyChange;
+pub use keys::retained::KeyChange;
 pub use machine::StateMachine;
 pub use outcome::{Limit, Outcome, Refusal, TxnResult};
 pub use queue::QueuePosition;

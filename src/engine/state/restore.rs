@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
 use super::digest::row_hash;
-use super::keys::trail::leaves_trail;
+use super::keys::retained::retains_versions;
 use super::keys::{Content, Version};
 use super::queue::{Queue, place_of};
 use super::{
@@ -289,10 +289,10 @@ impl StateMachine {
             return Err(RestoreError::Revision(revision));
         }
         let compacted = self.compact_revision;
-        let has_trail = leaves_trail(self.format, &key);
+        let may_retain = retains_versions(self.format, &key);
         let event = self.keys.add(key.clone(), revision, author, |previous| {
-            let is_trail = revision <= compacted && (previous.is_some() || content.is_none());
-            if (has_trail || !is_trail)
+            let is_retained = revision <= compacted && (previous.is_some() || content.is_none());
+            if (may_retain || !is_retained)
                 && is_valid_successor(previous, revision, content.as_ref(), compacted)
             {
                 Ok(content)
@@ -305,7 +305,7 @@ impl StateMachine {
         } else if (event.previous.is_some() || event.kind == EventKind::Delete)
             && let Some(trimmed) = self.keys.trim(&event.record.key, compacted)
         {
-            self.trails.extend(&event.record.key, trimmed, &mut self.unsaved);
+            self.retained.extend(&event.record.key, trimmed, &mut self.unsaved);
         }
         Ok(())
     }

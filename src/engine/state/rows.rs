@@ -165,7 +165,7 @@ impl StateMachine {
         let staged = self.staged.iter().flat_map(|staged| staged.keys.all());
         let keys = self.keys.all().chain(staged);
         let versions = keys.flat_map(|(key, history)| history.versions().map(move |it| (key, it)));
-        let versions = versions.chain(self.trails.versions()).map(|(key, version)| {
+        let versions = versions.chain(self.retained.versions()).map(|(key, version)| {
             (RowKey::Version(key.clone(), version.revision), version_row(version))
         });
         let holds = self.holds.all.values();

@@ -187,6 +187,7 @@ impl Journal {
     pub(super) fn append(&mut self, body: Vec<u8>, oldest: u64) -> Result<u64, StorageError> {
         assert!(oldest >= self.oldest, "record {oldest} is needed again, after {}", self.oldest);
         self.truncate()?;
+
         let bytes = record_bytes(body.len());
         let mut unpacked = std::mem::take(&mut self.unpacked);
         if unpacked.count == 0 {
@@ -195,7 +196,9 @@ impl Journal {
         unpacked.count += 1;
         unpacked.page_bytes += bytes.next_multiple_of(PAGE_BYTES);
         let joined_bytes = unpacked.bodies.len() + body.len();
+
         if unpacked.count < PACKED_RECORDS_MAX && joined_bytes < PACKED_BYTES {
+            // It is too early to pack. Keep a copy of the body for the record that will.
             unpacked.bodies.extend_from_slice(&body);
             let offset = self.write_record(body, self.newest, oldest)?;
             if offset.is_multiple_of(SEGMENT_BYTES) {
@@ -203,8 +206,10 @@ impl Journal {
             }
             self.unpacked = unpacked;
         } else if record_bytes(joined_bytes).next_multiple_of(SEGMENT_BYTES) < unpacked.page_bytes {
+            // One packed record takes less space than the pages of the separate ones.
             self.write_packed(unpacked, &body, oldest)?;
         } else {
+            // Packing would save nothing. These records stay as they are, and a new run begins.
             self.write_record(body, self.newest, oldest)?;
         }
         Ok(bytes)
@@ -301,19 +306,26 @@ impl Journal {
         previous: u64,
         oldest: u64,
     ) -> Result<u64, StorageError> {
-        let (number, bytes) = (self.next, record_bytes(body.len()));
+        let number = self.next;
+        let bytes = record_bytes(body.len());
         let offset = self.find_space(bytes)?;
         let segments = u32::try_from(self.segments.len()).expect("no disk has so many segments");
         let record = Record { segments, number, previous, oldest, body };
         self.write(HEAD_BYTES + offset, &record.encode(self.node))?;
         self.sync()?;
+
+        // A packed record replaces all records after `previous`.
         self.records.truncate(self.records.partition_point(|(it, _)| *it <= previous));
         self.occupy(number, offset, bytes);
         if oldest > self.oldest {
             self.needed_peak = self.needed_peak.max(self.needed());
             self.records.drain(..self.records.partition_point(|(it, _)| *it < oldest));
         }
-        (self.newest, self.next, self.oldest) = (number, number + 1, oldest);
+        self.newest = number;
+        self.next = number + 1;
+        self.oldest = oldest;
+
+        // The head comes last, so that a file with a head always has a record.
         if !self.is_made {
             self.write(0, &encode_head(self.node))?;
             self.sync()?;
@@ -401,8 +413,10 @@ impl Journal {
 
     /// Searches the whole file for records, and notes the positions of those that are needed.
     fn find_records(&mut self) -> Result<(), StorageError> {
-        let (mut all, mut found) = (BTreeMap::new(), None::<Record>);
-        let (mut offset, end) = (0, self.file_bytes.saturating_sub(HEAD_BYTES));
+        let mut all = BTreeMap::new();
+        let mut found: Option<Record> = None;
+        let mut offset = 0;
+        let end = self.file_bytes.saturating_sub(HEAD_BYTES);
         while offset + SECTOR_BYTES as u64 <= end {
             let Some(record) = self.read(offset)? else {
                 offset += SECTOR_BYTES as u64;
@@ -415,13 +429,17 @@ impl Journal {
             }
             offset += bytes;
         }
+
         let Some(newest) = found else {
             return Err(corrupt("it has no records".to_owned()));
         };
         if end < u64::from(newest.segments) * SEGMENT_BYTES {
             return Err(corrupt("it is shorter than when it was written".to_owned()));
         }
-        let (mut needed, mut number) = (Vec::new(), newest.number);
+
+        // Follow the references from the newest record back to the oldest one that it needs.
+        let mut needed = Vec::new();
+        let mut number = newest.number;
         while number >= newest.oldest {
             let Some((previous, offset, bytes)) = all.get(&number) else {
                 let newest = newest.number;
@@ -431,11 +449,16 @@ impl Journal {
             number = *previous;
         }
         needed.reverse();
+
         self.segments = vec![0; newest.segments as usize];
         for (number, offset, bytes) in &needed {
             self.occupy(*number, *offset, *bytes);
         }
-        (self.newest, self.next, self.oldest) = (newest.number, newest.number + 2, newest.oldest);
+        self.newest = newest.number;
+        self.oldest = newest.oldest;
+
+        // One number is skipped, because a write that a crash interrupted may have used it.
+        self.next = newest.number + 2;
         Ok(())
     }
 

@@ -173,10 +173,10 @@ impl RaftStore {
         backend: Box<dyn StorageBackend>,
         fresh: impl FnOnce() -> Identity,
     ) -> Result<(Self, RecoveredLog), StorageError> {
-        let mut drawn = None;
-        let journal = Journal::open(backend, || drawn.insert(fresh()).node)?;
+        let mut new_identity = None;
+        let journal = Journal::open(backend, || new_identity.insert(fresh()).node)?;
         let Replayed { mut facts, facts_record, mut log, entries } = replay(&journal)?;
-        if let Some(identity) = drawn {
+        if let Some(identity) = new_identity {
             facts.insert(KEY_IDENTITY.to_vec(), encode_identity(&identity));
             facts.insert(KEY_BOOT.to_vec(), encode_boot(Boot(0)));
             facts.insert(KEY_HARD_STATE.to_vec(), encode_hard_state(&HardState::default()));
@@ -257,11 +257,11 @@ impl RaftStore {
 
     /// Returns true if the batch contains only a newer commit index, and need not be synced.
     fn can_be_deferred(&self, batch: &LogBatch) -> bool {
-        let same_promise = batch.hard_state.is_none_or(|state| {
+        let same_term_and_vote = batch.hard_state.is_none_or(|state| {
             state.term == self.hard_state.term && state.vote == self.hard_state.vote
         });
         !batch.must_sync
-            && same_promise
+            && same_term_and_vote
             && batch.entries.iter().all(Vec::is_empty)
             && batch.cut.is_none()
             && batch.begin.is_none()
@@ -287,6 +287,7 @@ impl RaftStore {
     }
 
     fn append_record(&mut self, batch: &LogBatch, mut changed: Facts) -> Result<(), StorageError> {
+        // The deferred hard state is taken in either case, because the batch's own one is newer.
         let hard_state = batch.hard_state.or(self.deferred.take());
         if let Some(state) = hard_state.filter(|state| *state != self.hard_state) {
             changed.insert(KEY_HARD_STATE.to_vec(), encode_hard_state(&state));
@@ -297,6 +298,8 @@ impl RaftStore {
             // Otherwise the facts would keep the records in use that the cut frees.
             self.bytes_until_facts = 0;
         }
+
+        // The marks of a batch replace all stored marks, so those that it lacks are dropped.
         changed.extend(batch.marks.iter().map(|mark| (mark_key(mark.node), encode_mark(mark))));
         let is_dropped =
             |key: &Vec<u8>| key.first() == Some(&KEY_MARK) && !changed.contains_key(key);
@@ -306,11 +309,14 @@ impl RaftStore {
             // Only a record that contains all facts can remove some.
             self.bytes_until_facts = 0;
         }
+
         for (key, value) in &changed {
             // Nearly every record has a new hard state, which fits into the memory of the last one.
             match self.facts.get_mut(key) {
                 Some(former) => former.clone_from(value),
-                None => drop(self.facts.insert(key.clone(), value.clone())),
+                None => {
+                    self.facts.insert(key.clone(), value.clone());
+                }
             }
         }
 
@@ -324,12 +330,16 @@ impl RaftStore {
         if has_all_facts {
             self.facts_record = self.journal.next_number();
         }
+
+        // A start needs the records with entries, and all since the last one with all facts.
         let oldest = self.log.oldest_record().unwrap_or(self.facts_record).min(self.facts_record);
         let written = self.journal.append(body, oldest)?;
-        self.bytes_until_facts = match has_all_facts {
+
+        self.bytes_until_facts = if has_all_facts {
             // Repeating all facts adds at most an eighth to what is written.
-            true => (8 * written).max(SEGMENT_BYTES),
-            false => self.bytes_until_facts.saturating_sub(written),
+            (8 * written).max(SEGMENT_BYTES)
+        } else {
+            self.bytes_until_facts.saturating_sub(written)
         };
         Ok(())
     }

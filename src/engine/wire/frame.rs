@@ -22,9 +22,9 @@ pub(super) const HEAD_BYTES: usize = 4 + 1 + 4;
 
 // The kinds of frames that are not a [`PeerMessage`]. `fragment.rs` has three more.
 const HELLO: u8 = 0x01;
-const HELLO_ANSWER: u8 = 0x02;
+const HELLO_RESPONSE: u8 = 0x02;
 const JOIN_REQUEST: u8 = 0x03;
-const JOIN_ANSWER: u8 = 0x04;
+const JOIN_RESPONSE: u8 = 0x04;
 
 /// Encodes one message as one frame.
 ///
@@ -85,8 +85,8 @@ pub fn encode_hello(hello: &Hello) -> Bytes {
 }
 
 /// Encodes the response to a hello as one frame.
-pub fn encode_hello_answer(answer: &HelloAnswer) -> Bytes {
-    single_frame(HELLO_ANSWER, answer)
+pub fn encode_hello_answer(response: &HelloAnswer) -> Bytes {
+    single_frame(HELLO_RESPONSE, response)
 }
 
 /// Encodes a request for a certificate as one frame.
@@ -95,8 +95,8 @@ pub fn encode_join_request(request: &JoinRequest) -> Bytes {
 }
 
 /// Encodes the response to a request for a certificate as one frame.
-pub fn encode_join_answer(answer: &JoinAnswer) -> Bytes {
-    single_frame(JOIN_ANSWER, answer)
+pub fn encode_join_answer(response: &JoinAnswer) -> Bytes {
+    single_frame(JOIN_RESPONSE, response)
 }
 
 fn single_frame(kind: u8, message: &impl Value) -> Bytes {
@@ -115,7 +115,7 @@ pub fn read_hello(buffer: &mut BytesMut) -> Result<Option<Hello>, WireError> {
 /// yet. It may be as long as any frame, because it may list the members of the cluster, and the
 /// responding node has already shown its certificate.
 pub fn read_hello_answer(buffer: &mut BytesMut) -> Result<Option<HelloAnswer>, WireError> {
-    read_single_frame(buffer, HELLO_ANSWER, limits::FRAME_BYTES_MAX)
+    read_single_frame(buffer, HELLO_RESPONSE, limits::FRAME_BYTES_MAX)
 }
 
 /// Removes a request for a certificate from `buffer` and returns it, or `None` if it is not
@@ -127,7 +127,7 @@ pub fn read_join_request(buffer: &mut BytesMut) -> Result<Option<JoinRequest>, W
 /// Removes the response to a request for a certificate from `buffer` and returns it, or `None` if
 /// it is not complete yet.
 pub fn read_join_answer(buffer: &mut BytesMut) -> Result<Option<JoinAnswer>, WireError> {
-    read_single_frame(buffer, JOIN_ANSWER, limits::JOIN_ANSWER_BYTES_MAX)
+    read_single_frame(buffer, JOIN_RESPONSE, limits::JOIN_ANSWER_BYTES_MAX)
 }
 
 fn read_single_frame<T: Value>(

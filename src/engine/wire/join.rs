@@ -247,7 +247,7 @@ mod tests {
             let mut buffer = BytesMut::from(&encode_join_request(&request)[..]);
             assert_eq!(read_join_request(&mut buffer), Ok(Some(request)));
         }
-        for answer in [
+        for response in [
             JoinAnswer::Ask { addresses: vec!["a:1".to_owned(), "b:1".to_owned()] },
             JoinAnswer::Refused(JoinRefusal::Used),
             JoinAnswer::Status { json: Bytes::from_static(b"{}") },
@@ -258,8 +258,8 @@ mod tests {
                 voter: false,
             }),
         ] {
-            let mut buffer = BytesMut::from(&encode_join_answer(&answer)[..]);
-            assert_eq!(read_join_answer(&mut buffer), Ok(Some(answer)));
+            let mut buffer = BytesMut::from(&encode_join_answer(&response)[..]);
+            assert_eq!(read_join_answer(&mut buffer), Ok(Some(response)));
         }
     }
 

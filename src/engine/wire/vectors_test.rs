@@ -218,10 +218,10 @@ fn of_leases(line: &mut impl FnMut(&str, &[u8])) {
         parent: Some(LeaseId(9)),
     }];
     let unapplied = vec![(lease, Index(6))];
-    let answer = KeepaliveAnswer { context: 1, gone: Vec::new(), unapplied, ages: ages.clone() };
+    let response = KeepaliveAnswer { context: 1, gone: Vec::new(), unapplied, ages: ages.clone() };
     for frame in [
         PeerMessage::Keepalive(request.clone()),
-        PeerMessage::KeepaliveAnswer(answer),
+        PeerMessage::KeepaliveAnswer(response),
         PeerMessage::Heartbeat { message: message.clone(), keepalives: vec![request] },
         PeerMessage::WithAges { message, members: Some(Index(4)), ages },
         PeerMessage::Unfit { reason: Unfitness::DiskLow },

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use http::StatusCode;
 
-use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
 use super::shared::reservation;
 use crate::base::KeyRange;

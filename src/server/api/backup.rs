@@ -14,10 +14,10 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
 
-use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body::RequestBody;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json, stamp};
 use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 
-use super::http::answer::json;
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::json;
 use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;

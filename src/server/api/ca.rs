@@ -4,10 +4,10 @@
 
 use http::{Response, StatusCode};
 
-use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::http::stream::Body;
 use super::shared::context::Context;
 use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
@@ -16,7 +16,7 @@ use crate::server::enroll::{CaMember, CaStatus, Phase};
 /// `GET /v1/ca`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    Ok(answer(context, context.services.enrolment.ca()))
+    Ok(ca_response(context, context.services.enrolment.ca()))
 }
 
 /// `POST /v1/ca/rotate`
@@ -24,7 +24,7 @@ pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult 
     request.refuse_params()?;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let seen = context.services.enrolment.rotate().await?;
-    Ok(answer(context, seen))
+    Ok(ca_response(context, seen))
 }
 
 /// `POST /v1/ca/finish`
@@ -39,7 +39,7 @@ pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult 
         ));
     }
     let seen = context.services.enrolment.force_rotation().await?;
-    Ok(answer(context, seen))
+    Ok(ca_response(context, seen))
 }
 
 /// A request body without fields.
@@ -47,7 +47,7 @@ pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult 
 #[serde(deny_unknown_fields)]
 struct EmptyBody {}
 
-fn answer(context: &Context, seen: CaStatus) -> Response<Body> {
+fn ca_response(context: &Context, seen: CaStatus) -> Response<Body> {
     let CaStatus { pin, signers, rotation, members } = seen;
     let (phase, next_pin) = rotation.unzip();
     let phase = phase.map(|phase| match phase {

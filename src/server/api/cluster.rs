@@ -11,9 +11,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::http::answer::{StoreVersion, json};
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::services::behind;
 use super::shared::context::Context;
 use super::shared::handovers::Handover;
@@ -37,38 +37,38 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
-    let mut asking = JoinSet::new();
+    let mut requests = JoinSet::new();
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
             let own = shorten(status_of(&context.services));
-            asking.spawn(async { view(member, Ok((own, 0))) });
+            requests.spawn(async { view(member, Ok((own, 0))) });
             continue;
         }
         let (enrolment, permits) = (Arc::clone(enrolment), Arc::clone(&permits));
-        asking.spawn(async move {
-            let asked = async {
+        requests.spawn(async move {
+            let request = async {
                 // The semaphore is never closed.
                 let _permit = permits.acquire().await;
                 timeout(
                     limits::MEMBER_STATUS_TIMEOUT.as_duration(),
-                    ask_member(&enrolment, &member),
+                    request_status(&enrolment, &member),
                 )
                 .await
             };
             let late = || "it did not answer in time".to_owned();
-            let response = timeout(time_limit, asked).await;
+            let response = timeout(time_limit, request).await;
             let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
             view(member, response)
         });
     }
-    let mut members = asking.join_all().await;
+    let mut members = requests.join_all().await;
     members.sort_by(|one, other| one.name.cmp(&other.name));
     let response = ClusterAnswer { node: status.name.clone(), members };
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
 /// Returns the status of a member, and how far its clock is ahead in milliseconds.
-async fn ask_member(
+async fn request_status(
     enrolment: &Enrolment,
     member: &MemberView,
 ) -> Result<(StatusAnswer, i64), String> {
@@ -96,12 +96,12 @@ fn clock_difference(time: u64, before: u64, after: u64) -> i64 {
     }
 }
 
-fn view(member: MemberView, answer: Result<(StatusAnswer, i64), String>) -> ClusterMemberView {
-    let (answer, error) = match answer {
-        Ok(answer) => (Some(answer), None),
+fn view(member: MemberView, response: Result<(StatusAnswer, i64), String>) -> ClusterMemberView {
+    let (response, error) = match response {
+        Ok(response) => (Some(response), None),
         Err(error) => (None, Some(error)),
     };
-    let (status, clock_difference_ms) = answer.unzip();
+    let (status, clock_difference_ms) = response.unzip();
     ClusterMemberView {
         name: member.name,
         role: member.role,

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use http::StatusCode;
 use tokio::time::Instant;
 
-use super::http::answer::{StoreVersion, json, stamp};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json, stamp};
 use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};

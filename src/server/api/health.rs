@@ -2,9 +2,9 @@
 
 use http::{HeaderValue, Response};
 
-use super::http::answer::text;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::text;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use crate::engine::replica::{RequestError, UnavailableReason};

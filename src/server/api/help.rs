@@ -2,9 +2,9 @@
 
 use http::HeaderValue;
 
-use super::http::answer;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response;
 use super::shared::context::Context;
 
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
@@ -12,7 +12,7 @@ const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 /// `GET /problems/{code}`
 pub(super) async fn problem(_: &Context, request: ApiRequest) -> ApiResult {
     let text = section(&request.rest).ok_or_else(ApiError::no_such_route)?;
-    Ok(answer::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
+    Ok(response::text(text, HeaderValue::from_static("text/markdown; charset=utf-8")))
 }
 
 /// Returns the section about an error code, with its heading.

@@ -5,11 +5,11 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use tokio::time::Instant;
 
-use super::http::answer::{StoreVersion, etag, json, number, stamp};
 use super::http::body;
 use super::http::params::{self, IfNoneMatch, accepts};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, etag, json, number, stamp};
 use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
@@ -41,33 +41,40 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         request.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
     context.check_key(&key)?;
     let none_match = IfNoneMatch::parse(&request.parts.headers)?;
-    let (at, wait_after) = (params.revision("revision")?, params.revision("wait_after")?);
+    let at = params.revision("revision")?;
+    let wait_after = params.revision("wait_after")?;
     if at.is_some() && wait_after.is_some() {
         return Err(ApiError::invalid("\"revision\" and \"wait_after\" exclude each other"));
     }
     let timeout = params.timeout()?;
+
     let permit = context.permit(&request.subject, vec![read_key(&key)])?;
     let deadline = Instant::now() + timeout.as_duration();
     let freshness = params.consistency()?;
     context.wait_until_fresh(freshness, timeout).await?;
     let as_json = accepts(&request.parts.headers, "application/json");
     let (mut record, mut store_version) = read(context, &key, at)?;
+
     if let Some(after) = wait_after {
         // The cluster has not reached this revision, so the caller has it from an earlier cluster.
         let is_foreign = after > store_version.revision && !freshness.local;
-        let present = record.as_ref();
+        let current = record.as_ref();
         let changed = is_foreign
-            || changed_after(context, &permit, &key, present, after, store_version, deadline).await;
+            || changed_after(context, &permit, &key, current, after, store_version, deadline).await;
+
+        // The access rules may have changed during the wait.
         context.check(&permit)?;
         (record, store_version) = read(context, &key, None)?;
         if !changed {
             return Ok(not_modified(record.as_ref(), store_version));
         }
     }
+
     let Some(record) = record else { return Err(ApiError::key_not_found(store_version)) };
     if none_match.holds(record.mod_revision) {
         return Ok(not_modified(Some(&record), store_version));
     }
+
     let mut response = if as_json {
         let encode = || json(StatusCode::OK, &record_view(&record), store_version);
         let account = request.account();
@@ -194,7 +201,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, create_revision, version } => {
             let created = version == 1;
-            let answer = PutAnswer {
+            let body = PutAnswer {
                 key,
                 revision: revision.get(),
                 create_revision: create_revision.get(),
@@ -202,7 +209,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
                 version,
             };
             let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-            let mut response = json(status, &answer, context.stamp(revision));
+            let mut response = json(status, &body, context.stamp(revision));
             etag(response.headers_mut(), revision);
             Ok(response)
         }
@@ -226,7 +233,8 @@ pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
 /// `DELETE /v1/kv?prefix=`
 pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["prefix", "all"])?;
-    let (timeout, all) = (params.timeout()?, params.flag("all")?);
+    let timeout = params.timeout()?;
+    let all = params.flag("all")?;
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
     if prefix.is_empty() && !all {

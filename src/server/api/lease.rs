@@ -7,10 +7,10 @@ use std::sync::Arc;
 use http::StatusCode;
 use tokio::time::Instant;
 
-use super::http::answer::{StoreVersion, json, stamp};
 use super::http::connection::Activity;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json, stamp};
 use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::http::{body, params};
@@ -51,27 +51,27 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     if bind == Bind::None {
         let outcome = context.node.submit(operation, idempotency, timeout).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
-        let answer = LeaseAnswer {
+        let body = LeaseAnswer {
             lease: HexId(lease.get()),
             ttl_ms: ttl.as_millis(),
             valid_for_ms: valid_for(context.node.promise(lease)),
             bind: BindView::None,
             revision: revision.get(),
         };
-        return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
+        return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
     if let Some(process) = target {
         let (outcome, guard) = context.bound.submit(operation, idempotency, timeout).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
         follow_process(context, lease, &process, guard)?;
-        let answer = LeaseAnswer {
+        let body = LeaseAnswer {
             lease: HexId(lease.get()),
             ttl_ms: ttl.as_millis(),
             valid_for_ms: valid_for(context.node.promise(lease)),
             bind: BindView::Process,
             revision: revision.get(),
         };
-        return Ok(json(StatusCode::CREATED, &answer, context.stamp(revision)));
+        return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
     let slot = context.stream_slot(request.caller.uid)?;
     let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
@@ -180,14 +180,14 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let (status, promise) = (context.node.status(), context.node.promise_for_holder(lease));
-    let (answer, store_version) = {
+    let (response, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         context.permit_lease(&request.subject, lease.uid)?;
         let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
         (LeaseView { keys, ..lease_view(lease, promise, &status) }, StoreVersion::of(&view))
     };
-    Ok(json(StatusCode::OK, &answer, store_version))
+    Ok(json(StatusCode::OK, &response, store_version))
 }
 
 /// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.

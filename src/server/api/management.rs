@@ -5,9 +5,9 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::StatusCode;
 
-use super::http::answer::{StoreVersion, json};
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::services::id_of;
 use super::shared::context::Context;
 use super::shared::permit::use_queue;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
-use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::params::accepts;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::views::{member_views, node_name};
@@ -166,8 +166,8 @@ pub(super) async fn transfer(context: &Arc<Context>, request: ApiRequest) -> Api
             ApiError::precondition_unmet(format!("there is no voter named {name}"))
         })?),
     };
-    let (answer, status) = lead(context, to, timeout).await?;
-    Ok(json(StatusCode::OK, &answer, stamp_of(&status)))
+    let (response, status) = lead(context, to, timeout).await?;
+    Ok(json(StatusCode::OK, &response, stamp_of(&status)))
 }
 
 /// Transfers leadership to a voter, or to the most suitable one, and waits until it leads.

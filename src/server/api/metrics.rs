@@ -3,9 +3,9 @@
 use http::HeaderValue;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use super::http::answer::text;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
+use super::http::response::text;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
 use super::shared::split::split_block;

@@ -430,9 +430,9 @@ async fn requests_over_a_limit_are_refused() {
     let head = b"PUT /v1/kv/k HTTP/1.1\r\nhost: q\r\ntransfer-encoding: chunked\r\n\r\n";
     socket.write_all(head).await.unwrap();
     socket.write_all(b"b\r\n12345678901\r\n").await.unwrap();
-    let mut answer = vec![0; 12];
-    socket.read_exact(&mut answer).await.unwrap();
-    assert_eq!(answer, b"HTTP/1.1 413");
+    let mut response = vec![0; 12];
+    socket.read_exact(&mut response).await.unwrap();
+    assert_eq!(response, b"HTTP/1.1 413");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -456,11 +456,11 @@ async fn connections_to_the_port_do_not_count_for_a_user() {
     for _ in 0..2 {
         let mut stranger = TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
         stranger.write_all(b"GET / HTTP/1.1\r\nhost: q\r\n\r\n").await.unwrap();
-        let mut answer = vec![0; 12];
-        stranger.read_exact(&mut answer).await.unwrap();
-        strangers.push((stranger, String::from_utf8(answer).unwrap()));
+        let mut response = vec![0; 12];
+        stranger.read_exact(&mut response).await.unwrap();
+        strangers.push((stranger, String::from_utf8(response).unwrap()));
     }
-    let told: Vec<&str> = strangers.iter().map(|(_, answer)| answer.as_str()).collect();
+    let told: Vec<&str> = strangers.iter().map(|(_, response)| response.as_str()).collect();
     assert_eq!(told, ["HTTP/1.1 403", "HTTP/1.1 429"], "the port has its own limit");
     assert_eq!(server.get("/v1/kv?prefix=k").await.status, 200);
 }
@@ -759,16 +759,16 @@ async fn the_loopback_port_requires_its_token() {
             server.port
         );
         socket.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+        response
     };
-    let answer = send("authorization: Bearer secret\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    let answer = send("").await;
-    assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
-    let answer = send("authorization: Bearer secret\r\norigin: http://localhost\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
+    let response = send("authorization: Bearer secret\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    let response = send("").await;
+    assert!(response.starts_with("HTTP/1.1 403"), "{response}");
+    let response = send("authorization: Bearer secret\r\norigin: http://localhost\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 403"), "{response}");
 }
 
 /// A client that sends its whole body before it reads anything still gets the reason for the
@@ -782,9 +782,9 @@ async fn a_body_that_is_too_large_is_answered_after_it_was_sent() {
         format!("PUT /v1/kv/k HTTP/1.1\r\nhost: q\r\ncontent-length: {}\r\n\r\n", body.len());
     socket.write_all(head.as_bytes()).await.unwrap();
     socket.write_all(&body).await.unwrap();
-    let mut answer = [0; 12];
-    socket.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 413");
+    let mut response = [0; 12];
+    socket.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"HTTP/1.1 413");
 }
 
 /// A caller that waits under its own lease is waiting for a single response. If it disconnects, it
@@ -859,12 +859,12 @@ async fn damaged_requests_are_answered_or_closed() {
         // The server may close the connection before the whole request is written.
         let _ = socket.write_all(&bytes).await;
         let _ = socket.shutdown().await;
-        let mut answer = vec![0; 4_096];
-        let read = tokio::time::timeout(Duration::from_secs(20), socket.read(&mut answer));
+        let mut response = vec![0; 4_096];
+        let read = tokio::time::timeout(Duration::from_secs(20), socket.read(&mut response));
         let read = read.await.expect("neither an answer nor an end").unwrap_or(0);
-        let answer = String::from_utf8_lossy(&answer[..read]);
-        assert!(read == 0 || answer.starts_with("HTTP/1.1 "), "{bytes:?} got {answer:?}");
-        assert!(!answer.starts_with("HTTP/1.1 500"), "{bytes:?} got {answer:?}");
+        let response = String::from_utf8_lossy(&response[..read]);
+        assert!(read == 0 || response.starts_with("HTTP/1.1 "), "{bytes:?} got {response:?}");
+        assert!(!response.starts_with("HTTP/1.1 500"), "{bytes:?} got {response:?}");
     }
     assert_eq!(server.get("/v1/status").await.status, 200);
 }

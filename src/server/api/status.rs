@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 
 use super::etcd::alarm_note;
 use super::headroom;
-use super::http::answer::{StoreVersion, json};
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::members::change_waits;
 use super::services::behind;
 use super::shared::context::Context;
@@ -78,11 +78,11 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
 /// `POST /v1/reload`: reads the files of the daemon again.
 pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let (payload, answer) = oneshot::channel();
+    let (payload, response) = oneshot::channel();
     // A closed queue drops the request, which ends the wait for its response.
     let _ = context.services.reloads.send(payload).await;
     let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
-    let changed = answer.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
+    let changed = response.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
     let status = context.node.current_status();
     let store_version = StoreVersion { revision: status.revision, epoch: status.epoch };
     Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))

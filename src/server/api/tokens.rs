@@ -4,10 +4,10 @@
 
 use http::StatusCode;
 
-use super::http::answer::{StoreVersion, json};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
 use crate::base::Span;
 use crate::client::messages::{

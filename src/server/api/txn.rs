@@ -2,9 +2,9 @@
 
 use http::StatusCode;
 
-use super::http::answer::json;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
+use super::http::response::json;
 use super::http::room::fit;
 use super::http::{body, params};
 use super::shared::context::Context;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use super::http::answer::{StoreVersion, json};
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
 use super::services::listed_queues;
 use super::shared::context::Context;
 use super::shared::permit::Requester;

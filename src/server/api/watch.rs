@@ -10,10 +10,10 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
-use super::http::answer::{StoreVersion, stamp};
 use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, stamp};
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::memory::{Account, Room, json_bytes};

@@ -45,8 +45,8 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     let user = daemon_user::assume(&config, path, user)?;
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
-    let mistakes = authority.into_iter().chain(config::empty_access(&warnings)).collect();
-    let checked_files = read_named_files(config, warnings, mistakes);
+    let errors = authority.into_iter().chain(config::empty_access(&warnings)).collect();
+    let checked_files = read_named_files(config, warnings, errors);
     let checked_files = checked_files.map_err(|Failure { code, error }| match user {
         Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
         None => Failure { code, error },
@@ -91,26 +91,25 @@ pub(super) fn check_files(path: &Path) -> Result<CheckedFiles, Failure> {
     read_named_files(config, warnings, Vec::new())
 }
 
-/// Reads the files that the configuration names. The error also lists `mistakes`, which the caller
+/// Reads the files that the configuration names. The error also lists `errors`, which the caller
 /// found elsewhere.
 fn read_named_files(
     config: Config,
     warnings: Vec<Finding>,
-    mistakes: Vec<String>,
+    errors: Vec<String>,
 ) -> Result<CheckedFiles, Failure> {
     // Read both before returning an error, so that one problem does not hide the other.
     let credentials = credentials(&config);
     let token = config.token_file().map(sockets::read_token).transpose();
     match (credentials, token) {
-        (Ok(credentials), Ok(token)) if mistakes.is_empty() => {
+        (Ok(credentials), Ok(token)) if errors.is_empty() => {
             Ok(CheckedFiles { config, warnings, credentials, token })
         }
         (credentials, token) => {
             let credentials = credentials.err().map(|failure| failure.error.to_string());
             let token = token.err().map(|error| format!("{error:#}"));
-            let mistakes: Vec<String> =
-                credentials.into_iter().chain(token).chain(mistakes).collect();
-            Err(Failure::new(ExitCode::Usage, anyhow!(mistakes.join("\n"))))
+            let errors: Vec<String> = credentials.into_iter().chain(token).chain(errors).collect();
+            Err(Failure::new(ExitCode::Usage, anyhow!(errors.join("\n"))))
         }
     }
 }

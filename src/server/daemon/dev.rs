@@ -35,7 +35,7 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a node has to stop, in addition to its own `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
 /// Time that a node has to respond to one request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of lines from a node's log that are printed when it fails.
 const LOG_LINES: usize = 10;
 
@@ -293,7 +293,7 @@ fn start_node(program: &Path, node: &DevNode) -> anyhow::Result<Child> {
 async fn wait_until_ready(socket: &Path, deadline: Instant) -> Result<(), String> {
     let mut last = String::from("it timed out before the first check");
     while Instant::now() < deadline {
-        match timeout_at(deadline, timeout(ANSWER_TIMEOUT, ask_ready(socket))).await {
+        match timeout_at(deadline, timeout(RESPONSE_TIMEOUT, request_readiness(socket))).await {
             Ok(Ok(Ok(status))) if status == "200" => return Ok(()),
             Ok(Ok(Ok(status))) => last = format!("/readyz returns {status}"),
             Ok(Ok(Err(error))) => last = format!("{}: {error}", socket.display()),
@@ -305,7 +305,7 @@ async fn wait_until_ready(socket: &Path, deadline: Instant) -> Result<(), String
 }
 
 /// Returns the HTTP status of `GET /readyz`.
-async fn ask_ready(socket: &Path) -> std::io::Result<String> {
+async fn request_readiness(socket: &Path) -> std::io::Result<String> {
     let mut stream = UnixStream::connect(socket).await?;
     let request = b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(request).await?;

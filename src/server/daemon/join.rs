@@ -32,7 +32,7 @@ const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Time between two rounds of requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of members to contact in one round, including those that other members named.
-const MEMBERS_ASKED_MAX: usize = 32;
+const MEMBERS_TRIED_MAX: usize = 32;
 
 /// The command line options of `quorumd join`.
 #[derive(Args, Debug)]
@@ -190,15 +190,15 @@ impl JoinAttempt<'_> {
         };
         loop {
             let (mut reasons, mut signers) = (Vec::new(), BTreeSet::new());
-            let mut asked: Vec<String> = Vec::new();
+            let mut tried: Vec<String> = Vec::new();
             let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
             while let Some(address) = queue.pop_front() {
-                if asked.contains(&address) || asked.len() >= MEMBERS_ASKED_MAX {
+                if tried.contains(&address) || tried.len() >= MEMBERS_TRIED_MAX {
                     continue;
                 }
-                asked.push(address.clone());
+                tried.push(address.clone());
                 show_once(format!("Asking {address} for a certificate"));
-                match self.ask(&address).await? {
+                match self.request_certificate(&address).await? {
                     MemberReply::Admitted(admission) => return Ok(admission),
                     // These members probably have the CA key, so contact them first.
                     MemberReply::Others(others) => {
@@ -229,7 +229,7 @@ impl JoinAttempt<'_> {
         }
     }
 
-    async fn ask(&self, address: &str) -> anyhow::Result<MemberReply> {
+    async fn request_certificate(&self, address: &str) -> anyhow::Result<MemberReply> {
         let client = pinned_client(self.token.pin)?;
         let call = match JoinCall::dial(client, address).await {
             Ok(call) => call,

@@ -107,20 +107,20 @@ impl NodeFiles {
             socket: absolute(&place.socket)?,
             owner: owner(place.user.as_deref()).map_err(usage)?,
         };
-        for present in [
+        for existing in [
             files.config.clone(),
             files.certificate(),
             files.roots(),
             files.data_dir.join("raft.log"),
         ] {
-            if present.symlink_metadata().is_ok() {
+            if existing.symlink_metadata().is_ok() {
                 return Err(Failure::new(
                     ExitCode::DataDirectory,
                     anyhow!(
                         "{} exists: this host already has a node, and nothing was changed; to \
                          create a new one, move its configuration, certificates and data away, and \
                          to join under its name, use `quorumctl token create --replace NAME`",
-                        present.display()
+                        existing.display()
                     ),
                 ));
             }

@@ -14,8 +14,8 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 pub(super) fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .context("cannot ask the system to end this process with its parent")?;
-    let present = getppid().map(Pid::as_raw_nonzero);
-    if present.map(|pid| pid.get().unsigned_abs()) != Some(parent) {
+    let current = getppid().map(Pid::as_raw_nonzero);
+    if current.map(|pid| pid.get().unsigned_abs()) != Some(parent) {
         anyhow::bail!("the parent process {parent} has already exited");
     }
     Ok(())

@@ -209,8 +209,8 @@ fn confirm(cluster: &str) -> Result<(), Failure> {
         ));
     }
     let mut output = std::io::stdout();
-    let asked = write!(output, "Type the name of the cluster to continue: ");
-    asked.and_then(|()| output.flush()).context("cannot ask")?;
+    let prompted = write!(output, "Type the name of the cluster to continue: ");
+    prompted.and_then(|()| output.flush()).context("cannot ask")?;
     let mut line = String::new();
     input.read_line(&mut line).context("cannot read the confirmation")?;
     if line.trim() == cluster {

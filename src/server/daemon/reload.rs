@@ -254,7 +254,7 @@ impl Reloader {
     ) -> Result<Vec<String>, String> {
         let CheckedFiles { config, credentials, token, warnings } = checked_files;
         let empty_access = empty_access(&warnings);
-        let mut mistakes: Vec<String> = needs_restart(&self.config, &config)
+        let mut errors: Vec<String> = needs_restart(&self.config, &config)
             .into_iter()
             .map(|setting| {
                 format!(
@@ -262,26 +262,25 @@ impl Reloader {
                 )
             })
             .collect();
-        mistakes.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
+        errors.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
         // Neither a comment before the last rule nor a half-written file must open the store.
         if self.config.access.is_some() && config.access.is_none() {
             let gone = "`access` is gone, which lets the group of the socket use all keys: run \
                         `quorumctl reload` if that is intended";
             let unconfirmed = (intent == Intent::Unknown).then(|| gone.to_owned());
-            mistakes.extend(empty_access.clone().or(unconfirmed));
+            errors.extend(empty_access.clone().or(unconfirmed));
         }
         // A daemon may have started with a certificate that is not valid, but never changes to one.
         let dates = |it: &Credentials| (it.not_before(), it.not_after());
         if dates(&credentials) != dates(&self.tls.credentials()) {
-            mistakes
-                .extend(credentials.check_dates(&config.tls.cert).err().map(|it| it.to_string()));
+            errors.extend(credentials.check_dates(&config.tls.cert).err().map(|it| it.to_string()));
         }
         // The daemon starts with a limit that is too high, which must not block other changes.
         if config.limits.connections > self.config.limits.connections {
-            mistakes.extend(check_open_files(config.limits.connections).err());
+            errors.extend(check_open_files(config.limits.connections).err());
         }
-        if !mistakes.is_empty() {
-            return Err(mistakes.join("\n"));
+        if !errors.is_empty() {
+            return Err(errors.join("\n"));
         }
         let mut changed = changed_settings(&self.config, &config);
         if self.tls.differ(&credentials) {

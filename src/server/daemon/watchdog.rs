@@ -51,10 +51,10 @@ impl Watchdog {
 }
 
 fn run(limit: Duration, runtime: &Handle, node: &OnceLock<Node>, ended: &Receiver<Infallible>) {
-    let unanswered = Arc::new(AtomicU32::new(0));
+    let missed_checks = Arc::new(AtomicU32::new(0));
 
     while ended.recv_timeout(limit / CHECKS_PER_LIMIT) == Err(RecvTimeoutError::Timeout) {
-        let missed = unanswered.fetch_add(1, Ordering::Relaxed);
+        let missed = missed_checks.fetch_add(1, Ordering::Relaxed);
         if missed < CHECKS_PER_LIMIT / 2 {
             feed_watchdog(limit.saturating_mul(PAUSE_FACTOR));
         } else if missed == CHECKS_PER_LIMIT / 2 {
@@ -64,18 +64,18 @@ fn run(limit: Duration, runtime: &Handle, node: &OnceLock<Node>, ended: &Receive
         }
 
         // An earlier check may be queued behind a write that waits for the disk.
-        runtime.spawn(check(node.get().cloned(), Arc::clone(&unanswered)));
+        runtime.spawn(check(node.get().cloned(), Arc::clone(&missed_checks)));
     }
 }
 
-async fn check(node: Option<Node>, unanswered: Arc<AtomicU32>) {
+async fn check(node: Option<Node>, missed_checks: Arc<AtomicU32>) {
     if let Some(node) = node
         && !node.check_threads().await
     {
         // The node has stopped, and the process is about to end.
         return;
     }
-    if unanswered.swap(0, Ordering::Relaxed) > CHECKS_PER_LIMIT / 2 {
+    if missed_checks.swap(0, Ordering::Relaxed) > CHECKS_PER_LIMIT / 2 {
         tracing::warn!("the threads are responding again");
     }
 }

@@ -158,10 +158,10 @@ impl Issuer {
         let Stored { record: mut token, revision } = found;
         let own_key = request.pin().to_string();
         let join_key = format!("{JOINS}{}", order.name);
-        let present = find::<JoinRecord>(&self.node, &join_key);
+        let current = find::<JoinRecord>(&self.node, &join_key);
         let is_own = |it: &JoinRecord| it.token == order.token && it.key.as_ref() == Some(&own_key);
         if token.state != TokenState::Revoked
-            && present.as_ref().is_some_and(|it| is_own(&it.record))
+            && current.as_ref().is_some_and(|it| is_own(&it.record))
         {
             // For this host, the token is as if the host had been its only user.
             token.state = TokenState::Used { name: order.name.clone(), key: own_key.clone() };
@@ -171,7 +171,7 @@ impl Issuer {
             // The same host retries, perhaps with a corrected command line. It gets nothing once
             // its join has ended, because it may have been cancelled or removed.
             let pending =
-                present.filter(|it| it.record.token == order.token && it.record.added.is_none());
+                current.filter(|it| it.record.token == order.token && it.record.added.is_none());
             let Stored { record, revision } = pending.ok_or(JoinRefusal::Used)?;
             let join = JoinRecord { address: order.address.clone(), role, ..record.clone() };
             if join == record {
@@ -182,7 +182,7 @@ impl Issuer {
             return Ok(made.then_some(role));
         }
         let is_pending = |it: &JoinRecord| it.added.is_none() && !has_expired(it.expires_ms, now);
-        if !token.replace && present.as_ref().is_some_and(|it| is_pending(&it.record)) {
+        if !token.replace && current.as_ref().is_some_and(|it| is_pending(&it.record)) {
             return Err(JoinRefusal::NameJoining);
         }
         let status = self.node.status();
@@ -206,7 +206,7 @@ impl Issuer {
         }
         let change = Change::default()
             .only_if(key, revision)
-            .only_if(&join_key, present.map_or(Revision(0), |found| found.revision))
+            .only_if(&join_key, current.map_or(Revision(0), |found| found.revision))
             .put(key, &token)
             .put(&join_key, &join);
         let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;

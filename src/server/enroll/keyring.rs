@@ -96,9 +96,9 @@ impl Keyring {
     /// Returns its pin and certificate.
     pub(super) fn prepare(&self, cluster: &str) -> Result<(Pin, String), String> {
         let (options, next) = self.directories()?;
-        let present = Authority::load(&options.directory).map_err(|error| error.to_string())?;
+        let current = Authority::load(&options.directory).map_err(|error| error.to_string())?;
         if let Ok(found) = Authority::load(&next)
-            && found.pin() != present.pin()
+            && found.pin() != current.pin()
         {
             return Ok((found.pin(), found.certificate_pem().to_owned()));
         }

@@ -9,7 +9,7 @@ use crate::server::node::{NO_MAJORITY, Node};
 use crate::server::peer::PeerError;
 
 /// Returns the status of the member `name` at `address`, or the reason why there is none.
-pub(super) async fn ask(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
+pub(super) async fn request(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
     match node.ask_member(name, address, &JoinRequest::Status).await {
         Ok(JoinAnswer::Status { json }) => Ok(json),
         Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {

@@ -144,7 +144,7 @@ pub(super) async fn renew(
             let request = request.renewing(node.tls().credentials().first_key());
             signer.sign(&request, &status.name).map_err(|error| error.to_string())?
         }
-        None => ask(node, &status, &key).await?,
+        None => request_certificate(node, &status, &key).await?,
     };
     let trusted = read_pem(roots).map_err(|error| error.to_string())?;
     let key = key.key_pem();
@@ -157,7 +157,11 @@ pub(super) async fn renew(
 }
 
 /// Contacts the voters that can sign, one after the other, and returns the first certificate.
-async fn ask(node: &Node, status: &NodeStatus, key: &KeyRequest) -> Result<String, String> {
+async fn request_certificate(
+    node: &Node,
+    status: &NodeStatus,
+    key: &KeyRequest,
+) -> Result<String, String> {
     let request = JoinRequest::Renew { request: Bytes::copy_from_slice(key.der()) };
     let signers = list::<SignerRecord>(node, SIGNERS);
     // Without a leader, the records about signers may be outdated.

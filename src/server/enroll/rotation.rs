@@ -240,13 +240,13 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
     wait_until_current(node).await?;
     let status = node.status();
     let signer = keyring.signer(node, &status);
-    let present = find::<RotationRecord>(node, ROTATION);
+    let current = find::<RotationRecord>(node, ROTATION);
     // A key that stands in for a lost one takes over a rotation that nobody can end any more.
     let stands_in = |rotation: &RotationRecord| {
         let pin = signer.as_ref().map(|signer| signer.pin().to_string());
         pin.is_some_and(|pin| pin != rotation.old_pin && pin != rotation.new_pin)
     };
-    if present.as_ref().is_some_and(|present| !stands_in(&present.record)) {
+    if current.as_ref().is_some_and(|current| !stands_in(&current.record)) {
         let sentence = "a rotation is already in progress: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));
     }
@@ -275,7 +275,7 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
         by: status.name.clone(),
         force: false,
     };
-    let revision = present.map_or(Revision(0), |present| present.revision);
+    let revision = current.map_or(Revision(0), |current| current.revision);
     let change = Change::default().only_if(ROTATION, revision).put(ROTATION, &rotation);
     if !change.submit_to(node).await? {
         let sentence = "another rotation has just started: see `quorumctl ca status`";

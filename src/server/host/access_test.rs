@@ -47,9 +47,9 @@ fn campaign(name: &'static str) -> RequiredRight {
 }
 
 fn may(rules: &AccessRules, subject: &Subject, wanted: &RequiredRight) -> bool {
-    let answer = rules.authorize(subject, std::slice::from_ref(wanted)).is_ok();
-    assert_eq!(rules.decide(subject, wanted).allowed_by.is_some(), answer, "{wanted:?}");
-    answer
+    let response = rules.authorize(subject, std::slice::from_ref(wanted)).is_ok();
+    assert_eq!(rules.decide(subject, wanted).allowed_by.is_some(), response, "{wanted:?}");
+    response
 }
 
 #[test]
@@ -193,8 +193,8 @@ fn leases_belong_to_their_user_and_to_administrators() {
     for (uid, owner, allowed) in
         [(1, 1, true), (1, 2, false), (2, 1, false), (3, 3, false), (4, 1, true), (4, 4, true)]
     {
-        let answer = rules.authorize_lease(&subject(uid, &[], None), owner);
-        assert_eq!(answer.is_ok(), allowed, "user {uid} uses a lease of user {owner}");
+        let response = rules.authorize_lease(&subject(uid, &[], None), owner);
+        assert_eq!(response.is_ok(), allowed, "user {uid} uses a lease of user {owner}");
     }
     assert!(may(&rules, &subject(4, &[], None), &read("x")), "a backup has this key too");
     assert!(may(&rules, &subject(4, &[], None), &read("_tokens/x")));

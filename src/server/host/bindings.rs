@@ -14,10 +14,10 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 
 use super::fd_store::FdStore;
-use super::process::watch_readable;
 use super::{Process, ProcessIdentity, priority_for_file};
 use crate::base::{LeaseId, Priority, limits};
 use crate::server::node::{Node, sleep_at_most};
+use crate::support::os::watch_readable;
 
 /// The leases of this host that are bound to processes. Clones are cheap and share the same table.
 #[derive(Clone, Debug)]

@@ -12,13 +12,12 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{fstat, fstatfs};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
 use super::ProcessIdentity;
 use super::identity::Mark;
 use super::proc_files::{self, Owner};
+use crate::support::os::watch_readable;
 
 /// A process that was alive when this was created. The pidfd refers to this process for ever. The
 /// kernel may reuse the process id after the process has ended and was reaped.
@@ -156,16 +155,6 @@ impl Process {
     ) -> io::Result<T> {
         read_while_alive(self.pidfd.as_fd(), self.pid, read)
     }
-}
-
-/// Lets tokio report when a descriptor is readable.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe, because some types could close the descriptor while it is \
-              registered; `AsyncFd` closes an `OwnedFd` only after that"
-)]
-pub(super) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    AsyncFd::with_interest(descriptor, Interest::READABLE)
 }
 
 fn is_no_process(error: &io::Error) -> bool {

@@ -74,13 +74,13 @@ fn address(address: IpAddr) -> [u8; 16] {
     bytes
 }
 
-fn read_owner(answer: &[u8]) -> Option<u32> {
+fn read_owner(response: &[u8]) -> Option<u32> {
     let number = |at: usize| {
-        let bytes = answer.get(at..at + 4)?;
+        let bytes = response.get(at..at + 4)?;
         Some(u32::from_ne_bytes(bytes.try_into().ok()?))
     };
-    let is_answer = answer.get(4..6)? == BY_FAMILY.to_ne_bytes();
-    let is_open = *answer.get(STATE)? == ESTABLISHED && number(INODE)? != 0;
+    let is_answer = response.get(4..6)? == BY_FAMILY.to_ne_bytes();
+    let is_open = *response.get(STATE)? == ESTABLISHED && number(INODE)? != 0;
     number(UID).filter(|_| is_answer && is_open)
 }
 

@@ -10,10 +10,10 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::base::{Instant, Span};
+use crate::support::os::watch_readable;
 
 /// The shortest wait. Work that is due more often, such as appends to a few learners, is combined.
 const WAIT_MIN: Span = Span::from_millis(1);
@@ -34,11 +34,7 @@ impl Alarm {
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
-        #[expect(
-            deprecated,
-            reason = "the replacement is unsafe, and an OwnedFd keeps its contract"
-        )]
-        let timer = AsyncFd::with_interest(timer, Interest::READABLE)?;
+        let timer = watch_readable(timer)?;
         Ok(Self { timer, rings_at: None })
     }
 

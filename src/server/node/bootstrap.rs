@@ -115,14 +115,14 @@ async fn greet_all(
     bootstrap: &mut Bootstrap,
     round: &mut Round,
 ) -> Option<Genesis> {
-    let mut asking = JoinSet::new();
+    let mut introductions = JoinSet::new();
     for (name, address) in newcomer.contacts(&bootstrap.waiting_for()) {
         let (tls, hello) = (newcomer.tls.current(), newcomer.hello(&name));
-        asking.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
+        introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
     }
-    while let Some(asked) = asking.join_next().await {
-        let Ok((name, Ok(answer))) = asked else { continue };
-        match bootstrap.answered(&name, &answer) {
+    while let Some(introduced) = introductions.join_next().await {
+        let Ok((name, Ok(response))) = introduced else { continue };
+        match bootstrap.answered(&name, &response) {
             BootstrapStep::Adopt(genesis) => return Some(genesis),
             BootstrapStep::Refused { by, refusal } => round.refused = Some((by, refusal)),
             BootstrapStep::Unlisted { by, replaces } => {

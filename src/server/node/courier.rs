@@ -9,12 +9,12 @@ use super::mailbox::RequestResult;
 /// The responses of one poll of the replica, with the callers that wait for them.
 pub(super) type Responses = Vec<(oneshot::Sender<RequestResult>, RequestResult)>;
 
-/// Runs until the replica thread has ended. `answers` needs no bound, because each caller has one.
-pub(super) async fn run(mut answers: UnboundedReceiver<Responses>) {
-    while let Some(batch) = answers.recv().await {
-        for (caller, answer) in batch {
+/// Runs until the replica thread has ended. `responses` needs no bound, because each caller has one.
+pub(super) async fn run(mut responses: UnboundedReceiver<Responses>) {
+    while let Some(batch) = responses.recv().await {
+        for (caller, response) in batch {
             // The caller may no longer wait.
-            let _ = caller.send(answer);
+            let _ = caller.send(response);
         }
     }
 }

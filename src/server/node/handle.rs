@@ -91,7 +91,7 @@ impl Node {
         self.submit_as(None, operation, idempotency, timeout).await
     }
 
-    /// Like [`submit`](Self::submit), for a user whom the changed keys remember.
+    /// Like [`submit`](Self::submit), and records `uid` as the author of the changed keys.
     pub async fn submit_as(
         &self,
         uid: Option<u32>,
@@ -104,7 +104,7 @@ impl Node {
         let priority = self.priority;
         let event =
             |ticket| Event::Submit { ticket, operation, idempotency, uid, priority, deadline };
-        let response = self.ask(event).await;
+        let response = self.request(event).await;
         if response.is_ok() {
             observe(&self.shared.timings.commit, Clock.instant().since(start));
         }
@@ -123,10 +123,11 @@ impl Node {
         let deadline = self.deadline(timeout);
         match consistency {
             Consistency::Linearizable => {
-                self.ask(|ticket| Event::Read { ticket, deadline }).await?;
+                self.request(|ticket| Event::Read { ticket, deadline }).await?;
             }
             Consistency::Local { min_revision } => {
-                let (applied, revision, removed) = {
+                // The block releases the view before the await below.
+                let (applied, current_revision, removed) = {
                     let view = self.view();
                     (view.machine.applied_index(), view.machine.revision(), view.removed)
                 };
@@ -137,8 +138,12 @@ impl Node {
                 if applied == Index(0) {
                     return Err(RequestError::NotReady);
                 }
-                if let Some(revision) = min_revision.filter(|&wanted| wanted > revision) {
-                    self.ask(|ticket| Event::WaitRevision { ticket, revision, deadline }).await?;
+
+                if let Some(revision) = min_revision
+                    && revision > current_revision
+                {
+                    self.request(|ticket| Event::WaitRevision { ticket, revision, deadline })
+                        .await?;
                 }
             }
         }
@@ -163,12 +168,17 @@ impl Node {
         let mut status = NodeStatus::clone(&self.status());
         let view = self.view();
         let machine = &view.machine;
+
         // The digest belongs to the applied index, so the two change together.
-        (status.replica.applied, status.digest) = (machine.applied_index(), machine.digest());
+        status.replica.applied = machine.applied_index();
+        status.digest = machine.digest();
         status.replica.commit = status.replica.commit.max(status.replica.applied);
-        (status.revision, status.epoch) = (machine.revision(), machine.epoch());
+
+        status.revision = machine.revision();
+        status.epoch = machine.epoch();
         status.compact_revision = machine.compact_revision();
-        (status.live_bytes, status.history_bytes) = (machine.live_bytes(), machine.history_bytes());
+        status.live_bytes = machine.live_bytes();
+        status.history_bytes = machine.history_bytes();
         status.leases = machine.lease_count() as u64;
         status
     }
@@ -186,7 +196,7 @@ impl Node {
         timeout: Span,
     ) -> Result<Option<Promise>, RequestError> {
         let deadline = self.deadline(timeout);
-        let outcome = self.ask(|ticket| Event::Keepalive { ticket, lease, deadline }).await?;
+        let outcome = self.request(|ticket| Event::Keepalive { ticket, lease, deadline }).await?;
         match outcome {
             Outcome::Refused(Refusal::LeaseNotFound { .. }) => Ok(None),
             _ => Ok(self.promise(lease)),
@@ -200,7 +210,7 @@ impl Node {
         timeout: Span,
     ) -> Result<Option<Span>, RequestError> {
         let deadline = self.deadline(timeout);
-        match self.ask(|ticket| Event::LeaseTime { ticket, lease, deadline }).await? {
+        match self.request(|ticket| Event::LeaseTime { ticket, lease, deadline }).await? {
             Outcome::TimeLeft(left) => Ok(Some(left)),
             _ => Ok(None),
         }
@@ -227,25 +237,25 @@ impl Node {
     /// still be carried out.
     pub async fn order(
         &self,
-        order: MembersAction,
+        action: MembersAction,
         timeout: Span,
     ) -> Result<MembersReply, RequestError> {
         let deadline = self.deadline(timeout);
         let ticket = self.ticket();
-        let unanswered = match order {
+        let error_if_stopped = match action {
             MembersAction::Cancel { .. } | MembersAction::Change(_) => RequestError::OutcomeUnknown,
             MembersAction::Report | MembersAction::Transfer { .. } => {
                 RequestError::Unavailable(UnavailableReason::ShuttingDown)
             }
         };
         let (sender, receiver) = oneshot::channel();
-        let event = Event::Members { ticket, order, deadline };
+        let event = Event::Members { ticket, order: action, deadline };
         let mailbox = &self.shared.mailbox;
-        mailbox.ask(Mail::OrderMembers(event, ticket, sender), self.priority)?;
+        mailbox.try_send(Mail::MembersRequest(event, ticket, sender), self.priority)?;
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
         let response = receiver.await;
         guard.ticket = None;
-        response.unwrap_or(Err(unanswered))
+        response.unwrap_or(Err(error_if_stopped))
     }
 
     /// Opens a watch stream.
@@ -337,9 +347,9 @@ impl Node {
     ///
     /// Dropping the future has no effect.
     pub async fn check_threads(&self) -> bool {
-        let (answer, answered) = oneshot::channel();
-        self.shared.mailbox.check_threads(answer);
-        answered.await.is_ok()
+        let (response, receiver) = oneshot::channel();
+        self.shared.mailbox.check_threads(response);
+        receiver.await.is_ok()
     }
 
     /// Stops the threads and waits for them. Durable data is kept. Writes that were not
@@ -376,22 +386,27 @@ impl Node {
         Clock.instant() + timeout.min(limits::TIMEOUT_MAX)
     }
 
-    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> RequestResult {
+    /// Sends an event with a new ticket to the replica thread, and waits for the response.
+    async fn request(&self, make_event: impl FnOnce(Ticket) -> Event) -> RequestResult {
         let ticket = self.ticket();
         let (sender, receiver) = oneshot::channel();
         let mailbox = &self.shared.mailbox;
-        let event = event(ticket);
+        let event = make_event(ticket);
+
         // The sender is dropped without a response only when the node stops. A write may have been
         // sent by then, so its outcome is unknown. Other requests change nothing.
-        let unanswered = match &event {
+        let error_if_stopped = match &event {
             Event::Submit { .. } => RequestError::OutcomeUnknown,
             _ => RequestError::Unavailable(UnavailableReason::ShuttingDown),
         };
-        mailbox.ask(Mail::Request(event, ticket, sender), self.priority)?;
+        mailbox.try_send(Mail::Request(event, ticket, sender), self.priority)?;
+
+        // If this future is dropped during the wait, the guard tells the replica. Taking the ticket
+        // away afterwards disarms the guard.
         let mut guard = Abandon { mailbox, ticket: Some(ticket) };
         let response = receiver.await;
         guard.ticket = None;
-        response.unwrap_or(Err(unanswered))
+        response.unwrap_or(Err(error_if_stopped))
     }
 
     /// Sends an event that must not be lost. For example, if the end of a lease were lost, the

@@ -34,7 +34,7 @@ pub(super) enum Mail {
     /// An event with a ticket, and where to send its response.
     Request(Event, Ticket, oneshot::Sender<RequestResult>),
     /// A membership request, and where to send its reply.
-    OrderMembers(Event, Ticket, oneshot::Sender<MembersResult>),
+    MembersRequest(Event, Ticket, oneshot::Sender<MembersResult>),
     /// The watchdog's check. The replica thread passes it to the writer thread, which responds.
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory, and let the writer thread return unused space of `raft.log`.
@@ -71,7 +71,7 @@ impl Mailbox {
 
     /// Sends a caller's request without waiting. Fails if the mailbox is full or the node has
     /// stopped.
-    pub(super) fn ask(&self, mail: Mail, priority: Priority) -> Result<(), RequestError> {
+    pub(super) fn try_send(&self, mail: Mail, priority: Priority) -> Result<(), RequestError> {
         if self.is_full(priority) {
             return Err(RequestError::TooManyRequests);
         }
@@ -92,16 +92,16 @@ impl Mailbox {
     }
 
     /// Sends the watchdog's check even if the mailbox is full: few are sent within its limit.
-    pub(super) fn check_threads(&self, answer: oneshot::Sender<()>) {
+    pub(super) fn check_threads(&self, response: oneshot::Sender<()>) {
         // If the node has stopped, the response's sender is dropped, and the watchdog notices that.
-        self.send(Mail::CheckThreads(answer));
+        self.send(Mail::CheckThreads(response));
     }
 
     /// Asks the threads to return unused memory and disk space, unless the mailbox is full.
     /// `raft.log` shrinks only if that frees `log_bytes_min`.
     pub(super) fn shrink(&self, log_bytes_min: u64) {
         // The next request follows soon.
-        let _ = self.ask(Mail::Shrink { log_bytes_min }, Priority::Application);
+        let _ = self.try_send(Mail::Shrink { log_bytes_min }, Priority::Application);
     }
 
     /// Asks the replica thread to defragment its memory, even if the mailbox is full.
@@ -169,9 +169,9 @@ mod tests {
             assert!(mailbox.send_event(Event::Timeout));
         }
         assert!(!mailbox.send_event(Event::Timeout));
-        let refused = mailbox.ask(Mail::OneWay(Event::Timeout), Priority::Application);
+        let refused = mailbox.try_send(Mail::OneWay(Event::Timeout), Priority::Application);
         assert_eq!(refused, Err(RequestError::TooManyRequests));
-        assert_eq!(mailbox.ask(Mail::OneWay(Event::Timeout), Priority::Supervisor), Ok(()));
+        assert_eq!(mailbox.try_send(Mail::OneWay(Event::Timeout), Priority::Supervisor), Ok(()));
         assert!(mailbox.send_always(Event::Saved));
         for _ in 0..3 {
             assert!(inbox.try_receive().is_some());

@@ -81,12 +81,12 @@ impl NodePeerAuth {
     }
 
     /// Returns the response of this node while it is blank, and notes who sent the hello.
-    fn answer_as_blank(&self, hello: &Hello, answer: HelloAnswer) -> HelloAnswer {
+    fn respond_as_blank(&self, hello: &Hello, response: HelloAnswer) -> HelloAnswer {
         let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
         let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
-        let (counts, answer) = match self.past {
-            _ if from_member => (true, answer),
-            Past::New => (matches!(answer, HelloAnswer::Blank { .. }), answer),
+        let (counts, response) = match self.past {
+            _ if from_member => (true, response),
+            Past::New => (matches!(response, HelloAnswer::Blank { .. }), response),
             Past::Member { .. } | Past::Unknown => (false, not_ready),
             Past::Unrecorded { .. } => (true, not_ready),
         };
@@ -98,7 +98,7 @@ impl NodePeerAuth {
                 self.hellos_changed.notify_one();
             }
         }
-        answer
+        response
     }
 
     fn known_peers(&self) -> Arc<Mutex<KnownPeers>> {
@@ -172,7 +172,7 @@ impl PeerAuth for NodePeerAuth {
         let mut known_peers = lock(&known_peers);
         let response = known_peers.answer_hello(hello);
         if known_peers.cluster().is_none() {
-            return self.answer_as_blank(hello, response);
+            return self.respond_as_blank(hello, response);
         }
         match &response {
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
@@ -194,11 +194,15 @@ impl PeerAuth for NodePeerAuth {
         response
     }
 
-    fn accept_answer(&self, peer_name: &str, answer: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
+    fn accept_answer(
+        &self,
+        peer_name: &str,
+        response: &HelloAnswer,
+    ) -> Result<NodeId, HelloRefusal> {
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
-        let accepted = known_peers.accept_answer(peer_name, answer);
-        match answer {
+        let accepted = known_peers.accept_answer(peer_name, response);
+        match response {
             HelloAnswer::Accepted { claim, .. } if accepted.is_ok() => {
                 self.forget_refusal(peer_name);
                 known_peers.mark_claim(claim);

@@ -85,14 +85,16 @@ pub(super) struct Runner {
     pub(super) gauges: Gauges,
     pub(super) facts: Facts,
     pub(super) contacts: BTreeMap<NodeId, Member>,
+    /// The callers that wait for the result of a request.
     pub(super) waiting: HashMap<Ticket, oneshot::Sender<RequestResult>>,
-    pub(super) waiting_orders: HashMap<Ticket, oneshot::Sender<MembersResult>>,
+    /// The callers that wait for the reply to a request about the members.
+    pub(super) waiting_for_members: HashMap<Ticket, oneshot::Sender<MembersResult>>,
     pub(super) status_due: Instant,
     pub(super) defragmenter: Defragmenter,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
-    /// True since `Mail::Stop`.
-    pub(super) is_stopping: bool,
+    /// Set by `Mail::Stop`: until when the last requests may complete.
+    pub(super) stop_by: Option<Instant>,
     /// The disk thread ends when this is dropped.
     pub(super) _running: Sender<Infallible>,
 }
@@ -109,11 +111,10 @@ impl Runner {
         self.update_contacts();
         self.refresh_status();
 
-        let mut stop_by = None;
         let mut round_end = Clock.instant();
         loop {
             let deadlines =
-                [self.replica.next_deadline(), self.defragmenter.next_deadline(), stop_by];
+                [self.replica.next_deadline(), self.defragmenter.next_deadline(), self.stop_by];
             if let Some(deadline) = deadlines.into_iter().flatten().min() {
                 alarm.set(deadline, round_end);
             }
@@ -122,6 +123,7 @@ impl Runner {
             if !self.inbox.is_empty() {
                 yield_now().await;
             }
+
             let first = tokio::select! {
                 biased;
                 Some(inbound) = self.inbound.recv() => Some(Input::Peer(inbound)),
@@ -139,6 +141,7 @@ impl Runner {
             let round_start = self.handle_batch(first);
             let actions = self.replica.poll(Clock.now());
             self.perform_all(actions)?;
+
             self.defragment(round_start);
             if round_start >= self.status_due {
                 self.refresh_status();
@@ -146,14 +149,10 @@ impl Runner {
             round_end = Clock.instant();
             self.pauses.add(round_start, round_end);
 
-            if self.is_stopping {
-                let latest = *stop_by.get_or_insert(round_start + LAST_REQUESTS_WAIT);
-                if round_start >= latest || !self.expects_responses() {
-                    let last = Box::new(self.replica.last_write());
-                    // Closed only if the writer has failed, which itself ends the process.
-                    let _ = self.writes.send(Write::Batch(PersistToken::default(), last));
-                    return Ok(());
-                }
+            if self.stop_by.is_some_and(|at| round_start >= at || !self.expects_responses()) {
+                let last = Box::new(self.replica.last_write());
+                self.send_to_writer(Write::Batch(PersistToken::default(), last));
+                return Ok(());
             }
         }
     }
@@ -167,17 +166,17 @@ impl Runner {
         let now = Clock.now();
 
         match first {
-            Some(Input::Peer(inbound)) => self.receive(inbound, now),
-            Some(Input::Mail(mail)) => self.take(mail, now),
+            Some(Input::Peer(inbound)) => self.handle_inbound(inbound, now),
+            Some(Input::Mail(mail)) => self.handle_mail(mail, now),
             None => {}
         }
         for _ in 0..self.inbound.len().min(BATCH_EVENTS_MAX) {
             let Ok(inbound) = self.inbound.try_recv() else { break };
-            self.receive(inbound, now);
+            self.handle_inbound(inbound, now);
         }
         for _ in 0..waiting_mail {
             let Some(mail) = self.inbox.try_receive() else { break };
-            self.take(mail, now);
+            self.handle_mail(mail, now);
         }
         now.instant
     }
@@ -189,7 +188,7 @@ impl Runner {
     }
 
     /// Handles an event or a message of `peer/`.
-    fn receive(&mut self, inbound: Inbound, now: Now) {
+    fn handle_inbound(&mut self, inbound: Inbound, now: Now) {
         let event = match inbound {
             Inbound::Down { peer, .. } => Event::PeerDown { peer },
             Inbound::Message { from, message: PeerMessage::Addresses { own, voters } } => {
@@ -209,36 +208,36 @@ impl Runner {
     }
 
     /// Handles one item of the mailbox.
-    fn take(&mut self, mail: Mail, now: Now) {
+    fn handle_mail(&mut self, mail: Mail, now: Now) {
         match mail {
             Mail::Request(event, ticket, sender) => {
                 self.waiting.insert(ticket, sender);
                 self.replica.handle(now, event);
             }
-            Mail::OrderMembers(event, ticket, sender) => {
-                self.waiting_orders.insert(ticket, sender);
+            Mail::MembersRequest(event, ticket, sender) => {
+                self.waiting_for_members.insert(ticket, sender);
                 self.replica.handle(now, event);
             }
-            Mail::CheckThreads(answer) if self.gauges.disk_wait.is_waiting() => {
+            Mail::CheckThreads(response) if self.gauges.disk_wait.is_waiting() => {
                 // The caller may no longer wait.
-                let _ = answer.send(());
+                let _ = response.send(());
             }
-            Mail::CheckThreads(answer) => {
-                // Closed only if the writer has failed, which itself ends the process.
-                let _ = self.writes.send(Write::CheckThreads(answer));
+            Mail::CheckThreads(response) => {
+                self.send_to_writer(Write::CheckThreads(response));
             }
             Mail::Shrink { log_bytes_min } => {
                 heap::collect();
                 self.send_to_saver(Work::Shrink);
-                // Closed only if the writer has failed, which itself ends the process.
-                let _ = self.writes.send(Write::Shrink { bytes_min: log_bytes_min });
+                self.send_to_writer(Write::Shrink { bytes_min: log_bytes_min });
             }
             Mail::Defragment => self.defragmenter.begin_pass(now.instant),
-            Mail::Stop => self.is_stopping = true,
+            Mail::Stop => {
+                self.stop_by.get_or_insert(now.instant + LAST_REQUESTS_WAIT);
+            }
             Mail::OneWay(event) => {
                 if let Event::Abandon(ticket) = &event {
                     self.waiting.remove(ticket);
-                    self.waiting_orders.remove(ticket);
+                    self.waiting_for_members.remove(ticket);
                 }
                 self.replica.handle(now, event);
             }
@@ -246,21 +245,21 @@ impl Runner {
     }
 
     fn perform_all(&mut self, actions: Vec<Action>) -> Result<(), Ended> {
-        let mut answers = Responses::new();
+        let mut responses = Responses::new();
         for action in actions {
-            self.perform(action, &mut answers)?;
+            self.perform(action, &mut responses)?;
         }
-        if !answers.is_empty() {
+        if !responses.is_empty() {
             // Closed only if the callers' runtime has ended.
-            let _ = self.courier.send(answers);
+            let _ = self.courier.send(responses);
         }
         Ok(())
     }
 
-    fn perform(&mut self, action: Action, answers: &mut Responses) -> Result<(), Ended> {
+    fn perform(&mut self, action: Action, responses: &mut Responses) -> Result<(), Ended> {
         match action {
             Action::Answer { ticket, result } => {
-                answers.extend(self.waiting.remove(&ticket).map(|caller| (caller, result)));
+                responses.extend(self.waiting.remove(&ticket).map(|caller| (caller, result)));
             }
             Action::Diverged(divergence) => {
                 if let Err(error) =
@@ -272,7 +271,7 @@ impl Runner {
             }
             Action::Fatal(reason) => return Err(Ended::Fatal(reason)),
             Action::MembersReply { ticket, result } => {
-                if let Some(sender) = self.waiting_orders.remove(&ticket) {
+                if let Some(sender) = self.waiting_for_members.remove(&ticket) {
                     // The caller may no longer wait.
                     let _ = sender.send(result);
                 }
@@ -304,11 +303,15 @@ impl Runner {
                 self.links.send(to, message);
             }
             Action::Write { token, batch } => {
-                // Closed only if the writer has failed, which itself ends the process.
-                let _ = self.writes.send(Write::Batch(token, Box::new(batch)));
+                self.send_to_writer(Write::Batch(token, Box::new(batch)));
             }
         }
         Ok(())
+    }
+
+    fn send_to_writer(&self, write: Write) {
+        // Closed only if the writer has failed, which itself ends the process.
+        let _ = self.writes.send(write);
     }
 
     fn send_to_saver(&self, work: Work) {

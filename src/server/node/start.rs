@@ -119,7 +119,7 @@ impl Node {
             address_announced: Notify::new(),
             member_timeout: options.replica.raft.member_timeout(),
         };
-        let node = spawn(options, replica, stores, links, introducer, (consensus, inbound));
+        let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         spawn_tasks(&node, reports);
         Ok(node)
     }

@@ -45,14 +45,16 @@ pub(super) fn spawn(
     stores: Stores,
     links: Links,
     introducer: Introducer,
-    (consensus, inbound): (ConsensusThread, Receiver<Inbound>),
+    consensus: ConsensusThread,
+    inbound: Receiver<Inbound>,
 ) -> Node {
-    let (raft_path, state_path) =
-        (options.data_dir.join("raft.log"), options.data_dir.join("state.redb"));
+    let raft_path = options.data_dir.join("raft.log");
+    let state_path = options.data_dir.join("state.redb");
     let (mailbox, inbox) = Mailbox::new();
     let gauges = measure(&options.data_dir);
     let facts = facts(&options);
-    let shared = share(&mailbox, (&facts, &gauges), &replica, introducer);
+    let shared = share(&mailbox, &facts, &gauges, &replica, introducer);
+
     let (running, stopped) = mpsc::channel();
     let monitor = DiskMonitor::new(options.data_dir, options.reserve_bytes, &gauges, &mailbox);
     // A stop does not wait for this thread, which may hang with its disk and has nothing to finish.
@@ -63,10 +65,10 @@ pub(super) fn spawn(
 
     tokio::spawn(collect_heaps());
 
-    let (courier, answers) = unbounded_channel();
-    tokio::spawn(courier::run(answers));
+    let (courier, responses) = unbounded_channel();
+    tokio::spawn(courier::run(responses));
+
     let (writes, write_queue) = mpsc::channel();
-    let (saves, save_queue) = mpsc::channel();
     let writer = Writer {
         store: stores.raft,
         path: raft_path,
@@ -79,6 +81,8 @@ pub(super) fn spawn(
     };
     let disk_wait = gauges.disk_wait.clone();
     let writer = supervise("writer", &shared, move || writer.run(&disk_wait));
+
+    let (saves, save_queue) = mpsc::channel();
     let saver = Saver {
         store: stores.state,
         path: state_path,
@@ -88,6 +92,7 @@ pub(super) fn spawn(
         mailbox,
     };
     let saver = supervise("saver", &shared, move || saver.run());
+
     let runner = Runner {
         replica,
         shared: Arc::clone(&shared),
@@ -101,12 +106,12 @@ pub(super) fn spawn(
         facts,
         contacts: BTreeMap::new(),
         waiting: HashMap::new(),
-        waiting_orders: HashMap::new(),
+        waiting_for_members: HashMap::new(),
         status_due: Clock.instant(),
         defragmenter: Defragmenter::new(stores.saved_bytes),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
-        is_stopping: false,
+        stop_by: None,
         _running: running,
     };
     finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
@@ -141,7 +146,8 @@ fn measure(data_dir: &std::path::Path) -> Gauges {
 
 fn share(
     mailbox: &Mailbox,
-    (facts, gauges): (&Facts, &Gauges),
+    facts: &Facts,
+    gauges: &Gauges,
     replica: &Replica,
     introducer: Introducer,
 ) -> Arc<NodeInner> {

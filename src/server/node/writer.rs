@@ -56,10 +56,10 @@ pub(super) struct Writer {
 impl Writer {
     /// Runs until the queue is closed. If it returns an error, the process ends.
     pub(super) fn run(mut self, disk: &DiskWait) -> Result<(), Ended> {
-        while let Some(write) = self.wait() {
+        while let Some(write) = self.next_write() {
             match write {
                 Write::Batch(token, batch) => self = disk.during(|| self.write(token, *batch))?,
-                Write::CheckThreads(answer) => confirm_check(answer),
+                Write::CheckThreads(response) => confirm_check(response),
                 Write::Shrink { bytes_min } => self = disk.during(|| self.shrink(bytes_min))?,
             }
         }
@@ -71,20 +71,25 @@ impl Writer {
     }
 
     /// Waits for the next item of work. Returns `None` if the queue is closed.
-    fn wait(&mut self) -> Option<Write> {
+    fn next_write(&mut self) -> Option<Write> {
         match self.next.pop_front() {
             Some((token, batch)) => Some(Write::Batch(token, Box::new(batch))),
             None => self.queue.recv().ok(),
         }
     }
 
-    /// Writes a batch together with those that wait behind it, and reports the last token.
+    /// Writes a batch together with those that wait behind it, and reports the last token. Takes
+    /// `self` by value, because on a full disk the store is dropped and opened again.
     fn write(mut self, mut token: PersistToken, mut batch: LogBatch) -> Result<Self, Ended> {
+        // Merging ends at the first batch that must be written separately, to keep the order.
         while self.next.is_empty()
             && let Ok(write) = self.queue.try_recv()
         {
-            self.next.extend(join(&mut token, &mut batch, write));
+            if let Some(separate) = try_merge(&mut token, &mut batch, write) {
+                self.next.push_back(separate);
+            }
         }
+
         let started = Clock.instant();
         match self.store.write(&batch) {
             Ok(()) => {}
@@ -93,9 +98,11 @@ impl Writer {
             }
             Err(error) => return Err(Ended::Storage(error)),
         }
+
         let took = Clock.instant().since(started);
         self.last_write.store(took.as_micros(), Ordering::Relaxed);
         observe(&self.durations, took);
+
         // A replica that has stopped needs no report, but its last writes still count.
         self.mailbox.send_always(Event::Written(token));
         Ok(self)
@@ -106,6 +113,7 @@ impl Writer {
         match self.store.shrink(bytes_min) {
             Ok(()) => {}
             Err(StorageError::Full { .. }) => {
+                // The failed store must be reopened, even though there is nothing to write yet.
                 let (mut token, mut batch) = Batch::default();
                 self = self.write_when_space_is_free(&mut token, &mut batch)?;
                 self.mailbox.send_always(Event::Written(token));
@@ -127,19 +135,25 @@ impl Writer {
         let Self { store, path, identity, queue, mut next, mailbox, last_write, durations } = self;
         drop(store);
         mailbox.send_always(Event::Disk { full: true });
+
         loop {
+            // The next attempt follows once the queue has been silent for the retry interval.
             match queue.recv_timeout(FULL_DISK_RETRY.as_duration()) {
-                Ok(Write::Batch(later, more)) if !next.is_empty() => {
-                    next.push_back((later, *more));
+                // This batch must not overtake one that already waits to be written separately.
+                Ok(Write::Batch(later_token, later_batch)) if !next.is_empty() => {
+                    next.push_back((later_token, *later_batch));
                     continue;
                 }
                 Ok(write) => {
-                    next.extend(join(token, batch, write));
+                    if let Some(separate) = try_merge(token, batch, write) {
+                        next.push_back(separate);
+                    }
                     continue;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Err(Ended::StoppedOnFullDisk),
             }
+
             let written = RaftStore::open_path(&path, || identity.clone())
                 .and_then(|(mut store, _)| store.write(batch).map(|()| store));
             match written {
@@ -169,25 +183,28 @@ impl Writer {
     }
 }
 
-/// Adds the second write to the first, or returns it if it must be written separately.
-fn join(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<Batch> {
-    let (later, more) = match write {
-        Write::Batch(later, more) => (later, *more),
-        Write::CheckThreads(answer) => {
-            confirm_check(answer);
+/// Merges `write` into `batch`, or returns its batch if that must be written separately. A check of
+/// the watchdog is confirmed at once, and a request to shrink is skipped.
+fn try_merge(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<Batch> {
+    let (later_token, later_batch) = match write {
+        Write::Batch(later_token, later_batch) => (later_token, *later_batch),
+        Write::CheckThreads(response) => {
+            confirm_check(response);
             return None;
         }
         Write::Shrink { .. } => return None,
     };
-    if !batch.can_merge(&more) {
-        return Some((later, more));
+    if !batch.can_merge(&later_batch) {
+        return Some((later_token, later_batch));
     }
-    *token = later;
-    batch.merge(more);
+
+    // The report of a token covers all earlier writes, so only the later token is needed.
+    *token = later_token;
+    batch.merge(later_batch);
     None
 }
 
 /// Responds to the watchdog's check. The caller may no longer wait.
-fn confirm_check(answer: oneshot::Sender<()>) {
-    let _ = answer.send(());
+fn confirm_check(response: oneshot::Sender<()>) {
+    let _ = response.send(());
 }

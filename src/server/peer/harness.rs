@@ -57,8 +57,8 @@ impl PeerAuth for TestPeerAuth {
         }
     }
 
-    fn accept_answer(&self, name: &str, answer: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
-        match answer {
+    fn accept_answer(&self, name: &str, response: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
+        match response {
             HelloAnswer::Accepted { claim, .. } if self.members[name] == claim.node => {
                 Ok(claim.node)
             }

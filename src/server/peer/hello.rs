@@ -102,16 +102,16 @@ pub(crate) async fn identify(
     hello: &Hello,
 ) -> Result<(HelloAnswer, Option<Pin>), PeerError> {
     let socket = socket::connect(address).await?;
-    let asking = async {
+    let handshake = async {
         let mut stream = tls_handshake(tls, socket, &hello.cluster_name, &hello.to_name).await?;
-        let (answer, _) = ask(&mut stream, hello).await?;
-        Ok::<_, PeerError>((answer, stream))
+        let (response, _) = send_hello(&mut stream, hello).await?;
+        Ok::<_, PeerError>((response, stream))
     };
-    let (answer, mut stream) =
-        timeout(HANDSHAKE_TIMEOUT, asking).await.map_err(|_| PeerError::TimedOut)??;
+    let (response, mut stream) =
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| PeerError::TimedOut)??;
     // The response has been received, so an error while closing does not matter.
     let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
-    Ok((answer, chain(&stream).first().and_then(first_key)))
+    Ok((response, chain(&stream).first().and_then(first_key)))
 }
 
 /// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
@@ -159,7 +159,7 @@ pub(super) async fn exchange_hello(
         to_node: Some(peer.node),
         claim: shared.peer_auth.claim(),
     };
-    let response = timeout(HANDSHAKE_TIMEOUT, ask(&mut stream, &hello));
+    let response = timeout(HANDSHAKE_TIMEOUT, send_hello(&mut stream, &hello));
     let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
@@ -197,8 +197,8 @@ pub(super) async fn exchange_hello(
 }
 
 /// Returns the newest format that both sides of a connection can read.
-fn format(hello: &Hello, answer: &HelloAnswer) -> u32 {
-    match answer {
+fn format(hello: &Hello, response: &HelloAnswer) -> u32 {
+    match response {
         HelloAnswer::Accepted { claim } => claim.format.min(hello.claim.format),
         _ => 1,
     }
@@ -233,15 +233,15 @@ async fn tls_handshake(
 }
 
 /// The dialer's side: sends the hello and returns the response, and the bytes after it.
-async fn ask(
+async fn send_hello(
     stream: &mut TlsStream<TcpStream>,
     hello: &Hello,
 ) -> Result<(HelloAnswer, BytesMut), PeerError> {
     stream.write_all(&encode_hello(hello)).await?;
     stream.flush().await?;
     let mut buffer = BytesMut::new();
-    let answer = first_frame(stream, &mut buffer, read_hello_answer).await?;
-    Ok((answer, buffer))
+    let response = first_frame(stream, &mut buffer, read_hello_answer).await?;
+    Ok((response, buffer))
 }
 
 /// The listener's side: performs the TLS handshake, and checks the dialer's identity and hello.

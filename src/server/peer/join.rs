@@ -25,7 +25,7 @@ use crate::engine::wire::{
 use crate::server::pki::{ALPN_JOIN, Identity, first_key, not_after, peer_identity};
 
 /// How long a member may take to respond. It may have to ask the leader first.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The label for exported keying material (RFC 8446, section 7.5).
@@ -71,7 +71,7 @@ impl JoinCall {
             self.stream.flush().await?;
             first_frame(&mut self.stream, &mut BytesMut::new(), read_join_answer).await
         };
-        let limit = HANDSHAKE_TIMEOUT + ANSWER_TIMEOUT;
+        let limit = HANDSHAKE_TIMEOUT + RESPONSE_TIMEOUT;
         let response = timeout(limit, conversation).await.map_err(|_| PeerError::TimedOut)??;
         // The response has been received, so an error while closing does not matter.
         let _ = timeout(CLOSE_TIMEOUT, self.stream.shutdown()).await;
@@ -111,14 +111,15 @@ pub(super) async fn receive(
 
 /// Passes the request to the daemon and sends the response. The handshake has ended, so its slot is
 /// free for other connections. At most [`AT_ONCE_MAX`] requests are handled at once.
-pub(super) async fn answer(
+pub(super) async fn respond(
     shared: &LinkContext,
     received_request: ReceivedJoinRequest,
 ) -> Result<(), PeerError> {
     let ReceivedJoinRequest { mut stream, requester, request } = received_request;
     let place = shared.joins.try_acquire();
     let response = if place.is_ok() {
-        let response = timeout(ANSWER_TIMEOUT, shared.join_queue.ask(requester, request)).await;
+        let response =
+            timeout(RESPONSE_TIMEOUT, shared.join_queue.request(requester, request)).await;
         response.ok().flatten().unwrap_or(JoinAnswer::Refused(JoinRefusal::NotReady))
     } else {
         JoinAnswer::Refused(JoinRefusal::Busy)

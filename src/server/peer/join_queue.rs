@@ -41,14 +41,14 @@ pub fn join_queue() -> (JoinSender, JoinRequests) {
 
 impl JoinSender {
     /// Returns the daemon's response, or `None` if the daemon is starting or has stopped.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         from: JoinRequester,
         request: JoinRequest,
     ) -> Option<JoinAnswer> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.0.send((from, request, reply)).await.ok()?;
-        answer.await.ok()
+        response.await.ok()
     }
 }
 
@@ -60,18 +60,18 @@ impl JoinRequests {
     }
 
     /// Handles each request in a task of its own, until the links have stopped. The future of
-    /// `answer` is dropped when its time is up, and the host then retries.
-    pub async fn serve<F>(mut self, answer: impl Fn(JoinRequester, JoinRequest) -> F)
+    /// `respond` is dropped when its time is up, and the host then retries.
+    pub async fn serve<F>(mut self, respond: impl Fn(JoinRequester, JoinRequest) -> F)
     where
         F: Future<Output = JoinAnswer> + Send + 'static,
     {
         while let Some((requester, request, mut reply)) = self.0.recv().await {
-            let answering = answer(requester, request);
+            let responding = respond(requester, request);
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
                     () = reply.closed() => {}
-                    answer = answering => drop(reply.send(answer)),
+                    response = responding => drop(reply.send(response)),
                 }
             });
         }

@@ -63,8 +63,8 @@ async fn accept_as_beta(
         }
         assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no hello");
     };
-    let answer = HelloAnswer::Accepted { claim: Claim { format: 2, ..claim(node(2)) } };
-    stream.write_all(&encode_hello_answer(&answer)).await.unwrap();
+    let response = HelloAnswer::Accepted { claim: Claim { format: 2, ..claim(node(2)) } };
+    stream.write_all(&encode_hello_answer(&response)).await.unwrap();
     stream.flush().await.unwrap();
     (hello.class, stream)
 }
@@ -260,14 +260,14 @@ async fn an_introduction_is_answered_without_creating_a_link() {
     let alpha = cluster.start("alpha");
     let mut hello = hello("beta", 2);
     hello.class = LinkClass::Bootstrap;
-    let answer =
+    let response =
         introduce(&cluster.tls("beta"), &alpha.target("alpha").address, &hello).await.unwrap();
-    assert!(matches!(answer, HelloAnswer::Accepted { .. }), "{answer:?}");
+    assert!(matches!(response, HelloAnswer::Accepted { .. }), "{response:?}");
 
     hello.claim.node = node(77);
-    let answer =
+    let response =
         introduce(&cluster.tls("beta"), &alpha.target("alpha").address, &hello).await.unwrap();
-    assert_eq!(answer, HelloAnswer::Refused(HelloRefusal::Incarnation));
+    assert_eq!(response, HelloAnswer::Refused(HelloRefusal::Incarnation));
 
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = introduce(&cluster.tls("beta"), &free.to_string(), &hello).await.unwrap_err();

@@ -70,7 +70,7 @@ async fn serve(
             shared.accept(node, name, accepted);
         }
         Ok(Ok(Some(Received::Request(received_request)))) => {
-            if let Err(error) = join::answer(&shared, *received_request).await {
+            if let Err(error) = join::respond(&shared, *received_request).await {
                 reject(&shared, from, &Rejected::from(error));
             }
         }

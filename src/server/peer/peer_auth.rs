@@ -23,5 +23,9 @@ pub trait PeerAuth: Send + Sync {
     /// name is `peer_name`.
     ///
     /// Receives refusals too, because they can show that it is this node whose data was lost.
-    fn accept_answer(&self, peer_name: &str, answer: &HelloAnswer) -> Result<NodeId, HelloRefusal>;
+    fn accept_answer(
+        &self,
+        peer_name: &str,
+        response: &HelloAnswer,
+    ) -> Result<NodeId, HelloRefusal>;
 }

@@ -44,8 +44,8 @@ async fn send_hello(tls: &TlsConfigs, to: &Node, hello: &Hello) -> Option<HelloA
     stream.flush().await.ok()?;
     let mut buffer = BytesMut::new();
     loop {
-        if let Some(answer) = read_hello_answer(&mut buffer).unwrap() {
-            return Some(answer);
+        if let Some(response) = read_hello_answer(&mut buffer).unwrap() {
+            return Some(response);
         }
         let read = timeout(DEADLINE, stream.read_buf(&mut buffer)).await.unwrap();
         if read.unwrap_or(0) == 0 {
@@ -139,8 +139,8 @@ async fn an_expired_certificate() {
 #[tokio::test]
 async fn the_name_of_another_node() {
     refused(hello_refused(HelloRefusal::CertificateName), async |cluster, alpha| {
-        let answer = send_hello(&cluster.tls("gamma"), alpha, &hello("beta", 2)).await;
-        assert_eq!(answer, Some(HelloAnswer::Refused(HelloRefusal::CertificateName)));
+        let response = send_hello(&cluster.tls("gamma"), alpha, &hello("beta", 2)).await;
+        assert_eq!(response, Some(HelloAnswer::Refused(HelloRefusal::CertificateName)));
     })
     .await;
 }
@@ -150,8 +150,8 @@ async fn a_certificate_for_another_cluster_by_a_trusted_authority() {
     refused(hello_refused(HelloRefusal::CertificateCluster), async |cluster, alpha| {
         let trusted = [&cluster.authority, &cluster.green];
         let tls = tls(&cluster.green, "gamma", &trusted, SystemTime::now());
-        let answer = send_hello(&tls, alpha, &hello("gamma", 3)).await;
-        assert_eq!(answer, Some(HelloAnswer::Refused(HelloRefusal::CertificateCluster)));
+        let response = send_hello(&tls, alpha, &hello("gamma", 3)).await;
+        assert_eq!(response, Some(HelloAnswer::Refused(HelloRefusal::CertificateCluster)));
     })
     .await;
 }
@@ -161,8 +161,8 @@ async fn the_name_of_another_cluster() {
     refused(hello_refused(HelloRefusal::ClusterName), async |cluster, alpha| {
         let mut hello = hello("gamma", 3);
         hello.cluster_name = "green".to_owned();
-        let answer = send_hello(&cluster.tls("gamma"), alpha, &hello).await;
-        assert_eq!(answer, Some(HelloAnswer::Refused(HelloRefusal::ClusterName)));
+        let response = send_hello(&cluster.tls("gamma"), alpha, &hello).await;
+        assert_eq!(response, Some(HelloAnswer::Refused(HelloRefusal::ClusterName)));
     })
     .await;
 }
@@ -172,8 +172,8 @@ async fn a_hello_meant_for_another_node() {
     refused(hello_refused(HelloRefusal::WrongNode), async |cluster, alpha| {
         let mut hello = hello("gamma", 3);
         hello.to_name = "beta".to_owned();
-        let answer = send_hello(&cluster.tls("gamma"), alpha, &hello).await;
-        assert_eq!(answer, Some(HelloAnswer::Refused(HelloRefusal::WrongNode)));
+        let response = send_hello(&cluster.tls("gamma"), alpha, &hello).await;
+        assert_eq!(response, Some(HelloAnswer::Refused(HelloRefusal::WrongNode)));
     })
     .await;
 }
@@ -181,8 +181,8 @@ async fn a_hello_meant_for_another_node() {
 #[tokio::test]
 async fn a_node_that_is_no_member() {
     refused(hello_refused(HelloRefusal::Unknown), async |cluster, alpha| {
-        let answer = send_hello(&cluster.tls("delta"), alpha, &hello("delta", 4)).await;
-        assert_eq!(answer, Some(HelloAnswer::Refused(HelloRefusal::Unknown)));
+        let response = send_hello(&cluster.tls("delta"), alpha, &hello("delta", 4)).await;
+        assert_eq!(response, Some(HelloAnswer::Refused(HelloRefusal::Unknown)));
     })
     .await;
 }

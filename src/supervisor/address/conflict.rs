@@ -15,14 +15,14 @@ use super::announce::{ADVERTISEMENT, Announcer, Mac, TYPE_ARP};
 use super::interface::{Interface, own_hardware_addresses};
 
 /// How long the other machines have to reply.
-const ANSWER_WITHIN: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns a description of a machine that answers for `ip`, if there is one.
 pub(super) async fn other_owner(ip: IpAddr, interface: &Interface) -> io::Result<Option<String>> {
     // The socket exists only for a moment, because it gets a copy of all such packets.
     let socket = listen(ip)?;
     Announcer::open()?.probe(ip, interface)?;
-    sleep(ANSWER_WITHIN).await;
+    sleep(RESPONSE_TIMEOUT).await;
     let (own, mut packet) = (own_hardware_addresses(), [0; 64]);
     // Each packet leaves room for a new one, so the loop needs a bound.
     for _ in 0..1_000 {

@@ -16,6 +16,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::ip::Address;
+use crate::support::os::watch_readable;
 
 // From linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 const HEAD_BYTES: usize = 16;
@@ -166,11 +167,10 @@ impl LinkChanges {
         Self::listen_to(RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR)
     }
 
-    #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd keeps its contract")]
     fn listen_to(groups: u32) -> io::Result<Self> {
         let socket = socket()?;
         rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
-        AsyncFd::new(socket).map(Self)
+        watch_readable(socket).map(Self)
     }
 
     /// Waits for a change, and returns its type and its interface. Fails if changes were lost. This

@@ -16,10 +16,11 @@ use crate::client::{
 };
 use crate::supervisor::candidate::requirement::Requirement;
 
-const KEY: &str = "quorumd-reset";
+/// The key that records the last reset of a host.
+pub(crate) const RESET_KEY: &str = "quorumd-reset";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The value of [`KEY`], which is deleted when the service runs again.
+/// The value of [`RESET_KEY`], which is deleted when the service runs again.
 #[derive(Debug, Serialize, Deserialize)]
 struct LastReset {
     service: String,
@@ -49,7 +50,7 @@ pub(crate) async fn claim_reset(
     lease: HexId,
 ) -> Result<(), Objection> {
     // This is read first, so that the write below fails if another host decides meanwhile.
-    let record = client.get(KEY).await?;
+    let record = client.get(RESET_KEY).await?;
 
     for name in id.pause_names() {
         if Requirement::NotPaused(name.into()).unmet(client).await?.is_some() {
@@ -81,18 +82,18 @@ pub(crate) async fn claim_reset(
     let value = serde_json::to_vec(&reset).expect("it consists of texts");
     let condition =
         record.map_or(PutCondition::Absent, |it| PutCondition::Revision(it.mod_revision));
-    client.put_with(KEY, value, &PutOptions { condition, ..PutOptions::default() }).await?;
+    client.put_with(RESET_KEY, value, &PutOptions { condition, ..PutOptions::default() }).await?;
     Ok(())
 }
 
 /// Allows the next reset, if the last one was for this service, which now runs.
 pub(crate) async fn forget_reset(client: &Client, id: &ServiceId) {
     let attempt = async || {
-        let Some(record) = client.get(KEY).await? else { return Ok(()) };
+        let Some(record) = client.get(RESET_KEY).await? else { return Ok(()) };
         if parse::<LastReset>(&record).is_some_and(|reset| reset.service == id.to_string()) {
             let if_revision = Some(record.mod_revision);
             client
-                .delete_with(KEY, &DeleteOptions { if_revision, ..DeleteOptions::default() })
+                .delete_with(RESET_KEY, &DeleteOptions { if_revision, ..DeleteOptions::default() })
                 .await?;
         }
         Ok::<(), Error>(())

@@ -9,6 +9,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::lifecycle::{LOOK_AGAIN_AFTER, LOOK_OFTEN};
+use crate::support::os::watch_readable;
 
 /// systemd keeps a link `invocation:NAME` in this directory for each unit that runs. That is not
 /// documented, so it only saves time.
@@ -44,11 +45,10 @@ impl UnitChanges {
     }
 }
 
-#[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd keeps its contract")]
 fn watch() -> std::io::Result<AsyncFd<OwnedFd>> {
     let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
     let changes =
         inotify::WatchFlags::CREATE | inotify::WatchFlags::DELETE | inotify::WatchFlags::MOVED_TO;
     inotify::add_watch(&events, RUNNING, changes)?;
-    AsyncFd::new(events)
+    watch_readable(events)
 }

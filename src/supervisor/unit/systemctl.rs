@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::state::{PROPERTIES, UnitState, time_span};
 
 /// How long systemctl may take to respond. After that, the query is repeated.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits the threads that repeated queries leave waiting for a hung disk.
 static SPAWNS: Semaphore = Semaphore::const_new(8);
@@ -32,7 +32,7 @@ pub(crate) async fn start(unit: &str) -> io::Result<bool> {
 /// Starts a unit that this process needs in order to stop. An ordinary start would wait for that
 /// stop. Returns true if it has succeeded in time.
 pub(crate) async fn start_at_once(unit: &str) -> bool {
-    answer(systemctl(&["start", "--job-mode=ignore-dependencies", "--", unit])).await.is_some()
+    output_of(systemctl(&["start", "--job-mode=ignore-dependencies", "--", unit])).await.is_some()
 }
 
 /// Whether a stop waits for other stops that systemd has queued and ordered before it.
@@ -56,17 +56,17 @@ pub(crate) async fn stop(units: &[&UnitState], order: Order) -> bool {
 
 /// Requests the restart of a unit, and does not wait for it.
 pub(crate) async fn queue_restart(unit: &str) {
-    answer(systemctl(&["restart", "--no-block", "--", unit])).await;
+    output_of(systemctl(&["restart", "--no-block", "--", unit])).await;
 }
 
 /// Lets systemd forget the failures and restarts of units.
 pub(crate) async fn reset_failed(units: &[String]) {
-    answer(on_units(&["reset-failed", "--"], units)).await;
+    output_of(on_units(&["reset-failed", "--"], units)).await;
 }
 
 /// Returns the states of units. Returns `None` if systemd does not respond.
 pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
-    let shown = answer(on_units(&["show", PROPERTIES, "--"], units)).await?;
+    let shown = output_of(on_units(&["show", PROPERTIES, "--"], units)).await?;
     Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())
 }
 
@@ -95,17 +95,17 @@ pub(crate) async fn is_shutting_down() -> bool {
 }
 
 async fn manager_property(name: &str) -> Option<String> {
-    answer(systemctl(&["show", "--value", "--property", name])).await
+    output_of(systemctl(&["show", "--value", "--property", name])).await
 }
 
 /// Sends SIGTERM to every process of a unit, even if the unit is inactive.
 pub(crate) async fn terminate(unit: &str) {
-    answer(systemctl(&["kill", "--", unit])).await;
+    output_of(systemctl(&["kill", "--", unit])).await;
 }
 
 /// Sends SIGKILL to every process of the units, including those of `ExecStop=`.
 pub(crate) async fn kill(units: Vec<String>) {
-    answer(on_units(&["kill", "--signal=KILL", "--"], &units)).await;
+    output_of(on_units(&["kill", "--signal=KILL", "--"], &units)).await;
 }
 
 fn systemctl(arguments: &[&str]) -> Command {
@@ -133,9 +133,9 @@ async fn spawn(mut command: Command) -> Option<Child> {
 }
 
 /// Returns the output of a command that succeeds in time.
-async fn answer(mut command: Command) -> Option<String> {
+async fn output_of(mut command: Command) -> Option<String> {
     command.stdout(Stdio::piped()).stderr(Stdio::null());
     let output = async { spawn(command).await?.wait_with_output().await.ok() };
-    let output = timeout(ANSWER_WITHIN, output).await.ok()??;
+    let output = timeout(RESPONSE_TIMEOUT, output).await.ok()??;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -5,6 +5,7 @@ mod directory;
 #[cfg(feature = "daemon")]
 mod file_lock;
 mod random;
+mod readable;
 mod replace_file;
 mod script;
 mod text;
@@ -15,6 +16,7 @@ pub use directory::{create_directories, sync_name};
 #[cfg(feature = "daemon")]
 pub(crate) use file_lock::FileLock;
 pub use random::{random_bytes, random_u64};
+pub(crate) use readable::watch_readable;
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;
 pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};

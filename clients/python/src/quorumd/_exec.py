@@ -3,6 +3,9 @@
 The daemon cannot see `exec`, and would renew them for a program that does not know them. Revoking
 them before `exec` would be wrong: other threads still work, and `exec` can fail. So a small process
 is started then. It waits until `exec` closes its connection to this process, and revokes them.
+
+The Rust client keeps a tether open instead. That would not do here: servers such as uWSGI fork from
+C without running Python's fork handlers, and each child would keep the tether open after `exec`.
 """
 
 import _socket

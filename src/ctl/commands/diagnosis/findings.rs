@@ -75,7 +75,7 @@ type Rule = fn(&Facts) -> Vec<Finding>;
 
 const RULES: &[Rule] = &[
     silent_daemon,
-    mistakes,
+    errors,
     silent_members,
     restarts,
     links,
@@ -219,7 +219,7 @@ fn silent_daemon(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Reports what `quorumd check` has found.
-fn mistakes(facts: &Facts) -> Vec<Finding> {
+fn errors(facts: &Facts) -> Vec<Finding> {
     let Some(check) = &facts.check else { return Vec::new() };
     let why = match check.can_start {
         true => "the daemon can start, but this can cause a failure later",

@@ -88,7 +88,7 @@ impl FleetLock {
                 (server.clone(), Caller::of_loopback(stream).ok().map(|caller| caller.uid));
             move |request| {
                 let server = server.clone();
-                async move { response(server.answer(uid, request).await) }
+                async move { response(server.respond(uid, request).await) }
             }
         });
         Ok(serving.await)
@@ -102,7 +102,7 @@ struct Server {
 }
 
 impl Server {
-    async fn answer(&self, uid: Option<u32>, request: Request<Incoming>) -> Result<(), Refusal> {
+    async fn respond(&self, uid: Option<u32>, request: Request<Incoming>) -> Result<(), Refusal> {
         self.permit(uid).await?;
         // Flatcar's client appends its path to the slash of the base URL.
         match (request.method(), request.uri().path().trim_start_matches('/')) {

@@ -64,7 +64,7 @@ pub(crate) struct Renewal {
 
 /// What the leader's response says at once.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Answered {
+pub(crate) struct KeepaliveResult {
     /// An instant before the keepalive was sent.
     pub(crate) sent: Instant,
     /// The callers whose leases have ended.
@@ -248,11 +248,11 @@ impl Keepalives {
     ///
     /// Before format 3, a response does not name the grant of a lease that this node does not know
     /// yet. The next [`resend`](Self::resend) then requests that lease again.
-    pub(crate) fn answered(
+    pub(crate) fn handle_response(
         &mut self,
         response: &KeepaliveAnswer,
         is_known: impl Fn(LeaseId) -> bool,
-    ) -> Option<Answered> {
+    ) -> Option<KeepaliveResult> {
         let SentKeepalive { sent, leases, except, wants_ages, callers } =
             self.in_flight.remove(&response.context)?;
         let ended: BTreeSet<LeaseId> = response.gone.iter().copied().collect();
@@ -298,7 +298,7 @@ impl Keepalives {
             // `take_renewals` looks at `behind` only when an index in `confirmed` is reached.
             self.confirmed.entry(index).or_default();
         }
-        Some(Answered { sent, gone, fell_behind, has_ages: wants_ages })
+        Some(KeepaliveResult { sent, gone, fell_behind, has_ages: wants_ages })
     }
 
     /// Returns true if a renewal of the lease waits for an entry.
@@ -343,7 +343,7 @@ impl Keepalives {
 
 #[cfg(test)]
 mod tests {
-    use super::{Answered, Keepalives, Renewal, SenderState};
+    use super::{KeepaliveResult, Keepalives, Renewal, SenderState};
     use crate::base::{Index, Instant, LeaseId, Span};
     use crate::engine::replica::requests::callers::Callers;
     use crate::engine::replica::tests::cluster::lease_record;
@@ -376,16 +376,16 @@ mod tests {
         assert_eq!(keepalives.next_deadline(), Some(at(1_000)));
 
         let (context, gone) = (request.context, vec![LeaseId(7)]);
-        let answer = KeepaliveAnswer { context, gone, ..Default::default() };
+        let response = KeepaliveAnswer { context, gone, ..Default::default() };
         let gone = vec![(Ticket(10), LeaseId(7)), (Ticket(11), LeaseId(7))];
         assert_eq!(
-            keepalives.answered(&answer, |_| true),
-            Some(Answered { sent: at(0), gone, fell_behind: Vec::new(), has_ages: false })
+            keepalives.handle_response(&response, |_| true),
+            Some(KeepaliveResult { sent: at(0), gone, fell_behind: Vec::new(), has_ages: false })
         );
         let except = vec![LeaseId(7)];
         let renewal = Renewal { lease: HOST, sent: at(0), except, callers: vec![] };
         assert_eq!(keepalives.take_renewals(Index(3)), [renewal], "counted from the sending");
-        assert_eq!(keepalives.answered(&answer, |_| true), None, "an answer counts once");
+        assert_eq!(keepalives.handle_response(&response, |_| true), None, "an answer counts once");
     }
 
     #[test]
@@ -396,7 +396,9 @@ mod tests {
         let context = keepalives.take_due(&promises, STATE, at(0)).expect("both are due").context;
         let unapplied = vec![(LeaseId(2), Index(5)), (LeaseId(7), Index(5))];
         keepalives
-            .answered(&KeepaliveAnswer { context, unapplied, ..Default::default() }, |_| true);
+            .handle_response(&KeepaliveAnswer { context, unapplied, ..Default::default() }, |_| {
+                true
+            });
         let renewals = keepalives.take_renewals(Index(4));
         assert!(renewals.len() == 1 && renewals[0].except.contains(&LeaseId(2)), "{renewals:?}");
 
@@ -447,6 +449,6 @@ mod tests {
         assert_eq!((lost.leases.len(), again.leases), (2, vec![LeaseId(7)]));
         assert!(again.context > lost.context, "a late answer to the first must not count");
         let late = KeepaliveAnswer { context: lost.context, ..Default::default() };
-        assert_eq!(keepalives.answered(&late, |_| true), None);
+        assert_eq!(keepalives.handle_response(&late, |_| true), None);
     }
 }

@@ -160,7 +160,7 @@ impl Replica {
                 && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
         };
         if is_refused {
-            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+            self.respond(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
         } else {
             self.keepalives.queue(ticket, lease);
         }
@@ -241,35 +241,35 @@ impl Replica {
             let gone = [expiry.renew(times, request, received.at), received.unknown].concat();
             let alive = request.leases.iter().copied().filter(|&it| times.get(it).is_some());
             let unapplied = request.applied.map(|applied| entries.unapplied(alive, applied));
-            let answer = KeepaliveAnswer {
+            let response = KeepaliveAnswer {
                 context: request.context,
                 gone,
                 unapplied: unapplied.unwrap_or_default(),
                 ages: if request.wants_ages { times.ages(now) } else { Vec::new() },
             };
             if received.from == self.node {
-                self.receive_keepalive_response(now, &answer);
+                self.receive_keepalive_response(now, &response);
             } else {
-                self.send(received.from, PeerMessage::KeepaliveAnswer(answer));
+                self.send(received.from, PeerMessage::KeepaliveAnswer(response));
             }
         }
     }
 
     /// Handles the leader's response to a keepalive.
-    pub(super) fn receive_keepalive_response(&mut self, now: Instant, answer: &KeepaliveAnswer) {
+    pub(super) fn receive_keepalive_response(&mut self, now: Instant, response: &KeepaliveAnswer) {
         let shared = self.shared_view();
         let view = shared.read().unwrap_or_else(PoisonError::into_inner);
         let is_known = |lease| view.machine.lease(lease).is_some();
-        let Some(answered) = self.keepalives.answered(answer, is_known) else { return };
-        self.revoke_run_out(&view, answered.fell_behind.into_iter());
+        let Some(result) = self.keepalives.handle_response(response, is_known) else { return };
+        self.revoke_run_out(&view, result.fell_behind.into_iter());
         drop(view);
-        self.leases.latency.record(answered.sent, now);
-        if answered.has_ages && self.expiry.is_none() {
-            self.leases.times.correct(&ReportedTimes::of(&answer.ages, now), answered.sent);
-            self.leases.times.follow_unapplied(&answer.ages, now);
+        self.leases.latency.record(result.sent, now);
+        if result.has_ages && self.expiry.is_none() {
+            self.leases.times.correct(&ReportedTimes::of(&response.ages, now), result.sent);
+            self.leases.times.follow_unapplied(&response.ages, now);
         }
-        for (ticket, lease) in answered.gone {
-            self.answer(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        for (ticket, lease) in result.gone {
+            self.respond(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
         }
     }
 
@@ -295,7 +295,7 @@ impl Replica {
                 None => Refusal::LeaseNotFound { lease: renewal.lease }.into(),
             };
             for ticket in renewal.callers {
-                self.answer(ticket, Ok(outcome.clone()));
+                self.respond(ticket, Ok(outcome.clone()));
             }
         }
     }

@@ -475,7 +475,7 @@ enum Message {
     Acknowledgement(Round),
     Response {
         to: usize,
-        answer: KeepaliveAnswer,
+        response: KeepaliveAnswer,
         sent: Span,
     },
 }
@@ -867,8 +867,8 @@ impl LeaseModel {
                 self.send(world, Message::Acknowledgement(round));
             }
             Message::Acknowledgement(round) => self.confirm(world, round),
-            Message::Response { to, answer, sent } => {
-                self.receive_response(world, to, &answer, sent)
+            Message::Response { to, response, sent } => {
+                self.receive_response(world, to, &response, sent)
             }
         }
     }
@@ -905,29 +905,35 @@ impl LeaseModel {
         for received in confirmed {
             let Keepalive { from: to, is_after_loss, .. } = received.keepalive;
             let before = world.nodes[leader].renewed(lease);
-            let answer = world.nodes[leader].renew(received, now);
+            let response = world.nodes[leader].renew(received, now);
             let is_renewed = world.nodes[leader].renewed(lease) > before;
-            let is_gone = lease.is_some_and(|lease| answer.gone.contains(&lease));
+            let is_gone = lease.is_some_and(|lease| response.gone.contains(&lease));
             world.note(Fact::LostLeaseExtended, is_renewed && is_after_loss);
             world.note(Fact::DeposedLeaderConfirmed, is_renewed && term < world.term);
             world.note(Fact::RefusedWhileExpiring, is_gone && before.is_some());
-            self.send(world, Message::Response { to, answer, sent: world.time });
+            self.send(world, Message::Response { to, response, sent: world.time });
         }
     }
 
     /// Follows `Replica::receive_keepalive_response`.
-    fn receive_response(&self, world: &mut World, to: usize, answer: &KeepaliveAnswer, sent: Span) {
+    fn receive_response(
+        &self,
+        world: &mut World,
+        to: usize,
+        response: &KeepaliveAnswer,
+        sent: Span,
+    ) {
         let (now, lease) = (world.now(to), world.last().lease);
         let node = &mut *world.nodes[to];
         let machine = &world.log[node.applied].machine;
         let is_known = |lease| machine.lease(lease).is_some();
-        let Some(answered) = node.keepalives.answered(answer, is_known) else { return };
+        let Some(answered) = node.keepalives.handle_response(response, is_known) else { return };
         if answered.has_ages {
             let before = node.renewed(lease);
             let covered =
                 if self.lacks(Removed::KeepingLaterRenewals) { now + TICK } else { answered.sent };
             if !self.lacks(Removed::Correction) {
-                node.times.correct(&ReportedTimes::of(&answer.ages, now), covered);
+                node.times.correct(&ReportedTimes::of(&response.ages, now), covered);
             }
             let is_earlier = node.renewed(lease) < before;
             world.note(Fact::Corrected, is_earlier);

@@ -187,11 +187,11 @@ impl RenewalTimes {
     }
 
     /// Takes over the leader's times, which it reported after a quorum had confirmed it. They cover
-    /// everything that this node saw or missed before it `asked`, and nothing later.
-    pub(crate) fn correct(&mut self, leader: &ReportedTimes, asked: Instant) {
-        if self.unseen_until.is_none_or(|unseen| unseen < asked) {
-            self.lower(leader, asked);
-            self.caught_up_at.take_if(|caught_up| *caught_up < asked);
+    /// everything that this node saw or missed before it `requested_at`, and nothing later.
+    pub(crate) fn correct(&mut self, leader: &ReportedTimes, requested_at: Instant) {
+        if self.unseen_until.is_none_or(|unseen| unseen < requested_at) {
+            self.lower(leader, requested_at);
+            self.caught_up_at.take_if(|caught_up| *caught_up < requested_at);
         }
     }
 
@@ -334,9 +334,9 @@ mod tests {
         let new = lease_record(9, Span::from_secs(10), Bind::None, None);
         times.install([host, Lease { generation: 2, ..child }, new].iter(), at(8));
         assert_eq!([HOST, CHILD, LeaseId(9)].map(|id| times.renewed(id)), [at(6), at(8), at(8)]);
-        for (asked, is_estimate) in [(7, true), (9, false)] {
-            times.correct(&ReportedTimes::default(), at(asked));
-            assert_eq!(times.is_estimate(), is_estimate, "ages requested at {asked} s");
+        for (requested_at, is_estimate) in [(7, true), (9, false)] {
+            times.correct(&ReportedTimes::default(), at(requested_at));
+            assert_eq!(times.is_estimate(), is_estimate, "ages requested at {requested_at} s");
         }
     }
 

@@ -234,9 +234,9 @@ impl View {
     fn short_leases(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
         self.machine.leases().filter(move |lease| {
             let promise = self.promises.promise(lease.id, now);
-            let is_promised = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+            let has_deadline = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
             let is_short = lease.waits_for_restart() && lease.candidate().is_none();
-            is_promised && lease.node == node && is_short
+            has_deadline && lease.node == node && is_short
         })
     }
 }

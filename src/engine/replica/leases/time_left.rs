@@ -66,7 +66,7 @@ impl Replica {
 
     pub(crate) fn receive_lease_time(&mut self, context: u64, left: Option<Span>) {
         let Some((ticket, lease)) = self.lease_times.open.remove(&context) else { return };
-        self.answer(
+        self.respond(
             ticket,
             Ok(left.map_or(Refusal::LeaseNotFound { lease }.into(), Outcome::TimeLeft)),
         );

@@ -142,8 +142,8 @@ impl Bootstrap {
     }
 
     /// Handles a member's response to a bootstrap hello. Returns the next step.
-    pub fn answered(&mut self, peer: &str, answer: &HelloAnswer) -> BootstrapStep {
-        match answer {
+    pub fn answered(&mut self, peer: &str, response: &HelloAnswer) -> BootstrapStep {
+        match response {
             HelloAnswer::Genesis(genesis) => {
                 let listed = genesis.membership.members().get(&self.known[&self.name]);
                 match listed {
@@ -265,8 +265,8 @@ mod tests {
         }
         assert_eq!(other.missing(), ["b"]);
         assert_eq!(other.waiting_for(), ["b", "d"], "b may die after it has told only d");
-        let answer = HelloAnswer::Genesis(genesis.clone());
-        assert_eq!(other.answered("d", &answer), BootstrapStep::Adopt(genesis));
+        let response = HelloAnswer::Genesis(genesis.clone());
+        assert_eq!(other.answered("d", &response), BootstrapStep::Adopt(genesis));
     }
 
     #[test]

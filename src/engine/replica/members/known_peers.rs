@@ -129,12 +129,12 @@ impl KnownPeers {
         if hello.claim.format < self.format {
             return HelloAnswer::Refused(HelloRefusal::Format);
         }
-        let answer = match (&hello.claim.state, &self.genesis) {
+        let response = match (&hello.claim.state, &self.genesis) {
             (ClaimedState::Blank { members_digest }, None) => {
-                return self.answer_blank_node(*members_digest);
+                return self.respond_to_blank_node(*members_digest);
             }
             (ClaimedState::Blank { .. }, Some(genesis)) => {
-                return self.answer_added_node(genesis, hello);
+                return self.respond_to_added_node(genesis, hello);
             }
             // The member asks which incarnation it is about to add.
             (ClaimedState::Member { .. }, None) if hello.class == LinkClass::Bootstrap => {
@@ -143,7 +143,7 @@ impl KnownPeers {
             (ClaimedState::Member { .. }, None) => Err(HelloRefusal::NotReady),
             (ClaimedState::Member { .. }, Some(_)) => self.check_member(&hello.name, &hello.claim),
         };
-        match answer {
+        match response {
             Ok(()) => HelloAnswer::Accepted { claim: self.claim() },
             Err(refusal) => HelloAnswer::Refused(refusal),
         }
@@ -153,9 +153,9 @@ impl KnownPeers {
     pub fn accept_answer(
         &self,
         peer_name: &str,
-        answer: &HelloAnswer,
+        response: &HelloAnswer,
     ) -> Result<NodeId, HelloRefusal> {
-        match answer {
+        match response {
             HelloAnswer::Accepted { claim, .. } => {
                 self.check_member(peer_name, claim)?;
                 if claim.format < self.format {
@@ -168,7 +168,7 @@ impl KnownPeers {
         }
     }
 
-    fn answer_blank_node(&self, members_digest: u64) -> HelloAnswer {
+    fn respond_to_blank_node(&self, members_digest: u64) -> HelloAnswer {
         match self.claim.state {
             ClaimedState::Blank { members_digest: ours } if ours == members_digest => {
                 HelloAnswer::Blank { claim: self.claim() }
@@ -181,7 +181,7 @@ impl KnownPeers {
 
     /// Responds to a blank node that looks for its cluster. The node receives the configuration
     /// that contains it, but only once that is committed: an uncommitted one may still be replaced.
-    fn answer_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
+    fn respond_to_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
         match self.committed.members().get(&hello.claim.node) {
             Some(member) if member.name == hello.name => HelloAnswer::Genesis(Genesis {
                 membership: self.committed.clone(),
@@ -391,8 +391,8 @@ mod tests {
     }
 
     fn check_answer(known_peers: &mut KnownPeers, claim: Claim) -> Result<NodeId, HelloRefusal> {
-        let answer = HelloAnswer::Accepted { claim: claim.clone() };
-        let accepted = known_peers.accept_answer("n2", &answer);
+        let response = HelloAnswer::Accepted { claim: claim.clone() };
+        let accepted = known_peers.accept_answer("n2", &response);
         if accepted.is_ok() {
             known_peers.mark_claim(&claim);
         }
@@ -493,13 +493,13 @@ mod tests {
             known_peers.take_changed_marks().iter().map(|mark| mark.node.get()).collect();
         assert_eq!(kept, Vec::from_iter([2].into_iter().chain((100..).take(REMOVED_MARKS_MAX))));
         assert_eq!(known_peers.readable.len(), kept.len());
-        let answer = |name, node, index| {
+        let response = |name, node, index| {
             known_peers.answer_hello(&hello_with_configuration(name, node, index))
         };
-        assert_eq!(answer("n199", 199, 11), HelloAnswer::Refused(HelloRefusal::Removed));
+        assert_eq!(response("n199", 199, 11), HelloAnswer::Refused(HelloRefusal::Removed));
         let rolled_back = HelloAnswer::Refused(HelloRefusal::RolledBack);
-        assert_eq!(answer("n2", 2, 11), rolled_back);
-        assert_eq!(answer("n100", 100, 500), rolled_back, "it was added again");
+        assert_eq!(response("n2", 2, 11), rolled_back);
+        assert_eq!(response("n100", 100, 500), rolled_back, "it was added again");
     }
 
     #[test]

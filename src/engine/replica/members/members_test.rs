@@ -94,8 +94,8 @@ fn all_have(cluster: &Cluster, voters: &[u64], learners: &[u64]) {
 fn writes(cluster: &mut Cluster, at: u64, key: &str) {
     let ticket = cluster.submit(NodeId(at), put(key, "v"), TIMEOUT);
     cluster.advance(Span::from_secs(2));
-    let answer = cluster.answer(NodeId(at), ticket);
-    assert!(matches!(answer, Some(Ok(Outcome::Put { .. }))), "{key} at {at}: {answer:?}");
+    let response = cluster.answer(NodeId(at), ticket);
+    assert!(matches!(response, Some(Ok(Outcome::Put { .. }))), "{key} at {at}: {response:?}");
 }
 
 #[test]
@@ -311,13 +311,13 @@ fn node_that_missed_its_removal_accepts_reports_of_a_majority() {
     cluster.event(gone, crate::engine::replica::Event::RemovalReported { removed: true });
     let write = cluster.submit(gone, put("k", "v"), TIMEOUT);
     cluster.settle();
-    let answer = cluster.answer(gone, write);
+    let response = cluster.answer(gone, write);
     let said = matches!(
-        answer,
+        response,
         Some(Err(RequestError::Unavailable(UnavailableReason::Removed(removal))))
             if removal.at.is_none()
     );
-    assert!(said, "{answer:?}");
+    assert!(said, "{response:?}");
     cluster.event(gone, crate::engine::replica::Event::RemovalReported { removed: false });
     cluster.settle();
     assert_eq!(cluster.replicas[&gone].status().removed, None);

@@ -73,7 +73,7 @@ pub(super) struct Members {
 #[derive(Debug)]
 struct PendingChange {
     ticket: Ticket,
-    order: MembersAction,
+    action: MembersAction,
     /// When the request was last sent to the leader. `None` if it has to be sent now.
     sent: Option<Instant>,
     was_sent: bool,
@@ -96,16 +96,16 @@ impl Members {
     }
 
     /// Adds a request from a caller on this node.
-    pub(super) fn queue(&mut self, ticket: Ticket, order: MembersAction) {
+    pub(super) fn queue(&mut self, ticket: Ticket, action: MembersAction) {
         self.contexts_used += 1;
-        let ask = PendingChange { ticket, order, sent: None, was_sent: false, leader: None };
-        self.pending_changes.insert(self.contexts_used, ask);
+        let change = PendingChange { ticket, action, sent: None, was_sent: false, leader: None };
+        self.pending_changes.insert(self.contexts_used, change);
     }
 
     /// Marks the requests that were sent before `sent_before` to be sent again.
     pub(super) fn resend(&mut self, sent_before: Instant) {
-        for ask in self.pending_changes.values_mut() {
-            ask.sent = ask.sent.filter(|&sent| sent >= sent_before);
+        for change in self.pending_changes.values_mut() {
+            change.sent = change.sent.filter(|&sent| sent >= sent_before);
         }
     }
 
@@ -117,10 +117,11 @@ impl Members {
         ticket: Ticket,
         error: Option<RequestError>,
     ) -> Option<RequestError> {
-        let mut removed = self.pending_changes.extract_if(.., |_, ask| ask.ticket == ticket);
-        let (_, ask) = removed.next()?;
-        let changes = matches!(ask.order, MembersAction::Cancel { .. } | MembersAction::Change(_));
-        Some(match ask.was_sent {
+        let mut removed = self.pending_changes.extract_if(.., |_, change| change.ticket == ticket);
+        let (_, change) = removed.next()?;
+        let changes =
+            matches!(change.action, MembersAction::Cancel { .. } | MembersAction::Change(_));
+        Some(match change.was_sent {
             true if changes => RequestError::OutcomeUnknown,
             true => error.unwrap_or(RequestError::Timeout),
             false => error.unwrap_or(RequestError::NoLeader),
@@ -151,13 +152,13 @@ impl Replica {
             return;
         }
 
-        let due = self.members.pending_changes.iter().filter(|(_, ask)| ask.sent.is_none());
+        let due = self.members.pending_changes.iter().filter(|(_, change)| change.sent.is_none());
         let due: Vec<(u64, MembersAction)> =
-            due.map(|(&context, ask)| (context, ask.order.clone())).collect();
-        for (context, order) in due {
-            let Some(ask) = self.members.pending_changes.get_mut(&context) else { continue };
-            let before = *ask.leader.get_or_insert(leader);
-            if let MembersAction::Transfer { to } = order
+            due.map(|(&context, change)| (context, change.action.clone())).collect();
+        for (context, action) in due {
+            let Some(change) = self.members.pending_changes.get_mut(&context) else { continue };
+            let before = *change.leader.get_or_insert(leader);
+            if let MembersAction::Transfer { to } = action
                 && to.map_or(before != leader, |to| to == leader)
             {
                 // The transfer is complete: this order caused it, or `to` was the leader already.
@@ -165,12 +166,13 @@ impl Replica {
                 self.reply_to_change(context, reply);
                 continue;
             }
-            (ask.sent, ask.was_sent) = (Some(now), true);
+            change.sent = Some(now);
+            change.was_sent = true;
             if leader == self.node {
-                let reply = self.execute_change(now, self.node, &order);
+                let reply = self.execute_change(now, self.node, &action);
                 self.receive_change_reply(context, reply);
             } else {
-                let request = MembersRequest { context, order };
+                let request = MembersRequest { context, order: action };
                 self.send(leader, PeerMessage::Members(request));
             }
         }
@@ -179,15 +181,15 @@ impl Replica {
     /// Handles a request that a peer forwarded for one of its callers.
     pub(super) fn receive_change(&mut self, now: Instant, from: NodeId, request: &MembersRequest) {
         let reply = self.execute_change(now, from, &request.order);
-        let answer = MembersAnswer { context: request.context, reply };
-        self.send(from, PeerMessage::MembersAnswer(answer));
+        let response = MembersAnswer { context: request.context, reply };
+        self.send(from, PeerMessage::MembersAnswer(response));
     }
 
     /// Handles the leader's reply to a request from this node.
     pub(super) fn receive_change_reply(&mut self, context: u64, reply: MembersReply) {
-        let Some(ask) = self.members.pending_changes.get(&context) else { return };
+        let Some(change) = self.members.pending_changes.get(&context) else { return };
         let again = matches!(
-            (&ask.order, &reply),
+            (&change.action, &reply),
             // The transfer has only begun. The caller gets its response when the leader changes.
             (MembersAction::Transfer { .. }, MembersReply::Report(_))
                 | (_, MembersReply::Refused(MembersRefusal::Busy | MembersRefusal::NotLeader))
@@ -198,12 +200,12 @@ impl Replica {
     }
 
     fn reply_to_change(&mut self, context: u64, reply: MembersReply) {
-        if let Some(ask) = self.members.pending_changes.remove(&context) {
-            self.members_answer(ask.ticket, Ok(reply));
+        if let Some(change) = self.members.pending_changes.remove(&context) {
+            self.respond_to_members_request(change.ticket, Ok(reply));
         }
     }
 
-    pub(super) fn members_answer(
+    pub(super) fn respond_to_members_request(
         &mut self,
         ticket: Ticket,
         result: Result<MembersReply, RequestError>,
@@ -217,15 +219,15 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        order: &MembersAction,
+        action: &MembersAction,
     ) -> MembersReply {
         if self.raft.role() != Role::Leader {
             return MembersReply::Refused(MembersRefusal::NotLeader);
         }
-        if !matches!(order, MembersAction::Report) && !self.may_administer(from) {
+        if !matches!(action, MembersAction::Report) && !self.may_administer(from) {
             return MembersReply::Refused(MembersRefusal::Forbidden);
         }
-        let taken = match order {
+        let taken = match action {
             MembersAction::Cancel { base } => self.cancel_change(now, *base),
             MembersAction::Change(wanted) => self.begin_change(now, wanted),
             MembersAction::Report => Ok(()),

@@ -84,7 +84,7 @@ impl Replica {
             return;
         }
         let readable = self.known_peers().format_of_all(self.raft.membership());
-        if readable > last && self.all_members_answer() {
+        if readable > last && self.all_members_respond() {
             self.format.proposed = readable;
             let (term, format) = (self.raft.term(), readable);
             self.requests.submit_own(Operation::RaiseFormat { term, format }, now);
@@ -94,9 +94,9 @@ impl Replica {
     /// Returns true if all other members have the entries of this term and have responded within an
     /// election timeout. A member that does not respond may be down because its operator installs
     /// an older version.
-    fn all_members_answer(&self) -> bool {
+    fn all_members_respond(&self) -> bool {
         let progress = self.raft.status().progress;
-        let answers = |progress: &Progress| progress.recent_active && progress.matched > Index(0);
-        progress.iter().all(|(&node, progress)| node == self.node || answers(progress))
+        let responds = |progress: &Progress| progress.recent_active && progress.matched > Index(0);
+        progress.iter().all(|(&node, progress)| node == self.node || responds(progress))
     }
 }

@@ -39,8 +39,8 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
     }
     // From now on, a node of the old version is refused.
     let hello = crate::engine::replica::tests::cluster::hello(&format!("n{}", others[1]), old);
-    let answer = known_peers.lock().expect("no test panics with it").answer_hello(&hello);
-    assert_eq!(answer, HelloAnswer::Refused(HelloRefusal::Format));
+    let response = known_peers.lock().expect("no test panics with it").answer_hello(&hello);
+    assert_eq!(response, HelloAnswer::Refused(HelloRefusal::Format));
 }
 
 fn run(cluster: &mut Cluster, node: NodeId, operation: Operation) -> Option<Outcome> {

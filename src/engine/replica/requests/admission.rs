@@ -86,6 +86,7 @@ impl Admission {
         if command.request.node != origin.node || command.request.sequence != forwarded.sequence {
             return Err(ForwardRefusal::Malformed);
         }
+
         // A member that lags sends its request until it has applied the entry. Another entry would
         // only make the log longer, and the member lag more.
         let is_finished = machine.is_finished(command.request);
@@ -104,12 +105,13 @@ impl Admission {
         let request = command.request;
         let accepted =
             Accepted { request, attempt: forwarded.attempt, command: forwarded.command.clone() };
+        // Locks and leases must not wait behind bulk writes (`backlog.rs`).
         if !demand.adds_data() && skips_backlog(forwarded, &command.operation) {
             self.accepted.push(accepted);
         } else if self.backlog.is_full() {
             return Err(ForwardRefusal::Overloaded);
-        } else {
-            self.accepted.extend(self.backlog.pass_or_queue(accepted));
+        } else if let Some(passed) = self.backlog.pass_or_queue(accepted) {
+            self.accepted.push(passed);
         }
         self.in_flight.insert(request, demand);
         Ok(())
@@ -124,6 +126,7 @@ impl Admission {
         machine: &StateMachine,
         pressure: Pressure,
     ) -> Result<Demand, ForwardRefusal> {
+        // Every member must be able to apply the entry, so the cluster's format must allow it.
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
@@ -137,18 +140,21 @@ impl Admission {
         {
             return Err(ForwardRefusal::Malformed);
         }
+
         if pressure.disk_full {
             return Err(ForwardRefusal::DiskFull);
         }
         if pressure.log_full && !matches!(command.operation, Operation::ExpireLeases { .. }) {
             return Err(ForwardRefusal::Overloaded);
         }
-        let key = command.idempotency.as_ref();
-        if key.is_some_and(|key| machine.idempotent_outcome(key).is_some()) {
+
+        let idempotency = command.idempotency.as_ref();
+        if idempotency.is_some_and(|key| machine.idempotent_outcome(key).is_some()) {
             // The entry will change nothing and repeat the former outcome. A refusal would claim
             // that the write was not applied, although it was.
             return Ok(Demand::default());
         }
+
         // The disk's reserve is there for coordination, and for what frees space.
         let demand = Demand::of(origin.node, &command.operation, machine);
         let is_restore = matches!(command.operation, Operation::RestoreKeys { .. });
@@ -161,9 +167,11 @@ impl Admission {
                 return Err(ForwardRefusal::DiskFull);
             }
         );
+
         if !self.reservations(machine).allow(origin, &command.operation, machine) {
             return Err(ForwardRefusal::Forbidden);
         }
+
         let now = self.clock.steady(machine.wall(), pressure.now);
         // A backup replaces the current keys, so each of the two has the whole quota. It gets an
         // eighth more, because the last writes to a full store have exceeded the quota.
@@ -172,7 +180,7 @@ impl Admission {
         }
         let quota = pressure.store_bytes_max;
         self.in_flight.check_room(&command.operation, &demand, priority, machine, quota)?;
-        if key.is_some_and(|key| !machine.has_room_for(key, priority, now)) {
+        if idempotency.is_some_and(|key| !machine.has_room_for(key, priority, now)) {
             return Err(ForwardRefusal::IdempotencyKeys);
         }
         Ok(demand)
@@ -199,7 +207,9 @@ impl Admission {
     pub(crate) fn release_backlog(&mut self, uncommitted_bytes: u64, now: Instant) {
         let accepted_bytes: u64 = self.accepted.iter().map(Accepted::bytes).sum();
         self.backlog.set_uncommitted(uncommitted_bytes + accepted_bytes, now);
-        self.accepted.extend(std::iter::from_fn(|| self.backlog.take_next()));
+        while let Some(write) = self.backlog.take_next() {
+            self.accepted.push(write);
+        }
     }
 
     /// Returns true if accepted commands wait to be appended.

@@ -50,7 +50,7 @@ const PENDING_BATCHES_MAX: usize = 2;
 /// Invariants:
 /// - Every request with a number below the floor is finished: its outcome was reported, or its
 ///   caller no longer waits.
-/// - A request is in `queue` exactly if no attempt of it is under way.
+/// - `queue` lists the requests that wait for their next attempt. It may still list finished ones.
 /// - `open_attempts` lists the attempts that may still be appended to the log. It is empty for the
 ///   node's own requests, because nobody needs to know whether they are unknown.
 ///   Attempt 0 stands for the parts of a large request that are already applied.
@@ -129,6 +129,7 @@ impl PendingRequests {
         priority: Priority,
         now: Instant,
     ) -> Result<(), RequestError> {
+        // The state remembers only a limited range of numbers above the floor to detect duplicates.
         let window = self.next.get() - self.floor().get();
         let max = priority.limit(limits::PENDING_REQUESTS_MAX, limits::PENDING_REQUESTS_RESERVE);
         if self.pending.len() >= max || window >= limits::DEDUPE_WINDOW_MAX as u64 {
@@ -143,17 +144,18 @@ impl PendingRequests {
     /// applied. Without a caller, the rest is retried until it succeeds.
     pub(super) fn submit_rest(
         &mut self,
-        settled: Option<FinishedRequest>,
+        finished: Option<FinishedRequest>,
         rest: Operation,
         part: &Command,
         now: Instant,
     ) {
-        let ticket = settled.and_then(|settled| settled.ticket);
+        let ticket = finished.and_then(|finished| finished.ticket);
         // No limit may stop a request of which a part is applied.
         let priority = Priority::System;
         let sequence = self.add(rest, part.idempotency.clone(), part.uid, priority, now, ticket);
         let pending = self.pending.get_mut(&sequence).expect("the request was just added");
         if ticket.is_some() {
+            // No rejection names attempt 0, so the caller can never be told "not applied".
             pending.open_attempts.push(0);
         }
     }
@@ -235,15 +237,19 @@ impl PendingRequests {
         let mut bytes = 0;
         while let Some(&sequence) = self.queue.front() {
             let Some(pending) = self.pending.get_mut(&sequence) else {
+                // The request has finished while it was queued.
                 self.queue.pop_front();
                 continue;
             };
+
+            // The 32 bytes allow for the other fields of a `ForwardedCommand`.
             bytes += pending.command.len() + 32;
             // With the reserve, more requests can be pending than one message may have.
             let is_full = bytes > bytes_max || taken.len() == limits::PENDING_REQUESTS_MAX;
             if is_full && !taken.is_empty() {
                 break;
             }
+
             self.queue.pop_front();
             pending.attempts += 1;
             if pending.ticket.is_some() {
@@ -264,14 +270,15 @@ impl PendingRequests {
     /// `sent_before`. The requests of callers also get the time that a slow link needs for all of
     /// them, or their copies would jam that link.
     pub(super) fn resend(&mut self, sent_before: Instant) {
-        let transfer = transfer_time(self.pending.values().map(|it| it.command.len()).sum());
+        let link_time = transfer_time(self.pending.values().map(|it| it.command.len()).sum());
         for (&sequence, pending) in &mut self.pending {
-            let transfer = pending.ticket.map_or(Span::ZERO, |_| transfer);
-            if pending.sent_at.is_some_and(|sent_at| sent_at + transfer < sent_before) {
+            let extra_wait = if pending.ticket.is_some() { link_time } else { Span::ZERO };
+            if pending.sent_at.is_some_and(|sent_at| sent_at + extra_wait < sent_before) {
                 pending.sent_at = None;
                 self.queue.push_back(sequence);
             }
         }
+
         // The leader appends requests in this order. Callers expect their requests in the order
         // sent.
         self.queue.make_contiguous().sort_unstable();
@@ -290,14 +297,21 @@ impl PendingRequests {
         let is_own = pending.ticket.is_none();
         mutant!(RepeatedRejectionCounts, let attempt = *pending.open_attempts.last()?);
         match pending.open_attempts.iter().position(|&open| open == attempt) {
-            Some(place) => drop(pending.open_attempts.swap_remove(place)),
+            Some(position) => {
+                pending.open_attempts.swap_remove(position);
+            }
+            // The attempts of the node's own requests are not listed.
             None if is_own => {}
+            // This attempt was rejected before.
             None => return None,
         }
+
+        // The rejection of an older attempt must not cause a retry while a newer one is under way.
         let is_latest = attempt == pending.attempts && pending.sent_at.is_some();
         if is_latest {
             pending.sent_at = None;
         }
+
         let error = match refusal {
             ForwardRefusal::NotLeader => {
                 if is_latest {
@@ -317,16 +331,18 @@ impl PendingRequests {
             ForwardRefusal::Quota => RequestError::QuotaExceeded,
         };
         pending.refusal = Some(error);
+
         // A forbidden request is not retried, not even one of the node itself.
-        let pursued = is_own && error != RequestError::Forbidden;
-        if !pending.open_attempts.is_empty() || pursued {
+        let must_succeed = is_own && error != RequestError::Forbidden;
+        if !pending.open_attempts.is_empty() || must_succeed {
             // An earlier attempt may still be applied, or the node itself needs the request: retry
-            // later.
+            // later. With a time in `sent_at`, `resend` queues the request again.
             if is_latest {
                 pending.sent_at = Some(pending.received);
             }
             return None;
         }
+
         let ticket = pending.ticket;
         self.finish(sequence);
         ticket.map(|ticket| (ticket, error))
@@ -343,15 +359,19 @@ impl PendingRequests {
         &mut self,
         is_finished: impl Fn(Sequence) -> bool,
     ) -> Vec<(Option<Ticket>, Bytes)> {
-        let all = self.pending.iter();
-        let skipped =
-            all.filter(|(sequence, pending)| pending.attempts > 0 && is_finished(**sequence));
-        let skipped: Vec<(Sequence, Bytes)> =
-            skipped.map(|(&sequence, pending)| (sequence, pending.command.clone())).collect();
-        let finish = |(sequence, command)| {
-            (self.finish(sequence).and_then(|settled| settled.ticket), command)
-        };
-        skipped.into_iter().map(finish).collect()
+        let mut skipped = Vec::new();
+        for (&sequence, pending) in &self.pending {
+            if pending.attempts > 0 && is_finished(sequence) {
+                skipped.push((sequence, pending.command.clone()));
+            }
+        }
+
+        let mut finished = Vec::with_capacity(skipped.len());
+        for (sequence, command) in skipped {
+            let ticket = self.finish(sequence).and_then(|request| request.ticket);
+            finished.push((ticket, command));
+        }
+        finished
     }
 
     /// Finishes the request of a caller that gets no outcome. Returns the error for the caller:

@@ -119,8 +119,8 @@ fn node_that_is_added_again_does_not_repeat_its_write() {
     scene.remove_and_add_again();
     scene.deliver_late_copy();
     scene.check_after_return();
-    let answer = scene.cluster.answer(scene.node, scene.ticket);
-    assert!(matches!(answer, Some(Ok(Outcome::Put { version: 1, .. }))), "{answer:?}");
+    let response = scene.cluster.answer(scene.node, scene.ticket);
+    assert!(matches!(response, Some(Ok(Outcome::Put { version: 1, .. }))), "{response:?}");
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn node_that_skips_its_removal_in_a_snapshot_does_not_repeat_its_write() {
     scene.remove_and_add_again();
     scene.check_after_return();
     assert!(scene.cluster.installed.contains_key(&scene.node));
-    let answer = scene.cluster.answer(scene.node, scene.ticket);
-    assert_eq!(answer, Some(&Err(RequestError::OutcomeUnknown)));
+    let response = scene.cluster.answer(scene.node, scene.ticket);
+    assert_eq!(response, Some(&Err(RequestError::OutcomeUnknown)));
 }
 
 #[test]

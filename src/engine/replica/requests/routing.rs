@@ -78,8 +78,8 @@ impl Replica {
 
     /// Starts the read that shows whether this node has caught up, unless it succeeded before.
     pub(crate) fn check_caught_up(&mut self) {
-        let is_asked = self.caught_up || self.callers.contains(CAUGHT_UP);
-        if !is_asked && self.leadership.leader.is_some() {
+        let is_done_or_pending = self.caught_up || self.callers.contains(CAUGHT_UP);
+        if !is_done_or_pending && self.leadership.leader.is_some() {
             self.callers.add(CAUGHT_UP, NEVER);
             self.reads.queue(CAUGHT_UP);
         }
@@ -113,6 +113,7 @@ impl Replica {
         let Some(expiry) = &mut self.expiry else { return };
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let overdue = expiry.take_overdue(&self.leases.times, &view.machine, now.instant);
+
         // All leases of a host may expire at once, but one entry can end only a limited number.
         for part in overdue.chunks(limits::ENTRY_CHANGES_MAX) {
             let leases = part
@@ -123,6 +124,8 @@ impl Replica {
             let term = self.raft.term();
             self.requests.submit_own(Operation::ExpireLeases { term, leases }, now.instant);
         }
+
+        // Retention compares the ages of revisions, which are on the clock of the log.
         let newest = newest_stamp(&self.raft, &view.machine);
         let now = Now { wall: self.admission.log_time(newest, now), ..now };
         let due = self.retention.due(&view.machine, &self.options, now);
@@ -130,6 +133,7 @@ impl Replica {
         if let Some(revision) = due {
             self.requests.submit_own(Operation::Compact { revision }, now.instant);
         }
+
         self.raise_format(now.instant);
     }
 
@@ -143,7 +147,8 @@ impl Replica {
             }
             self.release_backlog(now.instant);
 
-            // The leader's own requests pass the same checks as forwarded ones.
+            // The leader's own requests pass the same checks as forwarded ones. One call of
+            // `take_queued` returns no more requests than a message may have.
             let mut commands = self.requests.take_queued(usize::MAX, now.instant);
             while self.requests.has_queued() {
                 commands.extend(self.requests.take_queued(usize::MAX, now.instant));
@@ -153,6 +158,8 @@ impl Replica {
             self.append_accepted(now);
             return;
         }
+
+        // Without a leader the requests stay queued.
         let Some(leader) = self.leadership.leader else { return };
         if self.retries.paused_until.is_some() {
             return;
@@ -162,6 +169,7 @@ impl Replica {
             if commands.is_empty() {
                 break;
             }
+            // A leader of an older version may not understand priorities.
             if !Feature::Priorities.is_in(self.format.current) {
                 for command in &mut commands {
                     command.priority = Priority::Application;
@@ -180,18 +188,21 @@ impl Replica {
         applied: Index,
     ) {
         self.return_outdated_requests();
+
+        // A leader uses `NotLeader` too, for "not yet": this refusal makes the sender retry.
         if !self.leadership.leads || !self.detects_duplicates(from, applied) {
-            let all = commands.iter().map(|c| (c.sequence, c.attempt)).collect();
-            self.refuse(from, all, ForwardRefusal::NotLeader);
+            let attempts = commands.iter().map(|it| (it.sequence, it.attempt)).collect();
+            self.refuse(from, attempts, ForwardRefusal::NotLeader);
             return;
         }
         if from != self.node && !self.has_applied_own_term() && self.has_reservations() {
             // Unapplied entries of earlier terms may contain more reservations. They must hold from
             // the first request of this term.
-            let all = commands.iter().map(|c| (c.sequence, c.attempt)).collect();
-            self.refuse(from, all, ForwardRefusal::NotLeader);
+            let attempts = commands.iter().map(|it| (it.sequence, it.attempt)).collect();
+            self.refuse(from, attempts, ForwardRefusal::NotLeader);
             return;
         }
+
         let pressure = Pressure {
             disk_full: self.disk.full,
             disk_low: self.disk.low,
@@ -199,6 +210,8 @@ impl Replica {
             log_full: self.raft.log_bytes() >= limits::LOG_BYTES_MAX,
             store_bytes_max: self.options.store_bytes_max,
         };
+
+        // The refusals are sent after the block, because the view's lock borrows `self`.
         let mut refused = Vec::new();
         {
             let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
@@ -243,17 +256,21 @@ impl Replica {
         }
     }
 
+    /// Proposes the accepted requests to Raft, unless they wait for others (`group_commit.rs`).
     fn append_accepted(&mut self, now: Now) {
         if !self.admission.has_accepted() || self.group_deadline().is_some() {
             return;
         }
-        let log = {
+
+        // The time is part of the entry, so that all replicas apply the entry with the same time.
+        let log_time = {
             let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
             self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
         };
-        let stamp = stamp(log, now.wall, self.format.current);
+        let stamp = stamp(log_time, now.wall, self.format.current);
         let stamped =
             self.admission.accepted().iter().map(|it| stamp_command(stamp, &it.command)).collect();
+
         match self.raft.propose(now.instant, stamped) {
             Ok(_) => self.admission.appended(now.instant),
             Err(error) => {
@@ -267,6 +284,8 @@ impl Replica {
         }
     }
 
+    /// Tells the node `to` that these attempts, each a request number and an attempt number, were
+    /// not appended.
     pub(crate) fn refuse(
         &mut self,
         to: NodeId,
@@ -279,7 +298,7 @@ impl Replica {
         if to == self.node {
             for (sequence, attempt) in requests {
                 if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason) {
-                    self.answer(ticket, Err(error));
+                    self.respond(ticket, Err(error));
                 }
             }
         } else {
@@ -294,8 +313,8 @@ impl Replica {
     /// Requests one read index for all waiting reads and keepalives. For that, a quorum confirms
     /// that the leader still leads.
     pub(crate) fn request_read_index(&mut self, now: Instant) {
-        let keepalives = self.expiry.is_some() && self.admission.has_keepalives();
-        if self.leadership.leader.is_none() || !(self.reads.has_unsent() || keepalives) {
+        let has_keepalives = self.expiry.is_some() && self.admission.has_keepalives();
+        if self.leadership.leader.is_none() || !(self.reads.has_unsent() || has_keepalives) {
             return;
         }
         let context = self.next_context();
@@ -303,7 +322,7 @@ impl Replica {
             return;
         }
         self.reads.requested(context);
-        if keepalives {
+        if has_keepalives {
             self.admission.await_confirmation(context);
         }
         mutant!(KeepaliveWithoutQuorum, self.keepalives_confirmed(context, Index(0)));
@@ -318,13 +337,13 @@ impl Replica {
         };
         let served: Vec<Ticket> = self.reads.take_served(applied, revision);
         for ticket in served {
-            self.answer(ticket, Ok(Outcome::Done { revision }));
+            self.respond(ticket, Ok(Outcome::Done { revision }));
         }
         if let Some(reason) = self.falls_behind() {
             let reads = self.reads.waiting_beyond(self.raft.durable().max(applied));
             let reads: Vec<Ticket> = reads.filter(|ticket| *ticket != CAUGHT_UP).collect();
             for ticket in reads.into_iter().chain(self.keepalives.take_behind()) {
-                self.answer(ticket, Err(RequestError::Unavailable(reason)));
+                self.respond(ticket, Err(RequestError::Unavailable(reason)));
             }
         }
     }

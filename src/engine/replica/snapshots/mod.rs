@@ -137,8 +137,8 @@ impl Replica {
                     disk_full: self.disk.refuses_snapshot(),
                     is_saving: self.checkpoint.is_saving(),
                 };
-                if let Some(answer) = self.receiver.offer(from, offer, context, now) {
-                    self.send(from, PeerMessage::Snapshot(answer));
+                if let Some(response) = self.receiver.offer(from, offer, context, now) {
+                    self.send(from, PeerMessage::Snapshot(response));
                 }
             }
             SnapshotMessage::Progress { id, next, done } => {
@@ -206,14 +206,14 @@ impl Replica {
         result: Result<Box<StateMachine>, SnapshotRefusal>,
     ) {
         let Some((from, offer)) = self.receiver.take(id) else { return };
-        let answer = match result {
+        let response = match result {
             Ok(machine) => {
                 self.install(now, *machine, offer.start);
                 SnapshotMessage::Progress { id, next: 0, done: true }
             }
             Err(reason) => self.receiver.refused(from, id, reason),
         };
-        self.send(from, PeerMessage::Snapshot(answer));
+        self.send(from, PeerMessage::Snapshot(response));
     }
 
     /// Replaces the view by the installed state, and everything that was derived from the previous
@@ -307,7 +307,7 @@ impl Replica {
     /// key. This node had applied the log up to `applied` before the snapshot.
     fn complete_skipped_requests(&mut self, applied: Index) {
         let (node, boot) = (self.node, self.boot);
-        let answers: Vec<_> = {
+        let responses: Vec<_> = {
             let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
             // A skipped entry may have removed this node. Then the state no longer knows which of
             // the requests were applied, and none of them may be sent again.
@@ -322,7 +322,7 @@ impl Replica {
                 let grants = matches!(outcome, Outcome::Acquired { .. } | Outcome::Granted { .. });
                 (!grants).then_some(outcome)
             };
-            let answer = |command| outcome(command).ok_or(RequestError::OutcomeUnknown);
+            let result_of = |command| outcome(command).ok_or(RequestError::OutcomeUnknown);
             for (_, command) in skipped.iter().filter(|(ticket, _)| ticket.is_none()) {
                 let Ok(command) = decode_command(command) else { continue };
                 // Perhaps only some of several leases were revoked, and nobody else revokes the
@@ -337,10 +337,10 @@ impl Replica {
             }
             let waiting =
                 skipped.iter().filter_map(|(ticket, command)| Some(((*ticket)?, command)));
-            waiting.map(|(ticket, command)| (ticket, answer(command))).collect()
+            waiting.map(|(ticket, command)| (ticket, result_of(command))).collect()
         };
-        for (ticket, answer) in answers {
-            self.answer(ticket, answer);
+        for (ticket, response) in responses {
+            self.respond(ticket, response);
         }
     }
 }

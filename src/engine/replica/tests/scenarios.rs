@@ -17,15 +17,15 @@ use crate::engine::wire::{PeerMessage, decode_stamp, encode_command, stamp_comma
 
 const TIMEOUT: Span = Span::from_secs(5);
 
-fn granted(answer: Option<&Result<Outcome, RequestError>>) -> LeaseId {
-    match answer {
+fn granted(response: Option<&Result<Outcome, RequestError>>) -> LeaseId {
+    match response {
         Some(Ok(Outcome::Granted { lease, .. } | Outcome::Acquired { lease, .. })) => *lease,
         other => panic!("no lease was granted: {other:?}"),
     }
 }
 
-fn held(answer: Option<&Result<Outcome, RequestError>>) -> Option<bool> {
-    match answer {
+fn held(response: Option<&Result<Outcome, RequestError>>) -> Option<bool> {
+    match response {
         Some(Ok(Outcome::Acquired { ahead, .. })) => Some(*ahead == 0),
         _ => None,
     }

@@ -569,15 +569,15 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::Keepalive(request) => {
             format!("keeps alive {}", name_leases(&request.leases, names))
         }
-        PeerMessage::KeepaliveAnswer(answer) if answer.gone.is_empty() => {
+        PeerMessage::KeepaliveAnswer(response) if response.gone.is_empty() => {
             "confirms the keepalive".to_owned()
         }
-        PeerMessage::KeepaliveAnswer(answer) => {
-            format!("confirms the keepalive, ended: {}", name_leases(&answer.gone, names))
+        PeerMessage::KeepaliveAnswer(response) => {
+            format!("confirms the keepalive, ended: {}", name_leases(&response.gone, names))
         }
         PeerMessage::Snapshot(message) => format!("{message:?}"),
         PeerMessage::Members(request) => format!("orders {:?}", request.order),
-        PeerMessage::MembersAnswer(answer) => format!("replies {:?}", answer.reply),
+        PeerMessage::MembersAnswer(response) => format!("replies {:?}", response.reply),
         PeerMessage::Heartbeat { message, .. }
         | PeerMessage::Raft(message)
         | PeerMessage::WithAges { message, .. } => describe_body(&message.body),

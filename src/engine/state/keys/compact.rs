@@ -5,7 +5,7 @@
 //! After a compaction at `C`, a reader at `C` or later sees the same as before. Every change of a
 //! revision above `C` is still there with its previous value, including tombstones. So a watch that
 //! resumes at `C + 1` misses nothing (etcd#18089, etcd#19179). A tombstone at `C` or below is
-//! removed, because no watch can request it any more. `trail.rs` keeps some of what is removed.
+//! removed, because no watch can request it any more. `retained.rs` keeps some of what is removed.
 //!
 //! The size of the store does not matter, because only keys that changed in the revisions that
 //! become unreadable can have versions to remove. One entry compacts whole revisions up to a limit
@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use super::trail::leaves_trail;
+use super::retained::retains_versions;
 use crate::base::{Revision, limits};
 use crate::engine::state::machine::Effects;
 use crate::engine::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
@@ -43,10 +43,10 @@ impl StateMachine {
             changes <= limit || changes == revision.events.len()
         };
         let count = self.changed.iter().take(wanted).take_while(fits).count();
-        let asked = revision;
+        let requested = revision;
         let revision =
-            if count == wanted { asked } else { Revision(first.get() + count as u64 - 1) };
-        effects.rest = (revision < asked).then_some(Operation::Compact { revision: asked });
+            if count == wanted { requested } else { Revision(first.get() + count as u64 - 1) };
+        effects.rest = (revision < requested).then_some(Operation::Compact { revision: requested });
         for reached in self.changed.drain(..count) {
             for event in &reached.events {
                 if event.kind == EventKind::Put && event.previous.is_none() {
@@ -55,8 +55,8 @@ impl StateMachine {
                 }
                 let key = &event.record.key;
                 let Some(trimmed) = self.keys.trim(key, revision) else { continue };
-                if leaves_trail(self.format, key) {
-                    self.trails.extend(key, trimmed, &mut self.unsaved);
+                if retains_versions(self.format, key) {
+                    self.retained.extend(key, trimmed, &mut self.unsaved);
                 } else {
                     for version in trimmed.versions {
                         self.unsaved.drop_version(key, version.revision);
@@ -64,7 +64,7 @@ impl StateMachine {
                 }
             }
         }
-        self.trails.shrink(&mut self.unsaved);
+        self.retained.shrink(&mut self.unsaved);
         if self.changed.capacity() > 4 * self.changed.len() + 1_024 {
             self.changed.shrink_to_fit();
         }

@@ -13,9 +13,9 @@ pub(super) mod compact;
 pub(super) mod coordination;
 pub(super) mod query;
 mod reallocate;
-pub(super) mod trail;
+pub(super) mod retained;
 #[cfg(test)]
-mod trail_test;
+mod retained_test;
 pub(super) mod txn;
 
 use std::collections::VecDeque;

@@ -181,7 +181,7 @@ impl Model {
                 Outcome::Done { revision: self.revision() }
             }
             Operation::StartEpoch { .. } => Outcome::Done { revision: self.revision() },
-            // `backup_test.rs`, `format.rs` and `trail_test.rs` test these.
+            // `backup_test.rs`, `format.rs` and `retained_test.rs` test these.
             Operation::AbortRestore { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }

@@ -71,7 +71,7 @@ pub(super) async fn check(
 pub(super) async fn watch(
     call: Call,
     mut requests: Requests<HealthCheckRequest>,
-    answers: ResponseSender<HealthCheckResponse>,
+    responses: ResponseSender<HealthCheckResponse>,
 ) -> Result<(), Fault> {
     let Some(request) = requests.next().await? else { return Ok(()) };
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
@@ -80,7 +80,7 @@ pub(super) async fn watch(
     loop {
         let status = state(&call, &request);
         let is_new = sent.replace(status) != Some(status);
-        if is_new && answers.send(HealthCheckResponse { status }).await.is_err() {
+        if is_new && responses.send(HealthCheckResponse { status }).await.is_err() {
             return Ok(());
         }
         tokio::select! {

@@ -12,7 +12,7 @@ use crate::base::{NodeId, limits};
 use crate::server::api::shared::context::Context;
 
 /// Time that a member has for its response.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// Time for which all callers share a result, because each question costs a handshake of TLS.
 const SHARED_TIME: Duration = Duration::from_secs(2);
 
@@ -20,20 +20,20 @@ const SHARED_TIME: Duration = Duration::from_secs(2);
 type Silent = watch::Receiver<BTreeSet<NodeId>>;
 
 /// The last query, and when it was sent.
-static ASKED: Mutex<Option<(Instant, Silent)>> = Mutex::const_new(None);
+static LAST_PROBE: Mutex<Option<(Instant, Silent)>> = Mutex::const_new(None);
 
 /// Returns the members that are still silent after their time, or after half of the caller's.
 pub(super) async fn hung_members(call: &Call) -> BTreeSet<NodeId> {
     let mut silent = {
-        let mut asked = ASKED.lock().await;
-        asked.take_if(|(at, _)| at.elapsed() >= SHARED_TIME);
-        asked.get_or_insert_with(|| (Instant::now(), ask_members(&call.context))).1.clone()
+        let mut last_probe = LAST_PROBE.lock().await;
+        last_probe.take_if(|(at, _)| at.elapsed() >= SHARED_TIME);
+        last_probe.get_or_insert_with(|| (Instant::now(), probe_members(&call.context))).1.clone()
     };
     let _ = timeout(call.timeout.as_duration() / 2, silent.wait_for(BTreeSet::is_empty)).await;
     silent.borrow().clone()
 }
 
-fn ask_members(context: &Context) -> Silent {
+fn probe_members(context: &Context) -> Silent {
     let status = context.node.status();
     let connected = status.links.iter().filter(|link| link.connected.is_some());
     let connected: BTreeSet<_> = connected.map(|link| &link.name).collect();
@@ -44,7 +44,7 @@ fn ask_members(context: &Context) -> Silent {
     let (sender, silent): (_, Silent) = watch::channel(members.iter().map(|it| it.node).collect());
     for member in members {
         let (enrolment, sender) = (context.services.enrolment.clone(), sender.clone());
-        tokio::spawn(timeout(ANSWER_TIME, async move {
+        tokio::spawn(timeout(RESPONSE_TIME, async move {
             // A refusal is a sign of life too.
             let _ = enrolment.member_status(&member.name, &member.address).await;
             sender.send_if_modified(|silent| silent.remove(&member.node));

@@ -49,8 +49,8 @@ pub(super) async fn delete(
 ) -> Result<DeleteRangeResponse, Fault> {
     match run(&call, vec![deletion(request.clone())]).await {
         Err(fault) if fault == TOO_LARGE => {}
-        answer => {
-            let TxnResponse { header, mut responses, .. } = answer?;
+        response => {
+            let TxnResponse { header, mut responses, .. } = response?;
             let deleted = responses.pop().and_then(|it| it.response_delete_range);
             return Ok(DeleteRangeResponse { header, ..deleted.unwrap_or_default() });
         }
@@ -82,14 +82,15 @@ async fn delete_by_name(
         deletion(DeleteRangeRequest { key: kv.key.clone(), prev_kv, ..Default::default() })
     };
     for part in listed.kvs.chunks(call.context.options.txn_operations_max) {
-        let answers = run(call, part.iter().map(one).collect()).await;
-        let answers = answers.map_err(|it| if all.deleted > 0 { it.after_write() } else { it })?;
-        all.header = answers.header;
-        for answer in
-            answers.responses.into_iter().filter_map(|answer| answer.response_delete_range)
+        let responses = run(call, part.iter().map(one).collect()).await;
+        let responses =
+            responses.map_err(|it| if all.deleted > 0 { it.after_write() } else { it })?;
+        all.header = responses.header;
+        for response in
+            responses.responses.into_iter().filter_map(|response| response.response_delete_range)
         {
-            all.deleted += answer.deleted;
-            all.prev_kvs.extend(answer.prev_kvs);
+            all.deleted += response.deleted;
+            all.prev_kvs.extend(response.prev_kvs);
         }
     }
     Ok(all)

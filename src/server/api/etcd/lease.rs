@@ -110,32 +110,32 @@ async fn own_lease(call: &Call, id: i64) -> Result<LeaseId, Fault> {
 pub(super) async fn keep_alive(
     call: Call,
     mut requests: Requests<LeaseKeepAliveRequest>,
-    answers: ResponseSender<LeaseKeepAliveResponse>,
+    responses: ResponseSender<LeaseKeepAliveResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Lease])?;
     let (must_end, leader_lost) = (call.context.must_end(&permit), call.leader_lost());
     tokio::pin!(must_end, leader_lost);
     let mut renewals = JoinSet::new();
     // The number of requests for each lease that is being renewed.
-    let mut asked: BTreeMap<i64, usize> = BTreeMap::new();
+    let mut pending: BTreeMap<i64, usize> = BTreeMap::new();
     let mut has_requests = true;
     while has_requests || !renewals.is_empty() {
         tokio::select! {
-            request = requests.next(), if has_requests && asked.len() < RENEWALS_MAX => {
+            request = requests.next(), if has_requests && pending.len() < RENEWALS_MAX => {
                 let Some(LeaseKeepAliveRequest { ID }) = request? else {
                     has_requests = false;
                     continue;
                 };
-                let count = asked.entry(ID).or_default();
+                let count = pending.entry(ID).or_default();
                 *count += 1;
                 if *count == 1 {
                     renewals.spawn(renewal(call.clone(), ID));
                 }
             }
-            Some(Ok(answer)) = renewals.join_next() => {
-                let answer: LeaseKeepAliveResponse = answer?;
-                for _ in 0..asked.remove(&answer.ID).unwrap_or(0) {
-                    if answers.send(answer.clone()).await.is_err() {
+            Some(Ok(response)) = renewals.join_next() => {
+                let response: LeaseKeepAliveResponse = response?;
+                for _ in 0..pending.remove(&response.ID).unwrap_or(0) {
+                    if responses.send(response.clone()).await.is_err() {
                         return Ok(());
                     }
                 }

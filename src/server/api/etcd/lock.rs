@@ -169,7 +169,7 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderR
 pub(super) async fn observe(
     call: Call,
     mut requests: Requests<LeaderRequest>,
-    answers: ResponseSender<LeaderResponse>,
+    responses: ResponseSender<LeaderResponse>,
 ) -> Result<(), Fault> {
     let Some(request) = requests.next().await? else { return Ok(()) };
     let queue = queue_name(QueueKind::Election, request.name)?;
@@ -186,7 +186,7 @@ pub(super) async fn observe(
         if let Some(record) = record.filter(|_| changed != sent) {
             let response =
                 LeaderResponse { header: Some(call.current()), kv: Some(key_value(&record)) };
-            if answers.send(response).await.is_err() {
+            if responses.send(response).await.is_err() {
                 return Ok(());
             }
         }

@@ -34,7 +34,7 @@ mod server;
 mod snapshot;
 mod transport;
 mod txn;
-mod txn_answer;
+mod txn_response;
 mod watch;
 mod watcher;
 

@@ -18,7 +18,7 @@ use crate::server::node::Consistency;
 
 /// Maximum size of the keys and values in one response. etcd has no limit, and a client that reads
 /// everything would need as much memory here as the whole store.
-pub(super) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How often a read of the current keys begins again because a compaction has overtaken it.
 const RESTARTS_MAX: usize = 10;
 const DESCENDING: i32 = 2;
@@ -41,7 +41,9 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
             Err(fault) if fault == COMPACTED && past.is_none() && restarts < RESTARTS_MAX => {
                 restarts += 1
             }
-            found => return found?.answer(call.header(current.max(past.unwrap_or(current)))),
+            found => {
+                return found?.into_response(call.header(current.max(past.unwrap_or(current))));
+            }
         }
     }
 }
@@ -151,7 +153,7 @@ impl<'a> Found<'a> {
 
     /// Returns true if there are more records than the response can have.
     fn is_full(&self) -> bool {
-        self.more || self.records.len() > self.limit || self.bytes > ANSWER_BYTES_MAX
+        self.more || self.records.len() > self.limit || self.bytes > RESPONSE_BYTES_MAX
     }
 
     fn keep_first(&mut self) {
@@ -162,12 +164,12 @@ impl<'a> Found<'a> {
 
     /// A page in key order ends early if it is too large, because its client continues after the
     /// last key as long as there are more.
-    pub(super) fn answer(mut self, header: ResponseHeader) -> Result<RangeResponse, Fault> {
+    pub(super) fn into_response(mut self, header: ResponseHeader) -> Result<RangeResponse, Fault> {
         self.keep_first();
         let mut bytes = 0;
         let fitting = self.records.iter().take_while(|record| {
             bytes += self.size(record);
-            bytes <= ANSWER_BYTES_MAX
+            bytes <= RESPONSE_BYTES_MAX
         });
         let mut kvs: Vec<_> = fitting.map(key_value).collect();
         let is_cut = kvs.len() < self.records.len();

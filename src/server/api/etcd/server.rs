@@ -140,7 +140,7 @@ pub(crate) async fn serve_connection<S>(
         let admitted = admitted.clone();
         async move {
             Ok::<_, Infallible>(match admitted.get_or_try_init(|| admit(&call)).await {
-                Ok(()) => answer(call, request).await,
+                Ok(()) => respond(call, request).await,
                 Err(fault) => refuse(&call, request, fault),
             })
         }
@@ -196,7 +196,7 @@ fn refuse(call: &Call, request: Request<Incoming>, fault: Fault) -> Response<Bod
     failure(call, fault)
 }
 
-async fn answer(call: Call, request: Request<Incoming>) -> Response<Body> {
+async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
     if call.protocol == Protocol::Json && !is_from_program(request.headers()) {
         return refuse(&call, request, WEB_PAGE);
     }
@@ -220,7 +220,7 @@ async fn answer(call: Call, request: Request<Incoming>) -> Response<Body> {
         Some(status) => http_status(status.code()),
         None => response.status(),
     };
-    metrics.answered_etcd(method.name, status, start.elapsed());
+    metrics.count_etcd_response(method.name, status, start.elapsed());
     response
 }
 

@@ -22,7 +22,7 @@ const SNAPSHOT_UNIT: usize = 512;
 pub(super) async fn snapshot(
     call: Call,
     _: Requests<EmptyRequest>,
-    answers: ResponseSender<SnapshotResponse>,
+    responses: ResponseSender<SnapshotResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Admin])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
@@ -44,7 +44,7 @@ pub(super) async fn snapshot(
         let send = async |blob: Bytes| {
             let header = Some(header_of_answer.clone());
             // The size is not known before the end. Clients only show it.
-            answers.send(SnapshotResponse { header, remaining_bytes: 0, blob }).await.is_ok()
+            responses.send(SnapshotResponse { header, remaining_bytes: 0, blob }).await.is_ok()
         };
         for block in blocks {
             digest.update(&block);

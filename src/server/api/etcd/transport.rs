@@ -132,7 +132,7 @@ type Run = Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>>;
 /// dropped, and with it everything that belongs to the stream.
 struct ResponseStream<A> {
     run: Option<Run>,
-    answers: mpsc::Receiver<A>,
+    responses: mpsc::Receiver<A>,
     end: Option<Fault>,
 }
 
@@ -141,8 +141,8 @@ impl<A> ResponseStream<A> {
     where
         F: Future<Output = Result<(), Fault>> + Send + 'static,
     {
-        let (sender, answers) = mpsc::channel(1);
-        Self { run: Some(Box::pin(run(sender))), answers, end: None }
+        let (sender, responses) = mpsc::channel(1);
+        Self { run: Some(Box::pin(run(sender))), responses, end: None }
     }
 }
 
@@ -159,8 +159,8 @@ impl<A> Stream for ResponseStream<A> {
             self.run = None;
             self.end = end.err();
         }
-        match self.answers.poll_recv(context) {
-            Poll::Ready(Some(answer)) => Poll::Ready(Some(Ok(answer))),
+        match self.responses.poll_recv(context) {
+            Poll::Ready(Some(response)) => Poll::Ready(Some(Ok(response))),
             Poll::Ready(None) => Poll::Ready(self.end.take().map(Err)),
             Poll::Pending => Poll::Pending,
         }
@@ -196,7 +196,7 @@ where
 
     let account = call.account.clone();
     account.release_body();
-    let responses = ResponseStream::new(|answers| method(call, requests, answers));
+    let responses = ResponseStream::new(|responses| method(call, requests, responses));
     respond(encoding, Frames { responses, encoding, account, next: Next::Response })
 }
 

@@ -1,4 +1,4 @@
-//! Translates an etcd transaction into a transaction of the store, and runs it. `txn_answer.rs`
+//! Translates an etcd transaction into a transaction of the store, and runs it. `txn_response.rs`
 //! builds the response.
 //!
 //! Every member executes the entry of a transaction, which therefore reads only a limited number of
@@ -18,7 +18,7 @@ use super::fault::{
 use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
-use super::txn_answer::{RECORDS_MAX, Ran, Reads, answer};
+use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
 use crate::base::{Revision, limits};
 use crate::engine::state::{
     Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
@@ -75,7 +75,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         };
         return match if ran.succeeded { then_fails } else { else_fails } {
             Some(fault) => Err(fault),
-            None => answer(&call, &request, reads, ran).await,
+            None => respond(&call, &request, reads, ran).await,
         };
     }
     Err(TIMED_OUT)

@@ -23,17 +23,17 @@ const FRAGMENT_BYTES: usize = 1024 * 1024;
 pub(super) async fn watch(
     call: Call,
     requests: Requests<WatchRequest>,
-    answers: ResponseSender<WatchResponse>,
+    responses: ResponseSender<WatchResponse>,
 ) -> Result<(), Fault> {
     let (sender, whole) = mpsc::channel(1);
-    tokio::join!(serve(call, requests, sender), send_in_fragments(whole, answers)).0
+    tokio::join!(serve(call, requests, sender), send_in_fragments(whole, responses)).0
 }
 
 /// Forwards responses, and divides those that have `fragment` set. The watchers cannot do that
 /// themselves, because Go's client drops whatever arrives between the fragments of a response.
 async fn send_in_fragments(
     mut whole: mpsc::Receiver<WatchResponse>,
-    answers: ResponseSender<WatchResponse>,
+    responses: ResponseSender<WatchResponse>,
 ) {
     while let Some(mut rest) = whole.recv().await {
         while rest.fragment
@@ -44,9 +44,9 @@ async fn send_in_fragments(
             let part =
                 WatchResponse { header, watch_id, events, fragment: true, ..Default::default() };
             // If the client has disconnected, this stream is about to be dropped.
-            let _ = answers.send(part).await;
+            let _ = responses.send(part).await;
         }
-        let _ = answers.send(WatchResponse { fragment: false, ..rest }).await;
+        let _ = responses.send(WatchResponse { fragment: false, ..rest }).await;
     }
 }
 
@@ -62,12 +62,12 @@ fn end_of_fragment(events: &[Event]) -> Option<usize> {
 async fn serve(
     call: Call,
     mut requests: Requests<WatchRequest>,
-    answers: ResponseSender<WatchResponse>,
+    responses: ResponseSender<WatchResponse>,
 ) -> Result<(), Fault> {
     call.barrier(Consistency::Local { min_revision: None }).await?;
     let mut watchers = Watchers {
         call: call.clone(),
-        answers,
+        responses,
         next_id: 0,
         running: BTreeMap::new(),
         tasks: JoinSet::new(),
@@ -93,7 +93,7 @@ async fn serve(
 /// The watchers of one stream.
 struct Watchers {
     call: Call,
-    answers: ResponseSender<WatchResponse>,
+    responses: ResponseSender<WatchResponse>,
     /// The id of the next watcher. Clients cancel ids also after the watcher has ended, so the
     /// daemon uses none twice.
     next_id: i64,
@@ -177,9 +177,9 @@ impl Watchers {
         Ok(())
     }
 
-    async fn send(&self, answer: WatchResponse) {
+    async fn send(&self, response: WatchResponse) {
         // If the client has disconnected, this stream is about to be dropped.
-        let _ = self.answers.send(answer).await;
+        let _ = self.responses.send(response).await;
     }
 
     async fn create(&mut self, request: WatchCreateRequest) {
@@ -212,11 +212,11 @@ impl Watchers {
             return self.send(refused("mvcc: watcher range is empty".to_owned())).await;
         }
         let request = WatchCreateRequest { watch_id, ..request };
-        match Watch::open(self.call.clone(), self.answers.clone(), request, revision) {
+        match Watch::open(self.call.clone(), self.responses.clone(), request, revision) {
             Ok(watch) => {
                 self.send(created(watch_id)).await;
-                let (halts, asked) = mpsc::channel(1);
-                let task = self.tasks.spawn(watch.run(asked));
+                let (halts, halt_requests) = mpsc::channel(1);
+                let task = self.tasks.spawn(watch.run(halt_requests));
                 self.running.insert(watch_id, Running { task, halts });
             }
             Err(fault) if fault == COMPACTED => {

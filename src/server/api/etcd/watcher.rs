@@ -41,7 +41,7 @@ pub(super) struct Halt {
 /// An open watch.
 pub(super) struct Watch {
     call: Call,
-    answers: ResponseSender<WatchResponse>,
+    responses: ResponseSender<WatchResponse>,
     request: WatchCreateRequest,
     /// The watched keys. The filter of the watcher may select more.
     selection: Selection,
@@ -57,7 +57,7 @@ impl Watch {
     /// Opens a watch, whose client is told that the store is at the revision `now`.
     pub(super) fn open(
         call: Call,
-        answers: ResponseSender<WatchResponse>,
+        responses: ResponseSender<WatchResponse>,
         request: WatchCreateRequest,
         now: Revision,
     ) -> Result<Self, Fault> {
@@ -91,7 +91,7 @@ impl Watch {
             Cursor::open_including_compacted(wanted, &view.history, &view.machine)
         });
         let watcher = watcher.map_err(|_| COMPACTED)?;
-        Ok(Self { call, answers, request, selection, from, watcher, unsent: None, permit, _slot })
+        Ok(Self { call, responses, request, selection, from, watcher, unsent: None, permit, _slot })
     }
 
     /// Sends events until the watcher ends, and then the reason.
@@ -123,8 +123,8 @@ impl Watch {
                 delivery = self.watcher.next(PART_BYTES) => Some(delivery),
                 () = std::future::ready(()), if self.unsent.is_some() => None,
                 () = tokio::task::yield_now(), if halt.is_some() => None,
-                Some(asked) = halts.recv() => {
-                    *halt = Some(asked);
+                Some(request) = halts.recv() => {
+                    *halt = Some(request);
                     self.watcher.try_next(PART_BYTES)
                 }
                 () = sleep_until(progress_at), if self.request.progress_notify => {
@@ -149,19 +149,19 @@ impl Watch {
                 let _ = lifted.await;
             }
             // This follows the halt, which other watchers may need the same room to reach.
-            let mut answer = match changed {
+            let mut response = match changed {
                 Some((events, selection)) => self.changes(&events, &selection).await,
                 None => None,
             };
             let is_due = self.request.progress_notify && Instant::now() >= progress_at;
-            if is_due && answer.is_none() {
-                answer = progress.map(|revision| self.answer(Vec::new(), revision));
+            if is_due && response.is_none() {
+                response = progress.map(|revision| self.response(Vec::new(), revision));
             }
-            if is_due || answer.is_some() {
+            if is_due || response.is_some() {
                 progress_at = Instant::now() + PROGRESS_INTERVAL;
             }
-            if let Some(answer) = answer {
-                self.queue(answer).await;
+            if let Some(response) = response {
+                self.queue(response).await;
             }
         }
     }
@@ -192,12 +192,12 @@ impl Watch {
         }
     }
 
-    async fn send(&self, answer: WatchResponse) {
+    async fn send(&self, response: WatchResponse) {
         // If the client has disconnected, this task is about to be aborted.
-        let _ = self.answers.send(answer).await;
+        let _ = self.responses.send(response).await;
     }
 
-    fn answer(&self, events: Vec<Event>, revision: Revision) -> WatchResponse {
+    fn response(&self, events: Vec<Event>, revision: Revision) -> WatchResponse {
         let (header, watch_id) = (Some(self.call.header(revision)), self.request.watch_id);
         // `watch.rs` takes this as the permission to divide the response.
         let fragment = self.request.fragment;
@@ -229,7 +229,7 @@ impl Watch {
         // The last key carries the room through all queues, until the message is encoded.
         let key = &mut events.last_mut()?.kv.as_mut()?.key;
         *key = self.call.account.occupy_records(room, std::mem::take(key));
-        Some(self.answer(events, changed.revision))
+        Some(self.response(events, changed.revision))
     }
 
     fn wants(&self, event: &StoreEvent) -> bool {

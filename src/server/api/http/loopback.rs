@@ -48,7 +48,7 @@ impl LoopbackAuth {
 
     /// Handles a request. `admitted` belongs to the connection, and is set once an access rule has
     /// matched its user.
-    pub async fn answer(
+    pub async fn respond(
         &self,
         context: &Arc<Context>,
         request: ApiRequest,
@@ -65,7 +65,7 @@ impl LoopbackAuth {
         }
 
         self.check(&request.parts)?;
-        Ok(route::answer(context, request).await)
+        Ok(route::respond(context, request).await)
     }
 
     /// Refuses a request from a web page, without a local `Host`, or without a required token.

@@ -25,9 +25,9 @@ pub fn connections_max(options: &Options) -> usize {
 }
 
 /// Handles a request for the metrics or for a listed election, and refuses all others.
-pub async fn answer(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     if request.parts.method == Method::GET && request.parts.uri.path() == "/metrics" {
-        return Ok(route::answer(context, request).await);
+        return Ok(route::respond(context, request).await);
     }
 
     if matches!(request.parts.method, Method::GET | Method::HEAD)

@@ -5,11 +5,10 @@
 //!   and `route.rs` finds the handler. `admission.rs` limits the connections, and `priority.rs`
 //!   says who may exceed the limits.
 //! - What a handler reads: `request.rs`, `params.rs` and `body.rs`.
-//! - What it returns: `answer.rs`, `stream.rs` or `problem.rs`.
+//! - What it returns: `respond.rs`, `stream.rs` or `problem.rs`.
 //! - What both may cost: `json_size.rs` and `room.rs`.
 
 pub(super) mod admission;
-pub(super) mod answer;
 pub(super) mod body;
 pub(super) mod connection;
 mod foreign;
@@ -22,6 +21,7 @@ mod params_test;
 mod priority;
 pub(super) mod problem;
 pub(super) mod request;
+pub(super) mod response;
 pub(super) mod room;
 pub(super) mod route;
 pub(super) mod server;

@@ -6,7 +6,7 @@
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
 
-use super::answer::{StoreVersion, stamp};
+use super::response::{StoreVersion, stamp};
 use super::stream::Body;
 use crate::base::{Revision, limits};
 use crate::client::messages::{Applied, Code, Place, Problem, write_json_line};

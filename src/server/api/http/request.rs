@@ -33,13 +33,15 @@ pub struct ApiRequest {
 impl ApiRequest {
     /// Returns the account in which this request reserves memory.
     pub fn account(&self) -> Account {
-        self.body.account().cloned().unwrap_or_else(|| {
-            // The handler refuses an invalid timeout.
-            let mut parts = self.parts.uri.query().unwrap_or_default().split('&');
-            let timeout = parts.find_map(|part| Span::parse(part.strip_prefix("timeout=")?));
-            let timeout = timeout.map(|timeout| timeout.min(limits::TIMEOUT_MAX));
-            Account::of_http(self.priority, &self.caller, self.connection.clone(), timeout)
-        })
+        if let Some(account) = self.body.account() {
+            return account.clone();
+        }
+
+        // An invalid timeout is ignored here, because the handler refuses it.
+        let mut params = self.parts.uri.query().unwrap_or_default().split('&');
+        let timeout = params.find_map(|param| Span::parse(param.strip_prefix("timeout=")?));
+        let timeout = timeout.map(|timeout| timeout.min(limits::TIMEOUT_MAX));
+        Account::of_http(self.priority, &self.caller, self.connection.clone(), timeout)
     }
 
     /// Returns a copy with which a read can be repeated.

@@ -7,9 +7,9 @@ use http::{Method, Response};
 use matchit::Router;
 use tokio::time::Instant;
 
-use super::answer::StoreVersion;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
+use super::response::StoreVersion;
 use super::room::within_memory;
 use super::stream::Body;
 use super::{foreign, priority};
@@ -168,7 +168,7 @@ pub fn priority_of(context: &Context, request: &ApiRequest) -> Priority {
 }
 
 /// Handles a request.
-pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
+pub async fn respond(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
     let start = Instant::now();
     let route = match find(&request.parts.method, request.parts.uri.path()) {
         Ok((route, rest)) => {
@@ -177,10 +177,11 @@ pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response
         }
         Err(failure) => {
             let response = failure.into_response();
-            context.metrics.answered("other", "other", response.status(), start.elapsed());
+            context.metrics.count_response("other", "other", response.status(), start.elapsed());
             return response;
         }
     };
+
     request.priority = priority::of(context, &request, route);
     let context = &context.with_priority(request.priority);
     let response = within_memory(request, |request| serve_route(context, request, route)).await;
@@ -189,7 +190,7 @@ pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response
     if route.method == Method::GET && route.pattern == "/v1/lead/{*rest}" {
         return response;
     }
-    context.metrics.answered(
+    context.metrics.count_response(
         route.method.as_str(),
         route.pattern,
         response.status(),
@@ -198,10 +199,12 @@ pub async fn answer(context: &Arc<Context>, mut request: ApiRequest) -> Response
     response
 }
 
+/// Calls the handler of a route, and turns its error into a response.
 async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route) -> Response<Body> {
-    match call(context, request, route).await {
+    match check_and_handle(context, request, route).await {
         Ok(response) => response,
         Err(failure) => {
+            // The caller of a failed write must know whether the write may have been applied.
             let failure =
                 if route.method == Method::GET { failure } else { failure.with_applied() };
             failure.with_store_version(|| StoreVersion::of(&context.node.view())).into_response()
@@ -209,10 +212,12 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
     }
 }
 
-async fn call(context: &Arc<Context>, request: ApiRequest, route: &Route) -> ApiResult {
+/// Makes the checks that all routes share, and then calls the handler.
+async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &Route) -> ApiResult {
     if let Some(process) = &request.caller.process {
         context.services.host.bindings().recognize(process);
     }
+
     let takes_body = matches!(route.method, Method::POST | Method::PUT);
     if !takes_body && !request.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
@@ -220,6 +225,7 @@ async fn call(context: &Arc<Context>, request: ApiRequest, route: &Route) -> Api
     if route.access == Access::Administrator {
         context.permit(&request.subject, vec![RequiredRight::Admin])?;
     }
+
     (route.handler)(context, request).await
 }
 

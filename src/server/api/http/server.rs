@@ -80,7 +80,7 @@ impl Entrance {
     }
 
     /// Handles a request, unless this socket does not accept it.
-    async fn answer(
+    async fn respond(
         &self,
         context: &Arc<Context>,
         request: ApiRequest,
@@ -90,12 +90,12 @@ impl Entrance {
         // Boxing keeps the rarer cases from enlarging every connection to the unix socket.
         match self {
             Self::Etcd(_) => unreachable!("`etcd/` serves these connections"),
-            Self::Loopback(auth) => Box::pin(auth.answer(context, request, admitted)).await,
-            Self::Metrics => Box::pin(metrics_port::answer(context, request)).await,
+            Self::Loopback(auth) => Box::pin(auth.respond(context, request, admitted)).await,
+            Self::Metrics => Box::pin(metrics_port::respond(context, request)).await,
             Self::Unix if entry.shortage.is_some() || priority::claims_reserve(&request) => {
-                Ok(Box::pin(answer_with_reserve(context, request, entry)).await)
+                Ok(Box::pin(respond_with_reserve(context, request, entry)).await)
             }
-            Self::Unix => Ok(route::answer(context, request).await),
+            Self::Unix => Ok(route::respond(context, request).await),
         }
     }
 
@@ -152,11 +152,15 @@ pub async fn serve(
         }
         None => None,
     };
+
     let (stopping, stopped) = watch::channel(false);
-    let first = options.borrow_and_update().clone();
+    let initial_options = options.borrow_and_update().clone();
     let metrics = Arc::new(RequestMetrics::default());
     let connections = Arc::new(Connections::new(metrics.connections.clone()));
-    let contexts = watch::Sender::new(Arc::new(Context::new(services, first, metrics, stopped)));
+    let contexts =
+        watch::Sender::new(Arc::new(Context::new(services, initial_options, metrics, stopped)));
+
+    // Only `accepting` ever ends. The background work is dropped with it.
     {
         let context = contexts.borrow().with_priority(Priority::System);
         context.report_usage(connections.clone(), options.clone());
@@ -169,8 +173,9 @@ pub async fn serve(
             never = lead::hand_over(context) => match never {},
         }
     }
+
+    // Nothing accepts connections any more, so their number can only fall.
     let grace = options.borrow().grace.as_duration();
-    // The listeners are closed, so no further connection can arrive.
     stopping.send_replace(true);
     connections.command(CloseCommand::Close);
     if tokio::time::timeout(grace, connections.wait_until_empty()).await.is_err() {
@@ -256,6 +261,9 @@ fn accept_unix(
         tracing::debug!("a caller disconnected before its user could be read");
         return;
     };
+
+    // A connection beyond a limit may get a trial, because only its request shows whether it
+    // may use the reserve.
     let arrival = arrival(&socket, &caller, &Entrance::Unix);
     let entered = connections.enter(arrival, &contexts.borrow().options);
     let entry = match entered.or_else(|shortage| connections.enter_on_trial(arrival, shortage)) {
@@ -274,7 +282,7 @@ fn accept_unix(
                 _ = entry.activity.next_command() => return refuse_at_once(&socket, shortage),
             }
         }
-        run(contexts, socket, caller, Entrance::Unix, entry).await;
+        serve_connection(contexts, socket, caller, Entrance::Unix, entry).await;
     });
 }
 
@@ -298,29 +306,38 @@ fn serve_tcp(
     let arrival = arrival(&socket, &caller, &entrance);
     let entered = connections.enter(arrival, &contexts.borrow().options);
     match entered {
-        Ok(entry) => drop(tokio::spawn(run(contexts.subscribe(), socket, caller, entrance, entry))),
+        Ok(entry) => {
+            tokio::spawn(serve_connection(contexts.subscribe(), socket, caller, entrance, entry));
+        }
         Err(shortage) => refuse(socket, shortage),
     }
 }
 
+/// Describes a new connection for the check against the limits.
 fn arrival(socket: &impl AsFd, caller: &Caller, entrance: &Entrance) -> Arrival {
     let for_process =
         caller.process.as_ref().map_or(Some(Priority::Application), priority_for_file);
-    let files_for = priority_for_file(socket).zip(for_process).map(|(one, other)| one.max(other));
+    let for_socket = priority_for_file(socket);
+
+    // The connection keeps both descriptors open, so the stricter requirement counts.
+    let files_for = match (for_socket, for_process) {
+        (Some(for_socket), Some(for_process)) => Some(for_socket.max(for_process)),
+        _ => None,
+    };
     Arrival { group: entrance.group(caller), pid: caller.pid, files_for }
 }
 
 /// Handles a request that claims the reserve, or whose connection needs the reserve.
-async fn answer_with_reserve(
+async fn respond_with_reserve(
     context: &Arc<Context>,
     request: ApiRequest,
     entry: &ConnectionEntry,
 ) -> Response<Body> {
     let mut response = match entry.admit(route::priority_of(context, &request)) {
         Ok(()) if priority::claims_reserve(&request) => {
-            return route::answer(context, request).await;
+            return route::respond(context, request).await;
         }
-        Ok(()) => route::answer(context, request).await,
+        Ok(()) => route::respond(context, request).await,
         Err(shortage) => ApiError::too_many(shortage.detail()).with_applied().into_response(),
     };
 
@@ -357,7 +374,8 @@ fn refuse(mut socket: TcpStream, shortage: Shortage) {
     });
 }
 
-async fn run<S>(
+/// Serves the requests of one connection until it closes.
+async fn serve_connection<S>(
     contexts: watch::Receiver<Arc<Context>>,
     socket: S,
     caller: Caller,
@@ -369,23 +387,41 @@ async fn run<S>(
     let activity = entry.activity.clone();
     let io = MonitoredSocket::new(socket, activity.clone());
     let subject = Arc::new(Subject::of(caller.clone()));
+
     if let Entrance::Etcd(address) = entrance {
         let client = etcd::Client::new(caller, subject, address, activity);
         return etcd::serve_connection(contexts, io.with_copied_messages(), client).await;
     }
+
     let admitted = OnceCell::new();
     let service = service_fn(|request: Request<Incoming>| {
-        let (entrance, activity, entry, admitted) = (&entrance, &activity, &entry, &admitted);
+        // All requests share these values, so `async move` must capture references to them.
+        let entrance = &entrance;
+        let activity = &activity;
+        let entry = &entry;
+        let admitted = &admitted;
+
+        // Each request takes the current context, so that a reload reaches open connections too.
         let context = contexts.borrow().clone();
-        let (caller, subject) = (caller.clone(), subject.clone());
+        let caller = caller.clone();
+        let subject = subject.clone();
         async move {
             activity.enter(Phase::Request);
             let (parts, body) = request.map(RequestBody::new).into_parts();
-            let (connection, rest) = (activity.clone(), String::new());
-            let priority = Priority::Application;
-            let request = ApiRequest { caller, subject, connection, priority, parts, body, rest };
-            let result = entrance.answer(&context, request, entry, admitted).await;
+            let request = ApiRequest {
+                caller,
+                subject,
+                connection: activity.clone(),
+                parts,
+                body,
+                // `route::respond` sets these two when it has found the route.
+                priority: Priority::Application,
+                rest: String::new(),
+            };
+            let result = entrance.respond(&context, request, entry, admitted).await;
             let mut response = result.unwrap_or_else(ApiError::into_response);
+
+            // A connection with a stream is not idle before the stream has ended.
             match response.body_mut() {
                 Body::Full(_) => activity.enter(Phase::Idle),
                 Body::Stream(stream) => {
@@ -396,6 +432,8 @@ async fn run<S>(
             Ok::<_, Infallible>(response)
         }
     });
+
+    // `close_overdue` closes slow connections, so hyper needs no timer of its own.
     let connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_headers(limits::HEADERS_MAX)

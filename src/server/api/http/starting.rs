@@ -17,9 +17,9 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::answer::{StoreVersion, json};
 use super::body::RequestBody;
 use super::problem::ApiError;
+use super::response::{StoreVersion, json};
 use super::stream::Body;
 use crate::base::{Epoch, Revision, limits};
 use crate::server::api::health;
@@ -41,7 +41,7 @@ type Responder = fn(&Request<RequestBody>, &StartStatus) -> Response<Body>;
 /// Accepted connections still get their responses. The others stay in the backlog for the next user
 /// of the listener.
 pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
-    accept(|| listener.accept(), starting, answer).await
+    accept(|| listener.accept(), starting, respond).await
 }
 
 /// Does the same for the metrics port, if there is one. Every request gets 503.
@@ -90,9 +90,10 @@ async fn serve(
     starting: Starting,
     respond: Responder,
 ) {
-    let answered =
+    let respond_to =
         |request: Request<_>| respond(&request.map(RequestBody::new), &starting.status());
-    let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answered(request))));
+    let service =
+        service_fn(|request| std::future::ready(Ok::<_, Infallible>(respond_to(request))));
     // An error concerns only the connection of this caller.
     let _ = http1::Builder::new()
         .keep_alive(false)
@@ -102,7 +103,7 @@ async fn serve(
         .await;
 }
 
-fn answer(request: &Request<RequestBody>, starting: &StartStatus) -> Response<Body> {
+fn respond(request: &Request<RequestBody>, starting: &StartStatus) -> Response<Body> {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     match request.uri().path() {
         "/healthz" => return health::alive(),
@@ -124,7 +125,7 @@ mod tests {
     use super::answer_not_ready;
     use crate::server::node::Starting;
 
-    async fn ask(socket: &std::path::Path, request: &str) -> String {
+    async fn send(socket: &std::path::Path, request: &str) -> String {
         let mut stream = UnixStream::connect(socket).await.expect("cannot connect to the socket");
         stream.write_all(request.as_bytes()).await.expect("cannot send the request");
         let mut response = String::new();
@@ -139,15 +140,15 @@ mod tests {
         let listener = UnixListener::bind(&socket).expect("cannot bind the socket");
         let starting = Starting::new("n1", "blue");
         let asks = async {
-            let alive = ask(&socket, "GET /healthz HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            let alive = send(&socket, "GET /healthz HTTP/1.1\r\nHost: q\r\n\r\n").await;
             assert!(alive.starts_with("HTTP/1.1 200 "), "{alive}");
-            let ready = ask(&socket, "GET /readyz HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            let ready = send(&socket, "GET /readyz HTTP/1.1\r\nHost: q\r\n\r\n").await;
             assert!(ready.starts_with("HTTP/1.1 503 "), "{ready}");
             assert!(ready.contains("not_ready") && !ready.contains("applied\":"), "{ready}");
-            let status = ask(&socket, "GET /v1/status HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            let status = send(&socket, "GET /v1/status HTTP/1.1\r\nHost: q\r\n\r\n").await;
             assert!(status.contains(r#""state":"starting""#), "{status}");
             let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: q\r\nContent-Length: 2\r\n\r\nhi";
-            let refused = ask(&socket, put).await;
+            let refused = send(&socket, put).await;
             assert!(refused.contains(r#""applied":"no""#), "{refused}");
         };
         tokio::select! {

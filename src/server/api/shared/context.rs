@@ -21,9 +21,9 @@ use crate::base::{Feature, Priority, Span, is_reserved, limits};
 use crate::engine::replica::{RequestError, Steps, View};
 use crate::engine::state::{Outcome, QueueKind};
 use crate::server::api::http::admission::Connections;
-use crate::server::api::http::answer::{StoreVersion, json};
 use crate::server::api::http::params::Freshness;
 use crate::server::api::http::problem::ApiError;
+use crate::server::api::http::response::{StoreVersion, json};
 use crate::server::api::http::stream::Body;
 use crate::server::node::{Node, NodeStatus, Topic};
 
@@ -228,11 +228,11 @@ impl Context {
         observe: impl FnOnce(&View, &NodeStatus) -> T,
     ) -> Response<Body> {
         let status = self.node.status();
-        let (answer, store_version) = {
+        let (response, store_version) = {
             let view = self.node.view();
             (observe(&view, &status), StoreVersion::of(&view))
         };
-        json(StatusCode::OK, &answer, store_version)
+        json(StatusCode::OK, &response, store_version)
     }
 
     /// Returns the outcome, or an error if the state machine refused the operation.

@@ -69,7 +69,7 @@ impl EncodeLabelSet for RouteLabels {
 
 impl RequestMetrics {
     /// Counts a completed request under the method and the path pattern of its route.
-    pub fn answered(
+    pub fn count_response(
         &self,
         method: &'static str,
         pattern: &'static str,
@@ -95,8 +95,8 @@ impl RequestMetrics {
     }
 
     /// Counts a completed request of an etcd client. `method` is its name in gRPC.
-    pub fn answered_etcd(&self, method: &'static str, status: StatusCode, took: Duration) {
-        self.answered("etcd", method, status, took);
+    pub fn count_etcd_response(&self, method: &'static str, status: StatusCode, took: Duration) {
+        self.count_response("etcd", method, status, took);
     }
 
     /// Notes that a queue entry was granted after this time. At a barrier, it was released.

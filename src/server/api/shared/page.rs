@@ -3,9 +3,9 @@
 use super::context::Context;
 use crate::base::{Revision, limits};
 use crate::engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
-use crate::server::api::http::answer::StoreVersion;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::ApiError;
+use crate::server::api::http::response::StoreVersion;
 
 /// Largest number of restarts for one page. After that, the caller receives `compacted`.
 const PAGE_RESTARTS_MAX: u32 = 10;

@@ -9,10 +9,10 @@ use super::permit::{Requester, read_queue, read_queues, use_queue};
 use crate::base::{LeaseId, Revision, Token};
 use crate::client::messages::ReleaseAnswer;
 use crate::engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
-use crate::server::api::http::answer::json;
 use crate::server::api::http::params::Params;
 use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
+use crate::server::api::http::response::json;
 
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(

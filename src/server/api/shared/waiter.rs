@@ -32,11 +32,11 @@ use crate::engine::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
     WaitPolicy,
 };
-use crate::server::api::http::answer::{StoreVersion, json, stamp};
 use crate::server::api::http::connection::Activity;
 use crate::server::api::http::params;
 use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::server::api::http::request::ApiRequest;
+use crate::server::api::http::response::{StoreVersion, json, stamp};
 use crate::server::api::http::stream::{Body, Framing};
 use crate::server::host::{Caller, Process, Subject};
 use crate::server::node::{Clock, Consistency, Topic};

@@ -208,7 +208,7 @@ fn short_lived_keys_and_large_values_push_out_only_their_own_kind() {
         assert_eq!(store.log(format!("{prefix}{count}")).len(), 2);
     }
     assert_eq!((store.log("setting").len(), store.log("job/1500").len()), (2, 2));
-    let kept: u64 = store.machine.trails.versions().map(|(key, it)| it.bytes(key)).sum();
+    let kept: u64 = store.machine.retained.versions().map(|(key, it)| it.bytes(key)).sum();
     assert!(kept <= 2 * limits::TRAIL_POOL_BYTES_MAX, "{kept} bytes");
     assert_eq!(store.machine.history_bytes(), store.machine.live_bytes(), "the quota is free");
     store.restart();

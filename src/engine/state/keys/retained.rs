@@ -1,8 +1,8 @@
 //! Keeps the last versions of a key beyond their compaction, so that people can see who changed the
 //! key, and what it was before.
 //!
-//! A compaction moves versions from the history of a key to its `Trail`, the retained versions of
-//! the key. These versions keep their rows and their share of the digest, so that nothing is
+//! A compaction moves versions from the history of a key to the retained versions of the key.
+//! These versions keep their rows and their share of the digest, so that nothing is
 //! written twice and a put does no extra work for them. No read, transaction or watch sees retained
 //! versions.
 //!
@@ -37,9 +37,9 @@ pub struct KeyChange {
 /// The retained versions of all keys.
 ///
 /// - The history of a key continues its retained versions without a gap.
-/// - Each trail is in exactly one pool, which follows from its versions.
+/// - Each key is in exactly one pool, which follows from its retained versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Trails {
+pub(crate) struct RetainedVersions {
     map: BTreeMap<Bytes, Trimmed>,
     pools: Pools,
     pub(crate) digest: Digest,
@@ -52,19 +52,19 @@ struct Pools {
     large: Pool,
 }
 
-/// Trails that share a budget.
+/// Keys whose retained versions share a budget.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Pool {
-    /// The keys, by the revision at which their trail ends.
+    /// The keys, by the revision at which their retained versions end.
     keys: BTreeSet<(Revision, Bytes)>,
     bytes: u64,
 }
 
 impl Pools {
-    /// Returns the pool and the size of a trail.
-    fn of(&mut self, key: &Bytes, trail: &Trimmed) -> (&mut Pool, u64) {
-        let bytes = trail.versions.iter().map(|version| version.bytes(key)).sum();
-        let pool = match trail.versions.last() {
+    /// Returns the pool and the size of the retained versions of a key.
+    fn of(&mut self, key: &Bytes, retained: &Trimmed) -> (&mut Pool, u64) {
+        let bytes = retained.versions.iter().map(|version| version.bytes(key)).sum();
+        let pool = match retained.versions.last() {
             _ if bytes > limits::TRAIL_LARGE_BYTES => &mut self.large,
             Some(Version { content: None, .. }) => &mut self.deleted,
             _ => &mut self.changed,
@@ -72,19 +72,19 @@ impl Pools {
         (pool, bytes)
     }
 
-    fn enter(&mut self, key: &Bytes, trail: &Trimmed) {
-        let (pool, bytes) = self.of(key, trail);
-        pool.keys.insert((trail.until, key.clone()));
+    fn enter(&mut self, key: &Bytes, retained: &Trimmed) {
+        let (pool, bytes) = self.of(key, retained);
+        pool.keys.insert((retained.until, key.clone()));
         pool.bytes += bytes;
     }
 
-    fn leave(&mut self, key: &Bytes, trail: &Trimmed) {
-        let (pool, bytes) = self.of(key, trail);
-        pool.keys.remove(&(trail.until, key.clone()));
+    fn leave(&mut self, key: &Bytes, retained: &Trimmed) {
+        let (pool, bytes) = self.of(key, retained);
+        pool.keys.remove(&(retained.until, key.clone()));
         pool.bytes -= bytes;
     }
 
-    /// Returns the key with the oldest trail in a pool that exceeds its budget.
+    /// Returns the key with the oldest retained versions in a pool that exceeds its budget.
     fn excess(&self) -> Option<Bytes> {
         let mut pools = [&self.changed, &self.deleted, &self.large].into_iter();
         let full = pools.find(|pool| pool.bytes > limits::TRAIL_POOL_BYTES_MAX)?;
@@ -92,34 +92,37 @@ impl Pools {
     }
 }
 
-impl Trails {
+impl RetainedVersions {
     /// Returns all versions with their keys.
     pub(crate) fn versions(&self) -> impl Iterator<Item = (&Bytes, &Version)> {
-        self.map.iter().flat_map(|(key, trail)| trail.versions.iter().map(move |it| (key, it)))
+        self.map
+            .iter()
+            .flat_map(|(key, retained)| retained.versions.iter().map(move |it| (key, it)))
     }
 
     /// Adds to the retained versions of a key, and drops the oldest if there are too many.
     pub(crate) fn extend(&mut self, key: &Bytes, next: Trimmed, unsaved: &mut UnsavedRows) {
-        let trail = self.map.entry(key.clone()).and_modify(|trail| self.pools.leave(key, trail));
-        let trail = trail.or_default();
-        trail.until = next.until;
+        let retained =
+            self.map.entry(key.clone()).and_modify(|retained| self.pools.leave(key, retained));
+        let retained = retained.or_default();
+        retained.until = next.until;
         for version in next.versions {
-            if trail.versions.len() == limits::TRAIL_VERSIONS_MAX {
-                let oldest = trail.versions.remove(0);
+            if retained.versions.len() == limits::TRAIL_VERSIONS_MAX {
+                let oldest = retained.versions.remove(0);
                 self.digest.subtract(oldest.hash);
                 unsaved.drop_version(key, oldest.revision);
             }
             self.digest.add(version.hash);
-            trail.versions.reserve_exact(1);
-            trail.versions.push(version);
+            retained.versions.reserve_exact(1);
+            retained.versions.push(version);
         }
-        self.pools.enter(key, trail);
+        self.pools.enter(key, retained);
     }
 
     fn remove(&mut self, key: &Bytes, unsaved: &mut UnsavedRows) {
-        let trail = self.map.remove(key).expect("the key was found among the trails");
-        self.pools.leave(key, &trail);
-        for version in trail.versions {
+        let retained = self.map.remove(key).expect("the key was found in the map");
+        self.pools.leave(key, &retained);
+        for version in retained.versions {
             self.digest.subtract(version.hash);
             unsaved.drop_version(key, version.revision);
         }
@@ -142,7 +145,7 @@ impl Trails {
 
 /// Returns true if the compacted versions of a key are kept. Most reserved keys are queue entries,
 /// whose history is in `queue/history.rs`.
-pub(crate) fn leaves_trail(format: u32, key: &[u8]) -> bool {
+pub(crate) fn retains_versions(format: u32, key: &[u8]) -> bool {
     Feature::RetainedVersions.is_in(format) && !is_reserved(key)
 }
 
@@ -150,9 +153,10 @@ impl StateMachine {
     /// Returns the changes of a key that are remembered, the newest first, from the revision `last`
     /// back. None is missing between them.
     pub fn key_log(&self, key: &Bytes, last: Revision) -> impl Iterator<Item = KeyChange> {
-        let trail = self.trails.map.get(key).into_iter().flat_map(|trail| &trail.versions);
+        let retained =
+            self.retained.map.get(key).into_iter().flat_map(|retained| &retained.versions);
         let history = self.keys.history(key).into_iter().flat_map(|(_, it)| it.versions());
-        let versions = trail.chain(history).rev().skip_while(move |it| it.revision > last);
+        let versions = retained.chain(history).rev().skip_while(move |it| it.revision > last);
         versions.map(|it| KeyChange {
             revision: it.revision,
             record: it.record(key),
@@ -162,21 +166,21 @@ impl StateMachine {
 
     /// Returns true if one of the selected keys has a log, even if the key was deleted.
     pub fn remembers(&self, selection: &Selection) -> bool {
-        let first_trail = self.trails.map.range(selection.start().clone()..).next();
-        first_trail.is_some_and(|(key, _)| selection.reaches(key))
+        let first_retained = self.retained.map.range(selection.start().clone()..).next();
+        first_retained.is_some_and(|(key, _)| selection.reaches(key))
             || self.keys.scan(selection, None).next().is_some()
     }
 
     /// Applies `Operation::Forget`.
     pub(crate) fn forget(&mut self, selection: &Selection, effects: &mut Effects) -> Outcome {
-        let keys = self.trails.map.range(selection.start().clone()..).map(|(key, _)| key);
+        let keys = self.retained.map.range(selection.start().clone()..).map(|(key, _)| key);
         let keys = keys.take_while(|key| selection.reaches(key));
         let keys: Vec<Bytes> = keys.take(limits::ENTRY_CHANGES_MAX).cloned().collect();
         if keys.len() == limits::ENTRY_CHANGES_MAX {
             effects.rest = Some(Operation::Forget { selection: selection.clone() });
         }
         for key in &keys {
-            self.trails.remove(key, &mut self.unsaved);
+            self.retained.remove(key, &mut self.unsaved);
         }
         Outcome::Done { revision: self.revision }
     }

@@ -14,7 +14,7 @@ use super::messages::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use super::range::{self, ANSWER_BYTES_MAX, Found, past_revision};
+use super::range::{self, Found, RESPONSE_BYTES_MAX, past_revision};
 use crate::base::Revision;
 use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
@@ -43,7 +43,7 @@ pub(super) struct Ran {
     pub(super) results: Vec<TxnResult>,
 }
 
-pub(super) async fn answer(
+pub(super) async fn respond(
     call: &Call,
     request: &TxnRequest,
     reads: Reads,
@@ -130,33 +130,33 @@ impl Replay<'_> {
         if matches!(result, Some(TxnResult::Put { .. } | TxnResult::Deleted(1..))) {
             self.seen = self.revision;
         }
-        let (mut answer, header) = (ResponseOp::default(), Some(inner_header(self.seen)));
+        let (mut response, header) = (ResponseOp::default(), Some(inner_header(self.seen)));
         match (operation, result) {
             (RequestOp { request_range: Some(range), .. }, result) => {
-                answer.response_range = Some(self.range(range, result).await?);
+                response.response_range = Some(self.range(range, result).await?);
             }
             (RequestOp { request_put: Some(put), .. }, _) => {
                 let key = Selection::Key(put.key.clone());
                 let prev_kv = if put.prev_kv { self.previous(&key)?.pop() } else { None };
                 self.written.push(key);
-                answer.response_put = Some(PutResponse { header, prev_kv });
+                response.response_put = Some(PutResponse { header, prev_kv });
             }
             (RequestOp { request_delete_range: Some(it), .. }, Some(TxnResult::Deleted(count))) => {
                 let (keys, deleted) = (selection(&it.key, &it.range_end)?, signed(count));
                 let prev_kvs = if it.prev_kv { self.previous(&keys)? } else { Vec::new() };
                 self.written.push(keys);
-                answer.response_delete_range =
+                response.response_delete_range =
                     Some(DeleteRangeResponse { header, deleted, prev_kvs });
             }
             (
                 RequestOp { request_txn: Some(txn), .. },
                 Some(TxnResult::Txn { succeeded, results }),
             ) => {
-                answer.response_txn = Some(self.list(txn, succeeded, results).await?);
+                response.response_txn = Some(self.list(txn, succeeded, results).await?);
             }
             _ => unreachable!("each operation has a result of its kind"),
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn range(
@@ -179,10 +179,10 @@ impl Replay<'_> {
                 range::read(self.call, request, self.revision, &undone).await?
             }
         };
-        let response = found.answer(inner_header(self.seen))?;
+        let response = found.into_response(inner_header(self.seen))?;
         self.records += response.kvs.len();
         self.bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
-        if self.bytes > ANSWER_BYTES_MAX { Err(RESPONSE_TOO_LARGE) } else { Ok(response) }
+        if self.bytes > RESPONSE_BYTES_MAX { Err(RESPONSE_TOO_LARGE) } else { Ok(response) }
     }
 
     /// Returns the events of these keys that the operations so far have not caused.
