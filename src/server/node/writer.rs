@@ -108,6 +108,8 @@ impl Writer {
         Ok(self)
     }
 
+    /// Returns unused memory and log space to the system. Shrinking writes to the log, so it can
+    /// find the disk full.
     fn shrink(mut self, bytes_min: u64) -> Result<Self, Ended> {
         heap::collect();
         match self.store.shrink(bytes_min) {
@@ -137,22 +139,7 @@ impl Writer {
         mailbox.send_always(Event::Disk { full: true });
 
         loop {
-            // The next attempt follows once the queue has been silent for the retry interval.
-            match queue.recv_timeout(FULL_DISK_RETRY.as_duration()) {
-                // This batch must not overtake one that already waits to be written separately.
-                Ok(Write::Batch(later_token, later_batch)) if !next.is_empty() => {
-                    next.push_back((later_token, *later_batch));
-                    continue;
-                }
-                Ok(write) => {
-                    if let Some(separate) = try_merge(token, batch, write) {
-                        next.push_back(separate);
-                    }
-                    continue;
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Err(Ended::StoppedOnFullDisk),
-            }
+            collect_until_retry(&queue, &mut next, token, batch)?;
 
             let written = RaftStore::open_path(&path, || identity.clone())
                 .and_then(|(mut store, _)| store.write(batch).map(|()| store));
@@ -183,6 +170,37 @@ impl Writer {
     }
 }
 
+/// Waits for the next attempt on a full disk. Writes that arrive meanwhile are merged into `batch`
+/// or added to `next`, and do not postpone the attempt.
+fn collect_until_retry(
+    queue: &Receiver<Write>,
+    next: &mut VecDeque<Batch>,
+    token: &mut PersistToken,
+    batch: &mut LogBatch,
+) -> Result<(), Ended> {
+    let retry_at = Clock.instant() + FULL_DISK_RETRY;
+    loop {
+        let now = Clock.instant();
+        if now >= retry_at {
+            return Ok(());
+        }
+
+        match queue.recv_timeout(retry_at.since(now).as_duration()) {
+            // This batch must not overtake one that already waits to be written separately.
+            Ok(Write::Batch(later_token, later_batch)) if !next.is_empty() => {
+                next.push_back((later_token, *later_batch));
+            }
+            Ok(write) => {
+                if let Some(separate) = try_merge(token, batch, write) {
+                    next.push_back(separate);
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => return Err(Ended::StoppedOnFullDisk),
+        }
+    }
+}
+
 /// Merges `write` into `batch`, or returns its batch if that must be written separately. A check of
 /// the watchdog is confirmed at once, and a request to shrink is skipped.
 fn try_merge(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Option<Batch> {
@@ -207,4 +225,47 @@ fn try_merge(token: &mut PersistToken, batch: &mut LogBatch, write: Write) -> Op
 /// Responds to the watchdog's check. The caller may no longer wait.
 fn confirm_check(response: oneshot::Sender<()>) {
     let _ = response.send(());
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::base::NodeId;
+    use crate::server::node::timings::duration_histogram;
+
+    #[test]
+    fn steady_work_does_not_postpone_the_retry_on_a_full_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("raft.log");
+        let identity =
+            Identity { node: NodeId(7), name: "alpha".to_owned(), cluster_name: "test".to_owned() };
+        let (store, _) = RaftStore::open_path(&path, || identity.clone()).unwrap();
+        let (writes, queue) = mpsc::sync_channel(0);
+        let (mailbox, _inbox) = Mailbox::new();
+        let writer = Writer {
+            store,
+            path,
+            identity,
+            queue,
+            next: VecDeque::new(),
+            mailbox,
+            last_write: Arc::default(),
+            durations: duration_histogram(),
+        };
+
+        let retry = std::thread::spawn(move || {
+            let (mut token, mut batch) = Batch::default();
+            writer.write_when_space_is_free(&mut token, &mut batch).is_ok()
+        });
+
+        // The queue closes when the retry has succeeded, because that drops the writer.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while writes.send(Write::Shrink { bytes_min: 0 }).is_ok() {
+            assert!(Instant::now() < deadline, "the writer has not tried again");
+        }
+        assert!(retry.join().unwrap());
+    }
 }
