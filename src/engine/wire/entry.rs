@@ -187,8 +187,8 @@ impl Value for Membership {
     fn read(reader: &mut Reader, _: &()) -> Result<Self, WireError> {
         let roles = [VOTER, OUTGOING, LEARNER, GOAL_VOTER, GOAL_LEARNER];
         let mut sets = roles.map(|role| (role, BTreeSet::new()));
-        let mut members = BTreeMap::new();
-        for MemberRow { node, member, roles } in read_members(reader, 1)? {
+        let rows = read_members(reader, 1)?;
+        for &MemberRow { node, roles, .. } in &rows {
             if roles >= 2 * GOAL_LEARNER {
                 return Err(WireError::UnknownKind("member role"));
             }
@@ -197,8 +197,11 @@ impl Value for Membership {
                     set.insert(node);
                 }
             }
-            members.insert(node, member);
         }
+
+        // The log keeps a configuration for each join. Inserting the members in order would leave
+        // the nodes of each tree half empty, while `collect` fills them.
+        let members = rows.into_iter().map(|row| (row.node, row.member)).collect();
         let [voters, outgoing, learners, goal_voters, goal_learners] = sets.map(|(_, set)| set);
         let goal = Goal { voters: goal_voters, learners: goal_learners };
         let goal = (goal != Goal::default()).then_some(goal);

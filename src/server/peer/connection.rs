@@ -20,14 +20,13 @@ use crate::base::NodeId;
 use crate::engine::wire::{LinkDecoder, LinkFrame};
 use crate::support::when_woken::when_woken;
 
-/// A write buffer that has grown beyond this size is freed after use.
-const WRITE_BUFFER_BYTES_KEPT: usize = 512 * 1024;
-/// Bytes that are read at once.
-const READ_BYTES: usize = 64 * 1024;
-/// If less space than this is left in a read buffer, a new buffer is allocated. Received entries
-/// stay in the log as slices of their buffer, so a new buffer for each read would keep 64 KiB in
-/// memory for a small entry.
-const READ_BYTES_MIN: usize = 8 * 1024;
+/// A write buffer that has grown beyond this size is freed after use. A leader has one for each of
+/// hundreds of learners, and each of them needs a large one only while it catches up.
+const WRITE_BUFFER_BYTES_KEPT: usize = 16 * 1024;
+/// The size of a connection's first read buffer, which is enough for the receipts of a learner.
+const READ_BYTES_FIRST: usize = 4 * 1024;
+/// The size up to which the read buffers of a connection grow.
+const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// A connection after the hello.
 ///
@@ -50,6 +49,8 @@ struct Receiving {
     decoder: LinkDecoder,
     /// Received bytes that are not decoded yet.
     received: BytesMut,
+    /// The size of the next read buffer. It doubles whenever a read fills the buffer.
+    read_bytes: usize,
 }
 
 /// What the two halves of a connection share.
@@ -71,7 +72,8 @@ impl Connection {
         unsent: BytesMut,
     ) -> Self {
         let (reader, writer) = split(stream);
-        let receiving = Receiving { node, reader, decoder: LinkDecoder::default(), received };
+        let decoder = LinkDecoder::default();
+        let receiving = Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST };
         let framer = Mutex::new(Framer::new(format, Instant::now()));
         Self { receiving, writer, unsent, flow: Flow { framer, changed: Notify::new() } }
     }
@@ -187,9 +189,20 @@ impl Receiving {
     }
 
     async fn read(&mut self) -> io::Result<usize> {
-        if self.received.capacity() - self.received.len() < READ_BYTES_MIN {
-            self.received.reserve(READ_BYTES);
+        // Received entries stay in the log as slices of their buffer. A new buffer for each read
+        // would keep a whole one in memory for each small entry, so most of it is used up first.
+        if self.free_bytes() < self.read_bytes / 8 {
+            self.received.reserve(self.read_bytes);
         }
-        self.reader.read_buf(&mut self.received).await
+
+        let count = self.reader.read_buf(&mut self.received).await?;
+        if self.free_bytes() == 0 {
+            self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
+        }
+        Ok(count)
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.received.capacity() - self.received.len()
     }
 }
