@@ -334,7 +334,7 @@ impl Client {
         }
     }
 
-    /// Sends a request like [`Client::answer`], and parses the JSON of the response.
+    /// Sends a request like [`Client::response`], and parses the JSON of the response.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
         let response = self.response(call).await?;
         let status = response.head.status.as_u16();

@@ -24,7 +24,7 @@ use crate::client::{
     Acquiring, BootInstant, CandidateState, Code, Error, HexId, Hold, Place, StopCause, Turn,
 };
 
-/// Work that this process starts itself, each time it holds.
+/// Work that this process starts itself, each time it acquires the lock.
 pub(super) trait Task: Work {
     fn restart(&self) -> Restart;
 
@@ -83,8 +83,10 @@ impl Runner<'_> {
         task: &mut impl Task,
     ) -> Result<u8, Failure> {
         // A candidate without a preference is not a service, so it is not listed.
-        let id = if candidate.preference.is_some() { candidate.id.clone() } else { None };
-        let Some(id) = id else { return self.repeat(candidate, task).await };
+        if candidate.preference.is_none() {
+            return self.repeat(candidate, task).await;
+        }
+        let Some(id) = candidate.id.clone() else { return self.repeat(candidate, task).await };
 
         let publisher = self.listing.publish(self.client, id);
         let result = self.repeat(candidate, task).await;

@@ -73,9 +73,11 @@ impl WorkKind {
 
     /// Returns the time between SIGTERM and SIGKILL if the lease is not renewed again.
     pub(super) fn stop_time(self, ttl: Duration) -> Duration {
-        // What a lease is shorter than the default is taken from the time to stop.
-        let least = |time: Duration, default: Duration| {
-            time.saturating_sub(default.saturating_sub(ttl)).max(ttl / 5)
+        // If the TTL is below the usual one, the stop time shrinks by the difference, so that the
+        // time for renewals does not. The work always gets at least a fifth of the TTL.
+        let least = |usual_stop_time: Duration, usual_ttl: Duration| {
+            let shortfall = usual_ttl.saturating_sub(ttl);
+            usual_stop_time.saturating_sub(shortfall).max(ttl / 5)
         };
         match self {
             Self::Address => ttl / 20,

@@ -27,7 +27,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/peer", "support engine::raft engine::wire server::pki"),
     ("server/node", "support engine server::pki server::peer"),
     ("server/enroll", "support engine server::pki server::peer server::node"),
-    ("server/host", "support::systemd engine::state engine::watch engine::replica server::node"),
+    ("server/host", "support::os support::systemd engine::state engine::watch engine::replica \
+        server::node"),
     ("server/telemetry", "engine::raft engine::replica server::node"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \

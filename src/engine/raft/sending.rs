@@ -71,13 +71,17 @@ impl Raft {
     /// other members too, at least once in a third of their timeout.
     pub(super) fn heartbeat_receivers(&mut self) -> Vec<NodeId> {
         let interval = self.options.heartbeat_interval.as_micros().max(1);
-        let every = (self.options.member_timeout().as_micros() / 3 / interval).max(1);
+        let heartbeats_per_round =
+            (self.options.member_timeout().as_micros() / 3 / interval).max(1);
         let State::Leader(leader) = &mut self.state else { return Vec::new() };
-        let all = leader.learner_schedule.heartbeats_sent.is_multiple_of(every);
-        leader.learner_schedule.heartbeats_sent += 1;
+
+        let schedule = &mut leader.learner_schedule;
+        let includes_learners = schedule.heartbeats_sent.is_multiple_of(heartbeats_per_round);
+        schedule.heartbeats_sent += 1;
+
         let membership = self.configurations.current();
-        let hears = |node: &&NodeId| all || membership.is_voter(**node);
-        leader.progress.keys().filter(hears).copied().collect()
+        let is_receiver = |node: &&NodeId| includes_learners || membership.is_voter(**node);
+        leader.progress.keys().filter(is_receiver).copied().collect()
     }
 
     /// Sends each member the entries that it lacks: to voters as much as their windows allow, to
@@ -85,16 +89,23 @@ impl Raft {
     pub(super) fn send_appends(&mut self) {
         let Raft { state, log, options, now, commit, term, node, out, configurations, .. } = self;
         let State::Leader(leader) = state else { return };
-        let (now, commit, log_last) = (*now, *commit, log.last_index());
-        let voters = configurations.current();
-        let learners = leader.progress.keys().filter(|member| !voters.is_voter(**member)).count();
+        let now = *now;
+        let commit = *commit;
+        let log_last = log.last_index();
+        let membership = configurations.current();
+
+        // The learners share one window, so each gets a smaller append when there are many.
+        let learners = leader.progress.keys().filter(|id| !membership.is_voter(**id)).count();
         let learner_bytes = options.inflight_bytes_max / learners.max(1);
         let learner_bytes = learner_bytes.max(LEARNER_APPEND_BYTES).min(options.append_bytes_max);
-        let round_due = now >= leader.learner_schedule.round_at;
-        let (mut is_round_pending, mut learners_in_round) = (false, 0);
+
+        let is_round_due = now >= leader.learner_schedule.round_at;
+        let mut is_round_pending = false;
+        let mut learners_in_round = 0;
         for (member, peer_progress) in &mut leader.progress {
             peer_progress.compare_with(commit);
             let removed = leader.removed.get(member);
+
             if peer_progress.needs_snapshot(log) {
                 if removed.is_none() && peer_progress.await_snapshot(now, options.member_timeout())
                 {
@@ -102,30 +113,26 @@ impl Raft {
                 }
                 continue;
             }
+
+            // A removed member gets only committed entries, and none after its removal.
             let limit = match removed {
                 Some(removed) => Some(removed.index().min(commit)),
                 None => change::send_limit(configurations, commit, *member),
             };
             mutant!(RemovedNodeGetsLaterEntries, let limit = removed.map(|_| commit).or(limit));
             let last = limit.map_or(log_last, |limit| limit.min(log_last));
+
             let mut send = |body| {
                 out.messages.push(Message { from: *node, to: *member, term: *term, body });
             };
-            if voters.is_voter(*member) {
+            if membership.is_voter(*member) {
                 while !peer_progress.is_paused(options) && peer_progress.needs_append(last, commit)
                 {
-                    let bytes_max = options.append_bytes_max;
-                    send(next_body(
-                        peer_progress,
-                        log,
-                        options,
-                        Portion { last, bytes_max },
-                        commit,
-                        now,
-                    ));
+                    let portion = Portion { last, bytes_max: options.append_bytes_max };
+                    send(next_body(peer_progress, log, options, portion, commit, now));
                 }
             } else if !peer_progress.awaits_response() && peer_progress.needs_append(last, commit) {
-                if round_due {
+                if is_round_due {
                     let portion = Portion { last, bytes_max: learner_bytes };
                     send(next_body(peer_progress, log, options, portion, commit, now));
                     learners_in_round += 1;
@@ -134,6 +141,8 @@ impl Raft {
                 }
             }
         }
+
+        // The pause grows with the round, which limits the messages per second to all learners.
         leader.learner_schedule.is_round_pending = is_round_pending;
         if learners_in_round > 0 {
             let pause = options.learner_pause.as_micros().saturating_mul(learners_in_round);
@@ -161,14 +170,16 @@ fn next_body(
     let prev_index = peer_progress.next().previous();
     let prev_term = log.term_at(prev_index).expect("the log holds what this member needs");
     let Portion { last, bytes_max } = portion;
+
     if !peer_progress.is_probing() && peer_progress.next() > last {
         peer_progress.sent(prev_index, 0, commit, now);
         let index = commit.min(prev_index);
         let entry_term = log.term_at(index).expect("neither index is before the log");
         return Body::CommitNotice { index, entry_term };
     }
+
     let entries = log.slice(peer_progress.next(), last, bytes_max, options.append_entries_max);
-    let last = entries.last().map_or(prev_index, |entry| entry.index);
-    peer_progress.sent(last, entries.iter().map(Entry::size_bytes).sum(), commit, now);
+    let last_sent = entries.last().map_or(prev_index, |entry| entry.index);
+    peer_progress.sent(last_sent, entries.iter().map(Entry::size_bytes).sum(), commit, now);
     Body::AppendRequest { prev_index, prev_term, entries, commit }
 }

@@ -31,7 +31,7 @@ impl Replica {
             self.checkpoint.applied(entry.size_bytes(), now);
             match entry.payload {
                 Payload::Command(bytes) => {
-                    if !self.apply_command(&mut view, now, (entry.index, entry.term), &bytes) {
+                    if !self.apply_command(&mut view, now, entry.index, entry.term, &bytes) {
                         return;
                     }
                 }
@@ -70,7 +70,8 @@ impl Replica {
         &mut self,
         view: &mut View,
         now: Instant,
-        (index, term): (Index, Term),
+        index: Index,
+        term: Term,
         bytes: &Bytes,
     ) -> bool {
         let (stamp, command) = match decode_stamped(bytes) {

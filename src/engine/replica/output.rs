@@ -102,8 +102,8 @@ impl Replica {
         for context in ready.reads_aborted {
             self.reads.aborted(context);
             self.lag.read_aborted(context);
-            // Despite its name, this call only discards the keepalives: no lease is renewed.
-            self.admission.keepalives_confirmed(context);
+            // Without the confirmation of a quorum, these keepalives must not renew any lease.
+            self.admission.take_keepalives(context);
         }
     }
 
@@ -143,7 +143,7 @@ impl Replica {
             Box::new(Cut { index, term, membership: Some(membership) })
         });
         let entries = if entries.is_empty() { Vec::new() } else { vec![entries] };
-        let marks = self.due_marks();
+        let marks = self.count_write_and_take_marks();
         let batch = LogBatch { hard_state, begin, entries, cut: None, marks, must_sync: true };
         self.actions.push(Action::Write { token, batch });
         durable
@@ -167,7 +167,7 @@ impl Replica {
     /// Returns the marks of peers to be saved with this write. Only one write in 256 includes them,
     /// because each write of marks rewrites a page. They need not be exact to detect an old copy of
     /// a disk.
-    fn due_marks(&mut self) -> Vec<crate::engine::storage::PeerMark> {
+    fn count_write_and_take_marks(&mut self) -> Vec<crate::engine::storage::PeerMark> {
         const WRITES_BETWEEN_MARKS: u64 = 256;
         self.writes.count += 1;
         if self.writes.count % WRITES_BETWEEN_MARKS != 1 {

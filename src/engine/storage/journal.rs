@@ -157,7 +157,8 @@ impl Journal {
             journal.node = fresh();
             return Ok(journal);
         };
-        (journal.node, journal.is_made) = (node, true);
+        journal.node = node;
+        journal.is_made = true;
         journal.find_records()?;
         Ok(journal)
     }
@@ -221,26 +222,34 @@ impl Journal {
     /// less than `bytes_min`.
     pub(super) fn shrink(&mut self, bytes_min: u64) -> Result<(), StorageError> {
         let needed = self.needed();
-        let useful = (2 * std::mem::take(&mut self.needed_peak).max(needed)).max(KEPT_SEGMENTS_MIN);
+        let peak = std::mem::take(&mut self.needed_peak).max(needed);
+        let target = (2 * peak).max(KEPT_SEGMENTS_MIN);
+
         let length = self.segments.len();
         let frees_enough =
             |kept| kept < length && (length - kept) as u64 * SEGMENT_BYTES >= bytes_min;
-        if length < 2 * useful || !frees_enough(useful) {
+        if length < 2 * target || !frees_enough(target) {
             return Ok(());
         }
+
+        // Only the end of the file can be cut off, so needed records there must move to the front.
         // Without a free run the move would grow the file, which a full disk does not allow.
         let can_move = needed <= MOVED_SEGMENTS_MAX && self.free_run(needed + 1).is_some();
-        if self.free_at_end() > useful && can_move {
+        if self.free_at_end() > target && can_move {
             self.move_to_front()?;
         }
-        let kept = self.free_at_end().max(useful);
+        let kept = self.free_at_end().max(target);
         if !frees_enough(kept) {
             return Ok(());
         }
+
         self.segments.truncate(kept);
         self.records.shrink_to_fit();
+
         // The last but one record may be gone with its segment.
-        (self.ends[0], self.unpacked) = (0, Unpacked::default());
+        self.ends[0] = 0;
+        self.unpacked = Unpacked::default();
+
         // A record with the new length must be durable before the file is truncated.
         self.write_record(Vec::new(), self.newest, self.oldest)?;
         self.truncate()
@@ -356,6 +365,7 @@ impl Journal {
         if bytes <= end.next_multiple_of(SEGMENT_BYTES) - end {
             return Ok(end);
         }
+
         let count = bytes.div_ceil(SEGMENT_BYTES) as usize;
         let first = match self.free_run(count) {
             Some(first) => first,
@@ -382,14 +392,17 @@ impl Journal {
     /// Makes the file about twice as long, so that `count` segments at the end are free. Returns
     /// the first free one.
     fn grow(&mut self, count: usize) -> Result<usize, StorageError> {
-        let (first, length) = (self.free_at_end(), self.segments.len());
+        let first = self.free_at_end();
+        let length = self.segments.len();
         let added = length.clamp(1, GROWTH_SEGMENTS_MAX).max(first + count - length);
+
         // One large write would make the kernel cache the file in large pieces, each of which it
         // then walks through at every sync.
         let zeros = vec![0; SEGMENT_BYTES as usize];
         for segment in 0..added as u64 {
             self.write(self.end() + segment * SEGMENT_BYTES, &zeros)?;
         }
+
         // The new length must be durable before a record contains it.
         self.sync()?;
         self.segments.resize(length + added, 0);
@@ -400,7 +413,8 @@ impl Journal {
     /// Notes that the newest record, with this `number`, takes `bytes` from `offset` on.
     fn occupy(&mut self, number: u64, offset: u64, bytes: u64) {
         let end = offset + bytes;
-        let (first, last) = (offset / SEGMENT_BYTES, (end - 1) / SEGMENT_BYTES);
+        let first = offset / SEGMENT_BYTES;
+        let last = (end - 1) / SEGMENT_BYTES;
         self.segments[first as usize..=last as usize].fill(number);
         self.ends = [self.ends[1], end];
         self.records.push_back((number, offset));
@@ -466,28 +480,37 @@ impl Journal {
     /// crash interrupted its creation. The head is written after the first record, and before the
     /// second segment, which begins with the second record.
     fn read_head(&self) -> Result<Option<NodeId>, StorageError> {
-        let sector = |start: u64| {
-            let length = self.file_bytes.saturating_sub(start).min(SECTOR_BYTES as u64);
-            let mut sector = vec![0; length as usize];
-            match length {
-                0 => Ok(sector),
-                _ => self.backend.read(start, &mut sector).map_err(read_failed).map(|()| sector),
-            }
-        };
-        let (head, second) = (sector(0)?, sector(HEAD_BYTES + SEGMENT_BYTES)?);
+        let head = self.read_sector(0)?;
+        let second_segment = self.read_sector(HEAD_BYTES + SEGMENT_BYTES)?;
+
+        // A bad head means an interrupted creation only if no second record was written.
         let is_blank = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
-        let is_garbled =
-            !head.starts_with(marker(FILE).as_bytes()) && begins_journal(&sector(HEAD_BYTES)?);
-        if is_blank(&second) && (is_blank(&head) || is_garbled) {
+        let has_marker = head.starts_with(marker(FILE).as_bytes());
+        let is_garbled = !has_marker && begins_journal(&self.read_sector(HEAD_BYTES)?);
+        if is_blank(&second_segment) && (is_blank(&head) || is_garbled) {
             return Ok(None);
         }
-        check_format(FILE, head.get(..encode_format(FILE).len()).unwrap_or_default())?;
-        let node = head.get(encode_format(FILE).len()..).and_then(|rest| rest.first_chunk());
-        let node = node.map(|node| NodeId(u64::from_le_bytes(*node)));
-        match node.filter(|node| encode_head(*node) == head) {
-            Some(node) => Ok(Some(node)),
-            None => Err(corrupt("its head differs from what was written".to_owned())),
+
+        let format_bytes = encode_format(FILE).len();
+        check_format(FILE, head.get(..format_bytes).unwrap_or_default())?;
+
+        // Encoding the head again verifies both its checksum and its padding.
+        let node_bytes = head.get(format_bytes..).and_then(|rest| rest.first_chunk());
+        let node = node_bytes.map(|bytes| NodeId(u64::from_le_bytes(*bytes)));
+        match node {
+            Some(node) if encode_head(node) == head => Ok(Some(node)),
+            _ => Err(corrupt("its head differs from what was written".to_owned())),
         }
+    }
+
+    /// Reads the sector at byte `start` of the file. It is short or empty if the file ends earlier.
+    fn read_sector(&self, start: u64) -> Result<Vec<u8>, StorageError> {
+        let length = self.file_bytes.saturating_sub(start).min(SECTOR_BYTES as u64);
+        let mut sector = vec![0; length as usize];
+        if length > 0 {
+            self.backend.read(start, &mut sector).map_err(read_failed)?;
+        }
+        Ok(sector)
     }
 
     fn write(&self, start: u64, bytes: &[u8]) -> Result<(), StorageError> {
@@ -520,8 +543,12 @@ impl Record {
         content.extend_from_slice(&self.previous.to_le_bytes());
         content.extend_from_slice(&self.oldest.to_le_bytes());
         content.extend_from_slice(&self.body);
+
+        // The checksum covers all that follows it, so its four bytes are filled in last.
         let sum = checksum(node, &content[4..]);
         content[..4].copy_from_slice(&sum.to_le_bytes());
+
+        // Each sector begins with a marker, so that a value is never mistaken for a record.
         let bytes = record_bytes(self.body.len()) as usize;
         let mut sectors = Vec::with_capacity(bytes);
         for part in content.chunks(SECTOR_BYTES - 1) {

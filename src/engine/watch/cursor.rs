@@ -169,25 +169,33 @@ impl Cursor {
             "history at {}, store at {revision}",
             history.newest()
         );
+
+        // Revisions of different epochs cannot be compared.
         let compacted = WatchError::Compacted { compact_revision: newest_dropped, revision };
         if request.epoch.is_some_and(|epoch| epoch != machine.epoch()) {
             return Err(compacted);
         }
+
         // Callers can send any number. `Revision::next` would panic at the greatest one.
         let resumed = request.resume_after.map(|last| Revision(last.get().saturating_add(1)));
-        let first = match request.from.max(resumed) {
+
+        // The position is the revision before the first one to send.
+        let position = match request.from.max(resumed) {
             Some(first) => {
                 mutant!(WatchRepeatsOnResume, let first = first.previous());
                 first.previous().max(Revision(1))
             }
             None => revision,
         };
-        let reaches = first >= newest_dropped;
-        if !reaches && !request.initial {
+
+        // A reader that accepts a snapshot can do without the revisions that were dropped.
+        let is_in_history = position >= newest_dropped;
+        if !is_in_history && !request.initial {
             return Err(compacted);
         }
+
         let phase = match request.resume_after {
-            Some(_) if !reaches => Phase::Behind,
+            Some(_) if !is_in_history => Phase::Behind,
             Some(_) => Phase::Waiting { snapshot: false },
             None => Phase::Waiting { snapshot: request.initial },
         };
@@ -196,7 +204,7 @@ impl Cursor {
             initial: request.initial,
             previous: request.previous,
             epoch: machine.epoch(),
-            position: first,
+            position,
             synced: false,
             phase,
         })
@@ -220,6 +228,7 @@ impl Cursor {
             "history at {}, store at {revision}",
             history.newest()
         );
+
         if let Phase::Ended(end) = &self.phase {
             return Delivery::Ended(end.clone());
         }
@@ -229,6 +238,7 @@ impl Cursor {
                 revision,
             });
         }
+
         match &self.phase {
             Phase::Behind => self.resync_or_end(history, machine),
             Phase::Waiting { .. } if revision < self.position => Delivery::Idle,
@@ -276,6 +286,7 @@ impl Cursor {
         if at < history.floor() || at < machine.compact_revision() {
             return self.resync_or_end(history, machine);
         }
+
         let part = read_part(&self.filter, machine, at, after.as_deref(), budget_bytes);
         let (records, more) =
             part.expect("a revision between the compacted and the newest one is readable");
@@ -301,11 +312,14 @@ impl Cursor {
                 return Delivery::Changes { events, selection };
             }
         };
+
+        // No revision up to `quiet_up_to` matches the filter, so none of them is read.
         self.position = self.position.max(quiet_up_to);
         if self.position < history.floor() {
             // The registry is about to see these revisions.
             return Delivery::Idle;
         }
+
         for events in history.since(self.position.next()) {
             assert!(
                 events.revision == self.position.next(),
@@ -323,15 +337,18 @@ impl Cursor {
     }
 
     fn resync_or_end(&mut self, history: &History, machine: &StateMachine) -> Delivery {
-        let (compact_revision, revision) = (newest_dropped(history, machine), machine.revision());
+        let compact_revision = newest_dropped(history, machine);
+        let revision = machine.revision();
         if self.initial {
             self.phase = Phase::Snapshot { at: revision, after: None };
             return Delivery::Resync { compact_revision, revision };
         }
-        self.end(match self.synced {
-            true => WatchEnd::Lagged { last_sent: self.position },
-            false => WatchEnd::Compacted { compact_revision, revision },
-        })
+
+        if self.synced {
+            self.end(WatchEnd::Lagged { last_sent: self.position })
+        } else {
+            self.end(WatchEnd::Compacted { compact_revision, revision })
+        }
     }
 
     fn end(&mut self, end: WatchEnd) -> Delivery {
@@ -399,7 +416,9 @@ fn read_part(
         Filter::Prefix(prefix) => Selection::Prefix(prefix.clone()),
     };
     let bytes_max = budget_bytes.min(limits::PAGE_BYTES_MAX);
-    let (mut part, mut bytes) = (Vec::new(), 0);
+
+    let mut part = Vec::new();
+    let mut bytes = 0;
     for record in machine.records(&selection, start_after, at)? {
         bytes += record.key.len() + record.value.len();
         let full = bytes > bytes_max || part.len() == limits::LIST_KEYS_MAX;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 
 use super::http::params::Params;
@@ -124,18 +124,19 @@ fn parse_request(context: &Context, params: &Params<'_>) -> Result<WatchRequest,
 
 /// Returns the revision after which a reconnecting reader of server-sent events resumes.
 fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
-    let value = request.parts.headers.get("last-event-id");
-    let text = value.map(HeaderValue::to_str);
-    match text {
-        None | Some(Ok("")) => Ok(None),
-        // `parse` alone would accept a leading `+`.
-        Some(text) => text
-            .ok()
-            .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
-            .and_then(|text| text.parse().ok())
-            .map(|number| Some(Revision(number)))
-            .ok_or_else(|| ApiError::invalid("\"Last-Event-ID\" is not a revision")),
+    let Some(header) = request.parts.headers.get("last-event-id") else { return Ok(None) };
+    let invalid = || ApiError::invalid("\"Last-Event-ID\" is not a revision");
+    let text = header.to_str().map_err(|_| invalid())?;
+    if text.is_empty() {
+        return Ok(None);
     }
+
+    // `parse` alone would accept a leading `+`.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(invalid());
+    }
+    let number = text.parse().map_err(|_| invalid())?;
+    Ok(Some(Revision(number)))
 }
 
 /// One open watch.
@@ -223,7 +224,7 @@ impl Stream {
             };
             if matches!(stream_event, StreamEvent::Delivery(Delivery::Snapshot { more: true, .. }))
             {
-                // Holders on this thread must hear of their leases between the parts.
+                // A large snapshot must not delay the lease reports to lock holders on this thread.
                 tokio::task::yield_now().await;
             }
 

@@ -9,7 +9,7 @@ use super::mailbox::RequestResult;
 /// The responses of one poll of the replica, with the callers that wait for them.
 pub(super) type Responses = Vec<(oneshot::Sender<RequestResult>, RequestResult)>;
 
-/// Runs until the replica thread has ended. `responses` needs no bound, because each caller has one.
+/// Runs until the replica thread has ended. The queue needs no bound: each caller has one response.
 pub(super) async fn run(mut responses: UnboundedReceiver<Responses>) {
     while let Some(batch) = responses.recv().await {
         for (caller, response) in batch {

@@ -67,7 +67,7 @@ impl Candidate {
         self.preference.get_or_insert_default()
     }
 
-    /// Returns the first need that is not met, and why.
+    /// Returns the first requirement that is not met, and why.
     pub(crate) async fn unmet(
         &self,
         client: &Client,

@@ -44,7 +44,8 @@ impl Queue {
         lease: HexId,
         text: &str,
     ) -> Result<bool, Error> {
-        let (lease, wait) = (Some(lease), Some(DurationText(Duration::ZERO)));
+        let lease = Some(lease);
+        let wait = Some(DurationText(Duration::ZERO));
         let response = match self {
             Self::Election(name) => {
                 let value = text.to_owned().into();
@@ -57,11 +58,13 @@ impl Queue {
                 client.lock_under_lease(name, &request).await
             }
         };
-        match response.map(drop) {
+
+        match response {
+            Ok(_) => Ok(true),
             Err(error) if matches!(error.code(), Some(Code::LockHeld | Code::LeaseNotFound)) => {
                 Ok(false)
             }
-            response => response.map(|()| true),
+            Err(error) => Err(error),
         }
     }
 
@@ -122,6 +125,8 @@ pub(crate) async fn watch_until<T>(
                 Ok(WatchStep::Interrupted(error)) | Err(error) => break error,
             }
         };
+
+        // A caller that may not watch the keys falls back to slow polling.
         let is_refused = error.code() == Some(Code::Forbidden);
         if is_refused && let Ok(Some(found)) = check().await {
             return found;

@@ -13,8 +13,8 @@ use crate::base::{Instant, LeaseId, Span};
 use crate::engine::state::{Bind, StateMachine};
 use crate::engine::wire::KeepaliveRequest;
 
-/// A new leader leaves each lease as much time as the cluster was without a leader, up to this part
-/// of its time to live. Otherwise the leases of living holders would all end after an outage.
+/// A new leader gives each lease as much time as the cluster was without a leader, at most its TTL
+/// divided by this number. Otherwise the leases of living holders would all end after an outage.
 const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 
 /// When to look at each lease, by the clock of one leader during one term.

@@ -233,12 +233,14 @@ impl Replica {
 
         let applied = self.view().machine.applied_index();
         let ready = self.leases.confirmed.extract_if(.., |&mut (_, index)| index <= applied);
-        let ready = ready.flat_map(|(context, _)| self.admission.keepalives_confirmed(context));
+        let ready = ready.flat_map(|(context, _)| self.admission.take_keepalives(context));
+
         for received in ready.collect::<Vec<_>>() {
             let Some(expiry) = &self.expiry else { return };
             let LeaseRecords { times, entries, .. } = &mut self.leases;
             let request = &received.request;
             let gone = [expiry.renew(times, request, received.at), received.unknown].concat();
+
             let alive = request.leases.iter().copied().filter(|&it| times.get(it).is_some());
             let unapplied = request.applied.map(|applied| entries.unapplied(alive, applied));
             let response = KeepaliveAnswer {
@@ -247,6 +249,7 @@ impl Replica {
                 unapplied: unapplied.unwrap_or_default(),
                 ages: if request.wants_ages { times.ages(now) } else { Vec::new() },
             };
+
             if received.from == self.node {
                 self.receive_keepalive_response(now, &response);
             } else {

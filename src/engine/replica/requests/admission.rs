@@ -269,8 +269,9 @@ impl Admission {
         self.awaiting_confirmation.values().flatten().map(|received| &received.request)
     }
 
-    /// Removes and returns the keepalives that waited for `context`.
-    pub(crate) fn keepalives_confirmed(&mut self, context: ReadContext) -> Vec<ReceivedKeepalive> {
+    /// Removes and returns the keepalives that waited for `context`, whether the quorum has
+    /// confirmed it or not.
+    pub(crate) fn take_keepalives(&mut self, context: ReadContext) -> Vec<ReceivedKeepalive> {
         self.awaiting_confirmation.remove(&context).unwrap_or_default()
     }
 

@@ -54,26 +54,30 @@ impl Replica {
     pub(crate) fn notice_leadership(&mut self, now: Instant) {
         let leads = self.raft.role() == Role::Leader;
         let current = Leadership { leader: self.raft.leader(), term: self.raft.term(), leads };
-        if current != self.leadership {
-            if !leads {
-                self.admission.reset();
-                self.expiry = None;
-                // The next leader may refuse this node's compaction, so nothing must wait for it.
-                self.retention = Retention::default();
-            }
-            if (current.leads, current.term) != (self.leadership.leads, self.leadership.term) {
-                self.restart_snapshots();
-            }
-            self.leadership = current;
-            self.leases.role_since = now;
-            self.format.proposed = 0;
-            self.retries.paused_until = None;
-            self.published.status = true;
-            self.resend_all(now);
-            self.transfer.leader_changed(now);
-            self.restart_pings(now);
-            self.check_caught_up();
+        if current == self.leadership {
+            return;
         }
+
+        if !leads {
+            self.admission.reset();
+            self.expiry = None;
+            // The next leader may refuse this node's compaction, so nothing must wait for it.
+            self.retention = Retention::default();
+        }
+        if (current.leads, current.term) != (self.leadership.leads, self.leadership.term) {
+            self.restart_snapshots();
+        }
+
+        self.leadership = current;
+        self.leases.role_since = now;
+        self.format.proposed = 0;
+        self.retries.paused_until = None;
+        self.published.status = true;
+
+        self.resend_all(now);
+        self.transfer.leader_changed(now);
+        self.restart_pings(now);
+        self.check_caught_up();
     }
 
     /// Starts the read that shows whether this node has caught up, unless it succeeded before.
@@ -317,6 +321,7 @@ impl Replica {
         if self.leadership.leader.is_none() || !(self.reads.has_unsent() || has_keepalives) {
             return;
         }
+
         let context = self.next_context();
         if self.raft.read(now, context).is_err() {
             return;

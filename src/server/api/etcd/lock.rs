@@ -20,7 +20,7 @@ use crate::engine::state::{
     Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
 };
 use crate::server::api::shared::permit::{read_queue, use_queue};
-use crate::server::api::shared::waiter::{QueueRequest, hold};
+use crate::server::api::shared::waiter::{Contender, QueueRequest, hold};
 use crate::server::node::{Consistency, Topic};
 
 /// The time to live of a lease that the daemon grants because the request names none. Nobody renews
@@ -61,13 +61,13 @@ async fn acquire(
         info: None,
         wait: None,
     };
-    let caller = (
-        call.client.caller.clone(),
-        call.client.subject.clone(),
-        call.client.activity.clone(),
-        call.account.clone(),
-    );
-    let token = hold(&call.context, caller, call.timeout, request, permit).await?;
+    let contender = Contender {
+        caller: call.client.caller.clone(),
+        subject: call.client.subject.clone(),
+        connection: call.client.activity.clone(),
+        account: call.account.clone(),
+    };
+    let token = hold(&call.context, contender, call.timeout, request, permit).await?;
     Ok(Held { key: queue_key(&queue, lease, Mode::Exclusive), lease, token })
 }
 

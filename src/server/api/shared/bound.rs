@@ -116,7 +116,9 @@ impl BoundInner {
 impl ReleaseGuard {
     /// Notes that the caller on this connection is about to learn for how long its lease is valid.
     pub fn report_to(&mut self, connection: &Arc<Activity>) {
-        if let (Some(guarded), None) = (&self.guarded, &self.connection) {
+        if let Some(guarded) = &self.guarded
+            && self.connection.is_none()
+        {
             self.shared.guards().report(guarded);
             self.connection = Some(connection.clone());
         }

@@ -125,15 +125,24 @@ pub async fn acquire(
     Ok(response)
 }
 
+/// Who waits in [`hold`], and on which connection.
+pub struct Contender {
+    pub caller: Caller,
+    pub subject: Arc<Subject>,
+    pub connection: Arc<Activity>,
+    pub account: Account,
+}
+
 /// Joins a queue under an existing lease, and waits until the request is granted. Returns the
 /// token.
 pub async fn hold(
     context: &Arc<Context>,
-    (caller, subject, connection, account): (Caller, Arc<Subject>, Arc<Activity>, Account),
+    contender: Contender,
     timeout: Span,
     request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<Token, ApiError> {
+    let Contender { caller, subject, connection, account } = contender;
     let head = Head {
         caller,
         subject,
@@ -234,8 +243,8 @@ async fn enter(
     Ok((waiting, guard, revision))
 }
 
-/// Confirms a lease for which this node has no deadline yet. Without a deadline, a stream cannot
-/// say how long the queue entry is valid, and nobody can for a lease that is bound elsewhere.
+/// Confirms a lease for which this node has no deadline yet. Without a deadline, the caller cannot
+/// be told how long its queue entry is valid. Fails for a lease that is bound on another host.
 async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
     if context.node.promise(lease).is_some()
         || context.node.keepalive(lease, timeout).await?.is_some()
@@ -406,7 +415,7 @@ impl Waiting {
         }
     }
 
-    /// Subscribes to `topic`, to the lease, and to all that ends the request early.
+    /// Subscribes to `topic`, to the lease, and to everything that ends the request early.
     fn subscribe(&self, topic: Topic) -> Changes {
         Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
             .and_queue(&self.context, topic)
