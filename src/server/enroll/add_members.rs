@@ -28,6 +28,9 @@ use crate::support::os::Backoff;
 
 /// Wait between two checks of the joining hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// In a large cluster the wait is this time for each member, so that more hosts share one change.
+/// Each change lists all members, and every host writes it to its disk and keeps it in its log.
+const POLL_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(4);
 /// The pauses before a host that did not respond is dialed again.
 const DIAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(300), PAUSE_LONGEST);
 const PAUSE_LONGEST: Duration = Duration::from_secs(5);
@@ -71,7 +74,9 @@ pub(super) async fn run(node: Node) {
             }
             process_joins(&node, &mut schedule).await;
         }
-        sleep(POLL_INTERVAL).await;
+
+        let members = u32::try_from(status.replica.members.len()).unwrap_or(u32::MAX);
+        sleep(POLL_INTERVAL.max(POLL_INTERVAL_PER_MEMBER * members)).await;
 
         // Most of the time no host is joining, and polling would keep waking the leader.
         if is_idle && let Ok(mut watcher) = join_records {
@@ -129,7 +134,10 @@ enum Step {
 async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
     let joins = list::<JoinRecord>(node, JOINS);
     schedule.next.retain(|name, _| joins.iter().any(|(other, _)| other == name));
-    let (mut due, mut finished) = (Vec::new(), Vec::new());
+
+    let mut due = Vec::new();
+    let mut added = Vec::new();
+    let mut finished = Vec::new();
     for (name, found) in joins {
         let key = format!("{JOINS}{name}");
         match step(node, &name, &found.record) {
@@ -140,12 +148,13 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
             Step::Dial | Step::Wait => {}
             Step::Note(member, role) => {
                 let record = JoinRecord { added: Some(member.get()), role, ..found.record };
-                let change = Change::default().only_if(&key, found.revision).put(&key, &record);
-                submit(node, change).await;
+                added.push((key, found.revision, record));
             }
             Step::Promote(member) => promote(node, &name, member).await,
         }
     }
+
+    update_records(node, &added).await;
     delete_records(node, &finished).await;
     if !due.is_empty() {
         add(node, schedule, due).await;
@@ -205,8 +214,19 @@ async fn submit(node: &Node, change: Change) {
     }
 }
 
-/// Deletes records unless they have changed since the given revisions. Uses few transactions,
+/// Replaces records unless they have changed since the given revisions. Uses few transactions,
 /// because each one is written to the disks of all hosts.
+async fn update_records(node: &Node, records: &[(String, Revision, JoinRecord)]) {
+    for records in records.chunks(RECORDS_PER_CHANGE) {
+        let mut change = Change::default();
+        for (key, revision, record) in records {
+            change = change.only_if(key, *revision).put(key, record);
+        }
+        submit(node, change).await;
+    }
+}
+
+/// Deletes records in the same way as [`update_records`] replaces them.
 async fn delete_records(node: &Node, records: &[(String, Revision)]) {
     for records in records.chunks(RECORDS_PER_CHANGE) {
         let delete = |change: Change, (key, revision): &(String, Revision)| {
