@@ -5,7 +5,7 @@
 //!   and `route.rs` finds the handler. `admission.rs` limits the connections, and `priority.rs`
 //!   says who may exceed the limits.
 //! - What a handler reads: `request.rs`, `params.rs` and `body.rs`.
-//! - What it returns: `respond.rs`, `stream.rs` or `problem.rs`.
+//! - What it returns: `response.rs`, `stream.rs` or `problem.rs`.
 //! - What both may cost: `json_size.rs` and `room.rs`.
 
 pub(super) mod admission;
