@@ -15,6 +15,7 @@ impl Node {
         let mut restart = PlannedRestart::new(replica.node, replica.boot, within, Clock.instant());
         // Dropping the tasks abandons the announcements that are still pending.
         let mut announcements = JoinSet::new();
+        let mut last_error = None;
 
         let reason = loop {
             let status = self.status();
@@ -34,11 +35,17 @@ impl Node {
                     break "the cluster or the holder of a lease was too slow";
                 }
             }
-            sleep(PlannedRestart::STEP_EVERY.as_duration()).await;
+
+            // The time for the holders begins with the step that sees the first acceptance.
+            tokio::select! {
+                Some(Ok(result)) = announcements.join_next() => {
+                    last_error = result.err().or(last_error);
+                }
+                () = sleep(PlannedRestart::STEP_EVERY.as_duration()) => {}
+            }
         };
 
-        let results = std::iter::from_fn(|| announcements.try_join_next()).flatten();
-        let error = results.filter_map(Result::err).last().map(tracing::field::display);
+        let error = last_error.map(tracing::field::display);
         tracing::warn!(reason, error, "short leases may not outlast a restart");
     }
 

@@ -7,7 +7,7 @@
 //!
 //! An announcement counts from its submission, so every wait uses it up. [`PlannedRestart`]
 //! therefore repeats it until the holders know of a recent one, the majority is gone, or the time
-//! is up.
+//! is up. Every host writes each announcement and its expiry to disk, so a quick stop sends one.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ pub struct RestartNotice {
 const LINGER_PART_OF_TTL: u64 = 5;
 /// Time between two announcements.
 const ANNOUNCE_EVERY: Span = Span::from_millis(250);
+/// An announcement that would be this old when the daemon stops is repeated, whatever the leases.
+const AGE_AT_STOP_MAX: Span = Span::from_millis(850);
 /// Longest wait for a slow cluster or a slow holder.
 const WAIT_MAX: Span = Span::from_secs(5);
 
@@ -61,6 +63,7 @@ pub struct PlannedRestart {
     began: Instant,
     /// How long a healthy cluster may be silent.
     election: Span,
+    last_announced_at: Instant,
     announce_at: Instant,
     /// Number of announcements that this node has applied.
     accepted: usize,
@@ -70,7 +73,7 @@ pub struct PlannedRestart {
 }
 
 impl PlannedRestart {
-    /// Time between two calls of [`step`](Self::step).
+    /// Longest time between two calls of [`step`](Self::step).
     pub const STEP_EVERY: Span = Span::from_millis(50);
 
     /// Begins the stop of this boot of `node`. `election` is the time that an election may take.
@@ -80,6 +83,7 @@ impl PlannedRestart {
             boot,
             began: now,
             election,
+            last_announced_at: now,
             announce_at: now,
             accepted: 0,
             first_accepted_at: None,
@@ -99,7 +103,7 @@ impl PlannedRestart {
         let Some(notice) = view.restart_notice(self.node, now) else {
             return RestartStep::Stop(StopReason::Ready);
         };
-        self.count_accepted(view, now);
+        self.count_accepted(view, notice.linger, now);
 
         // Holders that read a stream, or have not polled yet, cannot confirm anything. So each
         // holder gets the time for one poll, whatever has become of the cluster.
@@ -118,22 +122,33 @@ impl PlannedRestart {
         if now < self.announce_at {
             return RestartStep::Wait;
         }
+        self.last_announced_at = now;
         self.announce_at = now + ANNOUNCE_EVERY;
         mutant!(RestartAnnouncedOnce, self.announce_at = now + limits::RESTART_TTL);
         RestartStep::Announce(Box::new(notice.operation))
     }
 
-    fn count_accepted(&mut self, view: &View, now: Instant) {
+    /// Notices a newly accepted announcement, and postpones the next one if nobody needs it yet.
+    fn count_accepted(&mut self, view: &View, linger: Span, now: Instant) {
         let own = view.machine.leases().filter(|lease| {
             lease.bind == Bind::Restart && lease.node == self.node && lease.boot == self.boot
         });
         let accepted = own.count();
-
-        if accepted > self.accepted {
-            self.accepted = accepted;
-            self.first_accepted_at.get_or_insert(now);
-            self.silent_since = now.max(self.announce_at);
+        if accepted <= self.accepted {
+            return;
         }
+        self.accepted = accepted;
+
+        // If the last announcement is still recent at the earliest stop, only a late holder needs
+        // another one. Whether there is such a holder is not known before then.
+        let earliest_stop = *self.first_accepted_at.get_or_insert(now) + linger;
+        let age_max =
+            view.short_leases(self.node, now).map(recent_for).fold(AGE_AT_STOP_MAX, Span::min);
+        if earliest_stop < self.last_announced_at + age_max {
+            self.announce_at = self.announce_at.max(earliest_stop);
+        }
+
+        self.silent_since = now.max(self.announce_at);
     }
 
     /// Returns true if each holder that polls knows the deadline of a recent announcement.
@@ -142,8 +157,7 @@ impl PlannedRestart {
         let extension = limits::RESTART_TTL.less(limits::promise_margin(limits::RESTART_TTL));
 
         view.short_leases(self.node, now).all(|lease| {
-            let age_max = ANNOUNCE_EVERY + lease.ttl.divided_by(LINGER_PART_OF_TTL);
-            polls.time_left(lease.id, now).is_none_or(|left| left + age_max >= extension)
+            polls.time_left(lease.id, now).is_none_or(|left| left + recent_for(lease) >= extension)
         })
     }
 
@@ -153,6 +167,11 @@ impl PlannedRestart {
         now.since(self.silent_since) >= self.election
             && (self.accepted > 0 || !view.restart_notice_can_wait(self.node, now))
     }
+}
+
+/// Returns for how long an announcement counts as recent for the holder of `lease`.
+fn recent_for(lease: &Lease) -> Span {
+    ANNOUNCE_EVERY + lease.ttl.divided_by(LINGER_PART_OF_TTL)
 }
 
 /// The deadline that the holder of each short lease has last fetched.

@@ -7,8 +7,9 @@ use crate::engine::state::Bind;
 
 const NEVER: u64 = u64::MAX;
 
-/// A stop with one lease of 3 s. The times are milliseconds after the signal.
+/// A stop with one lease. The times are milliseconds after the signal.
 struct Stop {
+    ttl: Span,
     polls_at: fn(u64) -> bool,
     /// From this time on, announcements are lost, but the lease is renewed.
     stalled_at: u64,
@@ -18,6 +19,7 @@ struct Stop {
 }
 
 const HEALTHY: Stop = Stop {
+    ttl: Span::from_secs(3),
     polls_at: |millis| millis.is_multiple_of(300),
     stalled_at: NEVER,
     partitioned_at: NEVER,
@@ -27,8 +29,19 @@ const HEALTHY: Stop = Stop {
 impl Stop {
     /// Returns why and when the daemon stops.
     fn run(self) -> (StopReason, u64) {
+        self.run_and_record(&mut Vec::new())
+    }
+
+    /// Returns the times of the announcements that reach the cluster.
+    fn announcements(self) -> Vec<u64> {
+        let mut announcements = Vec::new();
+        assert_eq!(self.run_and_record(&mut announcements).0, StopReason::Ready);
+        announcements
+    }
+
+    fn run_and_record(self, announcements: &mut Vec<u64>) -> (StopReason, u64) {
         let (mut cluster, node) = Cluster::upgraded();
-        let ttl = Span::from_secs(3);
+        let ttl = self.ttl;
         let lease = cluster.grant(node, ttl, Bind::None);
 
         let boot = cluster.replicas[&node].status().boot;
@@ -52,6 +65,7 @@ impl Stop {
 
             match step {
                 RestartStep::Announce(operation) if millis < self.stalled_at => {
+                    announcements.push(millis);
                     cluster.submit(node, *operation, ttl);
                 }
                 RestartStep::Announce(_) | RestartStep::Wait => {}
@@ -70,6 +84,24 @@ fn a_stop_takes_a_fifth_of_the_ttl_whether_or_not_the_holder_polls() {
 }
 
 #[test]
+fn a_quick_stop_announces_once() {
+    for ttl in [1_000, 2_800, 3_000].map(Span::from_millis) {
+        let polls_at = |millis: u64| millis.is_multiple_of(100);
+        assert_eq!(Stop { ttl, polls_at, ..HEALTHY }.announcements(), [0], "{ttl:?}");
+    }
+}
+
+#[test]
+fn a_longer_stop_keeps_its_announcement_recent() {
+    let late_holder = Stop { polls_at: |millis| millis.is_multiple_of(1_300), ..HEALTHY };
+    assert_eq!(late_holder.announcements(), [0, 650, 900, 1_150]);
+
+    // This stop takes 1,650 ms.
+    let long_lease = Stop { ttl: Span::from_secs(8), ..HEALTHY };
+    assert_eq!(long_lease.announcements(), [0, 250, 500, 750, 1_000]);
+}
+
+#[test]
 fn a_stop_waits_for_a_late_holder_until_that_has_given_up() {
     let late = Stop { polls_at: |millis| millis.is_multiple_of(2_500), ..HEALTHY };
     assert_eq!(late.run(), (StopReason::Ready, 2_500));
@@ -84,8 +116,9 @@ fn a_stop_waits_for_the_cluster_only_while_that_costs_nothing() {
     assert_eq!(Stop { partitioned_at: 0, ..HEALTHY }.run(), (StopReason::NoMajority, 1_500));
     assert_eq!(Stop { disconnected_at: 0, ..HEALTHY }.run(), (StopReason::NoMajority, 0));
 
+    // The second announcement is sent at 650 ms, and the cluster gets the time of an election.
     let extended = Stop { polls_at: |millis| millis == 0, stalled_at: 100, ..HEALTHY };
-    assert_eq!(extended.run(), (StopReason::NoMajority, 850));
+    assert_eq!(extended.run(), (StopReason::NoMajority, 1_250));
 }
 
 #[test]
