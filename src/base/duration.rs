@@ -37,7 +37,8 @@ impl Span {
 /// Adds up the parts of a time span. The sum saturates.
 fn micros(text: &str) -> Option<u128> {
     let mut rest = text.trim_start_matches(BLANKS);
-    let (mut sum, mut has_unit) = (0_u128, false);
+    let mut sum = 0_u128;
+    let mut has_unit = false;
     while !rest.is_empty() {
         let (whole, fraction, after_number) = split_number(rest)?;
         let after_blanks = after_number.trim_start_matches(BLANKS);

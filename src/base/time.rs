@@ -166,7 +166,8 @@ impl fmt::Debug for Instant {
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (millis, rest) = (self.0 / 1_000, self.0 % 1_000);
+        let millis = self.0 / 1_000;
+        let rest = self.0 % 1_000;
         if rest == 0 { write!(f, "{millis}ms") } else { write!(f, "{millis}.{rest:03}ms") }
     }
 }

@@ -91,7 +91,8 @@ impl OwnLease {
                 return Err(error);
             }
         };
-        let (id, ttl) = (response.lease, Duration::from_millis(response.ttl_ms));
+        let id = response.lease;
+        let ttl = Duration::from_millis(response.ttl_ms);
         let mut own = Self::new(Lease { client, id, ttl, is_bound, revoker: Arc::default() });
         if is_bound {
             own.tether = Some(Tether::open(&own.lease.client, id).await);
@@ -220,7 +221,8 @@ impl Lease {
         &self,
         handle: impl Fn(Result<BootInstant, Error>) -> Option<T>,
     ) -> T {
-        let (mut open, mut reads) = (JoinSet::new(), JoinSet::new());
+        let mut open = JoinSet::new();
+        let mut reads = JoinSet::new();
         let mut due = interval(self.confirm_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let is_short = !self.is_bound && self.ttl < limits::SHORT_TTL.as_duration();

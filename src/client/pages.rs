@@ -24,7 +24,8 @@ impl Client {
         path: &str,
         name: fn(&T) -> N,
     ) -> Result<(Vec<T>, u64), Error> {
-        let (mut all, mut call) = (Vec::new(), Call::new(Method::GET, path));
+        let mut all = Vec::new();
+        let mut call = Call::new(Method::GET, path);
         loop {
             let page: Page<T> = self.json(&call).await?;
             let last = page.items.last().filter(|_| page.more).map(name);

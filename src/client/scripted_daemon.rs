@@ -115,7 +115,8 @@ impl ScriptedDaemon {
         tokio::spawn(async move {
             for connection in 0.. {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (script, log) = (script.clone(), log.clone());
+                let script = script.clone();
+                let log = log.clone();
                 tokio::spawn(async move {
                     serve(stream, connection, &*script, &log).await;
                 });

@@ -98,7 +98,8 @@ impl Connector {
             stream.writable().await?;
             unsent = &unsent[unless_blocked(stream.try_write(unsent))?.unwrap_or(0)..];
         }
-        let (mut start, mut buffer) = (Vec::new(), [0; 512]);
+        let mut start = Vec::new();
+        let mut buffer = [0; 512];
         loop {
             stream.readable().await?;
             match unless_blocked(stream.try_read(&mut buffer))? {

@@ -170,7 +170,8 @@ impl<'a> Translation<'a> {
 
     fn option(&mut self, word: &OsStr) -> Result<(), &'static str> {
         let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
-        let (flag, value) = (parts.next().unwrap_or_default().to_string_lossy(), parts.next());
+        let flag = parts.next().unwrap_or_default().to_string_lossy();
+        let value = parts.next();
         let name = flag.trim_start_matches('-');
         let next = value.or(self.unread.front().map(OsString::as_os_str));
         let is_number = |word: &OsStr| word.as_bytes().iter().all(u8::is_ascii_digit);

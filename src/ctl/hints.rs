@@ -9,7 +9,8 @@ use crate::support::terminal::{escaped, print_note};
 /// Says what to type instead of a key or prefix that looks like a glob, such as `secrets/*`.
 pub(crate) fn glob_advice(name: &[u8]) -> Option<String> {
     let at = name.iter().position(|byte| b"*?".contains(byte))?;
-    let (wildcard, prefix) = (char::from(name[at]), escaped(&name[..at]));
+    let wildcard = char::from(name[at]);
+    let prefix = escaped(&name[..at]);
     Some(format!(
         "\"{wildcard}\" in \"{}\" is not a wildcard: --prefix \"{prefix}\" selects all keys that \
          begin with \"{prefix}\"",

@@ -27,7 +27,8 @@ pub(crate) fn genesis(membership: Membership) -> Genesis {
 
 /// Returns the state of a member with one entry.
 pub(crate) fn member_state() -> ClaimedState {
-    let (cluster, term) = (ClusterId(1), Term(1));
+    let cluster = ClusterId(1);
+    let term = Term(1);
     ClaimedState::Member {
         cluster,
         term,
@@ -39,7 +40,9 @@ pub(crate) fn member_state() -> ClaimedState {
 
 /// Returns what the core finds on the disk of a new member.
 pub(crate) fn restored(membership: Membership) -> Restored {
-    let (hard_state, entries, none) = (HardState::default(), Vec::new(), Index(0));
+    let hard_state = HardState::default();
+    let entries = Vec::new();
+    let none = Index(0);
     let snapshot_term = Term(0);
     Restored { hard_state, snapshot_index: none, snapshot_term, membership, entries, applied: none }
 }

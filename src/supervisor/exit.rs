@@ -78,7 +78,8 @@ impl From<Error> for Failure {
             _ if error.is_transient() => UNAVAILABLE,
             _ => FAILED,
         };
-        let (code, applied) = (error.code(), Some(error.applied()));
+        let code = error.code();
+        let applied = Some(error.applied());
         let message = match error.problem() {
             // The title of this error only repeats its detail.
             Some(problem) if problem.code == Code::LockHeld => problem.detail.clone(),

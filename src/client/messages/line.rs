@@ -23,7 +23,8 @@ impl Formatter for OneLine {
     where
         W: ?Sized + Write,
     {
-        let (bytes, mut written) = (fragment.as_bytes(), 0);
+        let bytes = fragment.as_bytes();
+        let mut written = 0;
         if !fragment.is_ascii() {
             for (at, character) in fragment.char_indices() {
                 if matches!(character, '\u{85}' | '\u{2028}' | '\u{2029}') {

@@ -222,7 +222,8 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
 /// Reads and checks a whole backup.
 async fn inspect(file: &Path) -> Result<Summary, Failure> {
     let mut source = open(file).await?;
-    let (mut scan, progress) = (Scan::default(), Progress::start("checking"));
+    let mut scan = Scan::default();
+    let progress = Progress::start("checking");
     while let Some(bytes) = read(&mut source, file).await? {
         scan.add(&bytes).map_err(|failure| failure.about(file))?;
         progress.set(scan.progress("checking"));

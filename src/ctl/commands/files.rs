@@ -33,7 +33,8 @@ impl Files {
             session.output.print(&self.config, format!("{}: valid", self.config.display()))?;
             return Ok(SUCCESS);
         }
-        let (options, client) = (files::load(&self.config), session.client.clone());
+        let options = files::load(&self.config);
+        let client = session.client.clone();
         if let (Err(errors), false) = (&options, self.once) {
             report_invalid(&client, files::service_id(&self.config), errors).await;
         }

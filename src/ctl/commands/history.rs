@@ -24,7 +24,8 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
     }));
     rows.extend(past.iter().map(|past| {
         let holder = holder(host_of(past), past.pid, Some(past.uid));
-        let (since, until) = (time(past.since_ms), time(past.until_ms));
+        let since = time(past.since_ms);
+        let until = time(past.until_ms);
         vec![holder, since, until, reason(past), escaped(past.info.as_bytes())]
     }));
     table(&rows)

@@ -97,7 +97,8 @@ fn print(
     hold: &Hold,
     state: &HoldState,
 ) -> io::Result<()> {
-    let (token, lease) = (hold.token(), hold.lease().to_string());
+    let token = hold.token();
+    let lease = hold.lease().to_string();
     let valid_for_ms = u64::try_from(state.valid_until.remaining().as_millis()).unwrap_or(u64::MAX);
     let printed_state = match &state.condition {
         Condition::AtRisk { reason } => PrintedState::AtRisk { token, valid_for_ms, reason },

@@ -115,7 +115,8 @@ pub(crate) struct Undo {
 
 impl Undo {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let (key, write) = (bytes_of(&self.key), self.write_args.options());
+        let key = bytes_of(&self.key);
+        let write = self.write_args.options();
         if let Some(to) = self.to
             && to > session.client.log(&key, &last_change()).await?.revision
         {

@@ -66,7 +66,8 @@ impl Put {
     ) -> Result<(), Failure> {
         definition.build();
         let put = definition.find_subcommand("put").expect("this command exists");
-        let (mut words, mut operands) = (arguments.iter().skip(1), Vec::new());
+        let mut words = arguments.iter().skip(1);
+        let mut operands = Vec::new();
         while let Some(word) = words.next() {
             match option_length(put, &word.to_string_lossy()) {
                 1 if operands.len() == 2 && operands[0] == "put" => {

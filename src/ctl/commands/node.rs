@@ -161,7 +161,8 @@ fn status_page(status: &StatusAnswer) -> String {
     // A transfer to a member that was replaced lasts until it times out.
     let is_member = |name: &str| status.members.iter().any(|member| member.name == name);
     for it in status.snapshots.iter().filter(|it| !it.outgoing || is_member(&it.member)) {
-        let (way, member) = (if it.outgoing { "to" } else { "from" }, &it.member);
+        let way = if it.outgoing { "to" } else { "from" };
+        let member = &it.member;
         page.push_str(&format!("\nsnapshot {way} {member}: {}", it.phase));
         if it.rows > 0 {
             page.push_str(&format!(", {} of {} rows", it.rows_done, it.rows));

@@ -117,7 +117,8 @@ struct Server {
 
 impl Server {
     async fn answer(&self, request: Request<Incoming>) -> Response<Channel<Bytes>> {
-        let (headers, query) = (request.headers(), request.uri().query().unwrap_or_default());
+        let headers = request.headers();
+        let query = request.uri().query().unwrap_or_default();
         if request.method() != Method::GET {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, "this page is read-only");
         }

@@ -79,7 +79,8 @@ fn units(updates: &[Update], changing: Vec<usize>) -> Vec<Vec<usize>> {
     let program = |at: usize| {
         let mut files: Vec<usize> = changing.clone();
         files.retain(|&it| together(at, it));
-        let (anywhere, path) = (only_program(&files), updates[at].file.path());
+        let anywhere = only_program(&files);
+        let path = updates[at].file.path();
         files.retain(|&it| updates[it].file.path().parent() == path.parent());
         reload(at).or(anywhere).or(only_program(&files))
     };
@@ -134,7 +135,8 @@ fn hold_back(updates: &mut [Update], unit: &[usize], failed: usize) {
 
 /// Installs all files of a unit. After an error, all have their previous content.
 async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refusal> {
-    let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+    let mut accepted = Vec::new();
+    let mut refused = Vec::new();
     let mut fingerprints = Vec::new();
     for &(at, plan) in unit {
         let (staged, fingerprint) = plan.stage().map_err(|error| (at, error))?;

@@ -28,7 +28,8 @@ pub(super) async fn revisions(
     let mut revisions: BTreeSet<u64> = changed().map(|record| record.mod_revision).collect();
     let mut keys = absent_keys(client, inputs, since).await?;
     keys.extend(changed().filter(|record| record.version > 1).map(|record| record.key.clone()));
-    let (limit, revision) = (Some(LOG_CHANGES_MAX), Some(now.revision));
+    let limit = Some(LOG_CHANGES_MAX);
+    let revision = Some(now.revision);
     let options = LogOptions { limit, revision, read: now.read_options() };
     for key in keys.iter().take(LOGS_MAX) {
         let log = if_available(client.log(key, &options).await.map(|log| log.changes))?;
@@ -45,7 +46,8 @@ async fn absent_keys(client: &Client, inputs: &Inputs, since: u64) -> Result<Vec
             Target::Key(key) => keys.push(key.clone()),
             Target::Prefix(_) if since == 0 => {}
             Target::Prefix(prefix) => {
-                let (revision, read) = (Some(since), inputs.position.read_options());
+                let revision = Some(since);
+                let read = inputs.position.read_options();
                 let options =
                     ListOptions { keys_only: true, revision, read, ..ListOptions::default() };
                 let former = if_available(list(client, prefix, options).await)?;

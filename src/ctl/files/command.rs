@@ -74,11 +74,14 @@ pub(crate) struct Group(pub(crate) Child);
 
 impl Group {
     async fn finish(&mut self, output: &mut Vec<u8>) -> std::io::Result<ExitStatus> {
-        let (mut out, mut err) = (self.0.stdout.take(), self.0.stderr.take());
-        let (mut from_out, mut from_err) = ([0; 1024], [0; 1024]);
+        let mut out = self.0.stdout.take();
+        let mut err = self.0.stderr.take();
+        let mut from_out = [0; 1024];
+        let mut from_err = [0; 1024];
         let mut ended: Option<ExitStatus> = None;
         loop {
-            let (has_out, has_err) = (out.is_some(), err.is_some());
+            let has_out = out.is_some();
+            let has_err = err.is_some();
             if let (Some(status), false, false) = (ended, has_out, has_err) {
                 return Ok(status);
             }

@@ -73,7 +73,8 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
     });
     // A wrong directory is reported once, not again by each file in that directory.
     let directories = (report.errors.len() == before).then(|| directories.unwrap_or_default());
-    let (files, publish) = (top.take("files"), top.take("publish"));
+    let files = top.take("files");
+    let publish = top.take("publish");
     top.close(report);
     let mut options = Options {
         state_directory: directory.join(state_directory),
@@ -174,7 +175,9 @@ fn read_file(
     }
     let content = read_content(place, node, &mut section, config_directory, report);
     let on_missing = section.text("on_missing", report, |text| {
-        let (empty, keep, remove) = (OnMissing::Empty, OnMissing::Keep, OnMissing::Remove);
+        let empty = OnMissing::Empty;
+        let keep = OnMissing::Keep;
+        let remove = OnMissing::Remove;
         one_of(text, &[("keep", keep), ("remove", remove), ("empty", empty)])
     });
     if let (Some((at, _)), Some(ContentOptions::Template { .. })) = (on_missing.given(), &content) {
@@ -185,9 +188,11 @@ fn read_file(
     let timeout = section.duration("command_timeout", report, TIMEOUTS).or(COMMAND_TIMEOUT);
     let interval = section.duration("min_interval", report, (0, 3_600_000)).or(MIN_INTERVAL);
     let account = |setting: Setting<String>| setting.given().map(|(_, name)| name.clone());
-    let (owner, group) = (section.text("owner", report, user), section.text("group", report, user));
+    let owner = section.text("owner", report, user);
+    let group = section.text("group", report, user);
     let mode = section.mode("mode", report).given().map(|(_, mode)| *mode);
-    let (check, reload) = (section.take("check"), section.take("reload"));
+    let check = section.take("check");
+    let reload = section.take("reload");
     let check = read_command(&format!("{place}.check"), check, report);
     let reload = read_command(&format!("{place}.reload"), reload, report);
     section.close(report);
@@ -246,7 +251,8 @@ fn read_content(
     if let (Some((at, _)), Setting::Absent) = (format.given(), &prefix) {
         refuse(at, ".format` is for `prefix`");
     }
-    let (keys, prefixes) = (keys.unwrap_or_default(), prefixes.unwrap_or_default());
+    let keys = keys.unwrap_or_default();
+    let prefixes = prefixes.unwrap_or_default();
     match (single, prefix, template) {
         (Setting::Given(_, key), ..) => Some(ContentOptions::Key(key)),
         (_, Setting::Given(_, prefix), _) => {
@@ -261,7 +267,8 @@ fn read_content(
 }
 
 fn read_format(place: &str, section: &mut Section<'_>, report: &mut Report) -> Setting<Format> {
-    let (name, listed) = (format!("{place}.variables"), section.take("variables"));
+    let name = format!("{place}.variables");
+    let listed = section.take("variables");
     let env = Format::Env(Variables(texts(&name, listed, report, variables::pattern)));
     let choices = [("json", Format::Json), ("env", env), ("lines", Format::Lines)];
     let format = section.text("format", report, |text| one_of(text, &choices));
@@ -343,7 +350,8 @@ fn check_apart(
             same.then(|| format!("`{place}.path` is also the path of `{name}`"))
         }
         (EntryOptions::Publish(one), EntryOptions::Publish(other)) => {
-            let (one, other) = (one.prefix.as_str(), other.prefix.as_str());
+            let one = one.prefix.as_str();
+            let other = other.prefix.as_str();
             let same = one.starts_with(other) || other.starts_with(one);
             same.then(|| format!("`{place}.prefix` and `{name}.prefix` overlap"))
         }

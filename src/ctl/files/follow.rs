@@ -55,7 +55,8 @@ impl Entry {
     /// Repeats turns until the future is dropped. `files` reports changes of the directory.
     pub(super) async fn follow(mut self, status: Status, files: Arc<Notify>) {
         let mut keys = KeyWatches::start(&self.client, Vec::new());
-        let (mut retry, mut settle) = (RETRY_PAUSES, SETTLE_PAUSES);
+        let mut retry = RETRY_PAUSES;
+        let mut settle = SETTLE_PAUSES;
         loop {
             let begun = Instant::now();
             let turn = self.publisher.turn().await;

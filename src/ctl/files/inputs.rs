@@ -123,7 +123,8 @@ impl Inputs {
         targets: Vec<Target>,
         position: Position,
     ) -> Result<Self, Error> {
-        let (revision, read) = (Some(position.revision), position.read_options());
+        let revision = Some(position.revision);
+        let read = position.read_options();
         let mut records = BTreeMap::new();
         for target in &targets {
             let found = match target {
@@ -146,7 +147,8 @@ impl Inputs {
     /// Refuses inputs that [`read`](Self::read) has left incomplete.
     pub(super) fn within_limits(self) -> Result<Self, String> {
         if exceed_limits(self.records.values()) {
-            let (keys, bytes) = (limits::TXN_READ_KEYS_MAX, limits::TXN_READ_BYTES_MAX);
+            let keys = limits::TXN_READ_KEYS_MAX;
+            let bytes = limits::TXN_READ_BYTES_MAX;
             return Err(format!("the file would read more than {keys} keys or {bytes} bytes"));
         }
         Ok(self)

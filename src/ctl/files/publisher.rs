@@ -328,11 +328,13 @@ impl Publisher {
     ) -> (Vec<Write>, bool) {
         let vanished = self.note.files.keys().filter(|name| !directory.has(name));
         let names: BTreeSet<String> = self.known.keys().chain(vanished).cloned().collect();
-        let (mut writes, mut disputed) = (Vec::new(), false);
+        let mut writes = Vec::new();
+        let mut disputed = false;
         for name in names {
             let put = self.known.get(&name).cloned();
             let file = put.as_ref().map(|(_, hash)| hash);
-            let (written, key) = (self.note.files.get(&name), self.keys.get(&name));
+            let written = self.note.files.get(&name);
+            let key = self.keys.get(&name);
             match judge(self.entry.on_conflict, self.entry.on_vanish, file, written, key) {
                 Verdict::Put(condition) => {
                     let files_win = self.entry.on_conflict == OnConflict::FileWins;
@@ -371,7 +373,9 @@ impl Publisher {
         directory: &PublishedDirectory,
         writes: Vec<Write>,
     ) -> Result<bool, Error> {
-        let (mut batch, mut bytes, mut complete) = (Vec::new(), 0, true);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut complete = true;
         for write in writes {
             if let Some(probe) = &mut self.probe {
                 probe.forget(&write.name);
@@ -412,7 +416,8 @@ impl Publisher {
 
     /// Sets or deletes one key. Returns false if the key has changed meanwhile.
     async fn write_one(&mut self, write: Write, value: Bytes) -> Result<bool, Error> {
-        let (condition, retrying) = (write.condition, WriteOptions::retrying(RETRY_FOR));
+        let condition = write.condition;
+        let retrying = WriteOptions::retrying(RETRY_FOR);
         let key = self.key(&write.name);
         let written = if write.put.is_some() {
             let options = PutOptions { condition, write: retrying, ..PutOptions::default() };
@@ -475,7 +480,8 @@ impl Publisher {
     /// Logs the files and keys that were left out, if they have changed since the last turn.
     fn log_skipped(&mut self, skipped: Vec<String>) {
         if !skipped.is_empty() && skipped != self.skipped {
-            let (count, named) = (skipped.len(), listed(&skipped));
+            let count = skipped.len();
+            let named = listed(&skipped);
             tracing::warn!("{}: {count} files or keys need attention: {named}", self.name);
         }
         self.skipped = skipped;

@@ -67,7 +67,8 @@ impl RenderedFile {
         entry: FileOptions,
         state_file: StateFile,
     ) -> Self {
-        let (name, note) = (name.to_owned(), state_file.load::<Note>());
+        let name = name.to_owned();
+        let note = state_file.load::<Note>();
         let current = (note.as_ref().map(|note| note.position).unwrap_or_default(), String::new());
         Self { name, entry, services: None, client, state_file, note, swept: false, current }
     }

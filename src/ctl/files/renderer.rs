@@ -96,7 +96,8 @@ impl Renderer {
         state_directory: &Path,
         entries: Vec<(String, FileOptions)>,
     ) -> Self {
-        let (bell, now) = (Arc::new(Notify::new()), Instant::now());
+        let bell = Arc::new(Notify::new());
+        let now = Instant::now();
         let slot = |(name, entry): (String, FileOptions)| {
             let note = StateFile::new(state_directory, &name);
             let file = RenderedFile::new(&name, client.clone(), entry.clone(), note);
@@ -271,7 +272,8 @@ impl Renderer {
         }
         let batches = linked_sets(ready, |one, other| {
             let are_linked = |one: &Pending, other: &Pending| {
-                let (one, other) = (&self.slots[one.slot], &self.slots[other.slot]);
+                let one = &self.slots[one.slot];
+                let other = &self.slots[other.slot];
                 share_command(&one.entry, &other.entry) || one.must_not_overlap(other)
             };
             one.iter().any(|one| other.iter().any(|other| are_linked(one, other)))
@@ -289,7 +291,8 @@ impl Renderer {
     }
 
     fn belong_together(&self, one: &Pending, other: &Pending) -> bool {
-        let (first, second) = (&self.slots[one.slot].entry, &self.slots[other.slot].entry);
+        let first = &self.slots[one.slot].entry;
+        let second = &self.slots[other.slot].entry;
         let is_brief = first.min_interval.max(second.min_interval) <= SHARED_INTERVAL_MAX;
         (is_brief || may_share_program(first, second))
             && !one.revisions.is_disjoint(&other.revisions)

@@ -170,7 +170,8 @@ impl Running {
             }
         }
         let rendering = self.rendering.get_or_insert_with(|| {
-            let (client, status) = (self.client.clone(), self.status.clone());
+            let client = self.client.clone();
+            let status = self.status.clone();
             let renderer = Renderer::new(client, status, &options.state_directory, entries.clone());
             let (templates, (stop, stopped)) = (renderer.templates(), oneshot::channel());
             Rendering { entries, templates, stop, handle: tokio::spawn(renderer.follow(stopped)) }

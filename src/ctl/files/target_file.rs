@@ -227,7 +227,8 @@ impl Location {
         &'a self,
         copy: impl FnOnce() -> Result<Staged<'a>, String>,
     ) -> Result<Trial<'a>, String> {
-        let (directory, previous) = (&self.directory, self.hidden(PREVIOUS));
+        let directory = &self.directory;
+        let previous = self.hidden(PREVIOUS);
         if !self.exists()? {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             openat2(directory, self.hidden(ABSENT), flags, Mode::RUSR, BENEATH)

@@ -199,7 +199,8 @@ impl Raft {
     pub(super) fn forget_removed(&mut self) {
         let timeout = self.options.member_timeout().as_micros();
         let patience = Span::from_micros(timeout.saturating_mul(REMOVAL_TIMEOUTS));
-        let (now, commit) = (self.now, self.commit);
+        let now = self.now;
+        let commit = self.commit;
         let State::Leader(Leader { progress, removed, .. }) = &mut self.state else { return };
         removed.retain(|node, removed| {
             if removed.index > commit {
@@ -232,7 +233,8 @@ impl Raft {
 
     fn append_configuration(&mut self, next: Membership) {
         let now = self.now;
-        let (before, index) = (self.membership().clone(), self.log.last_index().next());
+        let before = self.membership().clone();
+        let index = self.log.last_index().next();
         assert!(next.is_voter(self.node), "leader {} would remove its own vote", self.node);
         self.append_own(Payload::Membership(Box::new(next.clone())));
         self.configurations.append(index, next.clone());
@@ -261,7 +263,8 @@ impl Raft {
 /// Returns the nodes that were removed by the newest configuration or by one that is not known to
 /// be committed. The previous leader may not have sent them their removal.
 pub(super) fn removed_members(raft: &Raft) -> BTreeMap<NodeId, RemovedMember> {
-    let (newest, mut removed) = (raft.membership_index(), BTreeMap::new());
+    let newest = raft.membership_index();
+    let mut removed = BTreeMap::new();
     for (before, index, after) in raft.configurations.steps() {
         if index > raft.commit || index == newest {
             record_removed(&mut removed, before, index, after);

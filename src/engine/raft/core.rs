@@ -533,7 +533,8 @@ impl Raft {
 
     /// Changes the role. No other code does this.
     fn change_role(&mut self, next: State) {
-        let (node, term) = (self.node, self.term);
+        let node = self.node;
+        let term = self.term;
         let voter = self.membership().is_voter(node);
         match (&self.state, &next) {
             (State::Leader(_), State::Follower(_)) => self.last_led = self.now,
@@ -592,7 +593,8 @@ fn is_well_formed(term: Term, prev_index: Index, prev_term: Term, entries: &[Ent
     if term == Term(0) || prev_term > term || prev_index.get() > POSITION_MAX {
         return false;
     }
-    let (mut index, mut least) = (prev_index, prev_term);
+    let mut index = prev_index;
+    let mut least = prev_term;
     for entry in entries {
         index = index.next();
         if entry.index != index || entry.term < least || entry.term > term {

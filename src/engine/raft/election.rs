@@ -253,7 +253,8 @@ impl Raft {
     /// own vote is durable. Otherwise the node could crash and then vote for another candidate in
     /// the same term. A pre-vote names the next term.
     fn request_vote(&mut self, voter: NodeId, campaign: Campaign) {
-        let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
+        let last_index = self.log.last_index();
+        let last_term = self.log.last_term();
         let body = Body::VoteRequest { campaign, last_index, last_term };
         match campaign {
             Campaign::PreVote => self.send_with_term(voter, self.term.next(), body),

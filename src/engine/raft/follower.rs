@@ -42,7 +42,8 @@ impl Raft {
         mut entries: Vec<Entry>,
         commit: Index,
     ) {
-        let (mut prev_index, mut prev_term) = (prev_index, prev_term);
+        let mut prev_index = prev_index;
+        let mut prev_term = prev_term;
         let start = self.log.start_index();
         if prev_index < start {
             // Entries that were removed from this log were committed, so the leader has the same
@@ -137,7 +138,8 @@ impl Raft {
     /// Logs that the leader wants to replace a committed entry, once for each leader. Only a leader
     /// that lost committed entries does this.
     fn report_lost_entries(&mut self, index: Index) {
-        let (term, commit) = (self.term, self.commit);
+        let term = self.term;
+        let commit = self.commit;
         let State::Follower(follower) = &mut self.state else { return };
         if !std::mem::replace(&mut follower.is_loss_reported, true)
             && let Some(leader) = follower.leader

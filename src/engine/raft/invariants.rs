@@ -21,9 +21,12 @@ pub fn check(raft: &Raft) {
 }
 
 fn check_positions(raft: &Raft) {
-    let (start, last) = (raft.log.start_index(), raft.log.last_index());
-    let (applied, commit) = (raft.applied, raft.commit);
-    let (handed, durable) = (raft.log.handed(), raft.log.durable());
+    let start = raft.log.start_index();
+    let last = raft.log.last_index();
+    let applied = raft.applied;
+    let commit = raft.commit;
+    let handed = raft.log.handed();
+    let durable = raft.log.durable();
     let applying = raft.writes.applying();
     assert!(start <= applied, "the log starts after {start}, but only {applied} is applied");
     assert!(applied <= applying, "{applied} is applied, but only {applying} was handed out");
@@ -39,7 +42,8 @@ fn check_positions(raft: &Raft) {
 
 /// Returns the newest configuration in the log, with its index.
 fn check_log(raft: &Raft) -> Option<(Index, &Membership)> {
-    let (log, mut newest) = (&raft.log, None);
+    let log = &raft.log;
+    let mut newest = None;
     let mut index = log.start_index();
     let mut term = log.term_at(index).expect("the term at the start is kept");
     let mut bytes = 0;
@@ -126,7 +130,8 @@ fn check_changes(raft: &Raft, leader: &Leader) {
 }
 
 fn check_role(raft: &Raft) {
-    let (node, term) = (raft.node, raft.term);
+    let node = raft.node;
+    let term = raft.term;
     match &raft.state {
         State::Follower(follower) => {
             assert!(follower.leader != Some(node), "{node} follows itself in term {term}");
@@ -158,7 +163,9 @@ fn check_role(raft: &Raft) {
 }
 
 fn check_leader(raft: &Raft, leader: &Leader) {
-    let (node, term, last) = (raft.node, raft.term, raft.log.last_index());
+    let node = raft.node;
+    let term = raft.term;
+    let last = raft.log.last_index();
     assert_eq!(raft.vote, Some(node), "the leader of {term} voted for another");
     assert_eq!(raft.log.last_term(), term, "the leader's log ends in an older term than {term}");
     if leader.term_start > raft.log.start_index() {

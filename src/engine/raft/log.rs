@@ -115,8 +115,10 @@ impl Log {
         if first > last {
             return Vec::new();
         }
-        let (from, to) = (self.offset(first), self.offset(last) + 1);
-        let (mut end, mut bytes) = (from, 0);
+        let from = self.offset(first);
+        let to = self.offset(last) + 1;
+        let mut end = from;
+        let mut bytes = 0;
         while end < to && end - from < entries_max.max(1) {
             bytes += self.entries[end].size_bytes();
             if bytes > bytes_max && end > from {
@@ -137,7 +139,8 @@ impl Log {
     }
 
     pub(super) fn append(&mut self, entry: Entry) {
-        let (last, term) = (self.last_index(), self.last_term());
+        let last = self.last_index();
+        let term = self.last_term();
         assert_eq!(entry.index, last.next(), "entry {} appended after {last}", entry.index);
         assert!(entry.term >= term, "entry of term {} appended after term {term}", entry.term);
         self.bytes += entry.size_bytes() as u64;
@@ -180,7 +183,8 @@ impl Log {
     /// `entries` and `bytes`. Returns no more than `limit`.
     pub(super) fn beyond(&self, entries: u64, bytes: u64, limit: Index) -> Index {
         let mut index = self.start_index;
-        let (mut count, mut sum) = (self.entries.len() as u64, self.bytes);
+        let mut count = self.entries.len() as u64;
+        let mut sum = self.bytes;
         for entry in &self.entries {
             if entry.index > limit || (count <= entries && sum <= bytes) {
                 break;

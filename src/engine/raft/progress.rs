@@ -154,7 +154,8 @@ impl PeerProgress {
     /// Records that an append with entries up to `last` was sent. If it was a commit notice or an
     /// empty probe, `last` is the index before `next`.
     pub(super) fn sent(&mut self, last: Index, size: usize, commit: Index, now: Instant) {
-        let (next, matched) = (self.next, self.matched);
+        let next = self.next;
+        let matched = self.matched;
         assert!(last.next() >= next, "an append up to {last} was sent, before next {next}");
         self.sent_commit = self.sent_commit.max(commit.min(last));
         match &mut self.state {
@@ -373,7 +374,8 @@ impl PeerProgress {
 
     /// Panics if an invariant does not hold.
     pub(super) fn check(&self, last_index: Index) {
-        let (matched, next) = (self.matched, self.next);
+        let matched = self.matched;
+        let next = self.next;
         assert!(matched < next, "matched {matched} is not before next {next}");
         assert!(next <= last_index.next(), "next {next} is beyond the last entry {last_index}");
         let PeerProgressState::Replicate { inflight, bytes, .. } = &self.state else { return };

@@ -70,7 +70,8 @@ fn majority_index(voters: &BTreeSet<NodeId>, reached: &impl Fn(NodeId) -> Index)
 
 fn tally_in(voters: &BTreeSet<NodeId>, vote: &impl Fn(NodeId) -> Option<bool>) -> Tally {
     assert!(!voters.is_empty(), "a vote needs at least one voter");
-    let (mut granted, mut refused) = (0, 0);
+    let mut granted = 0;
+    let mut refused = 0;
     for node in voters {
         match vote(*node) {
             Some(true) => granted += 1,

@@ -128,7 +128,8 @@ impl Raft {
     /// because a request or a response may have been lost. Called when a heartbeat arrives from
     /// `leader`.
     pub(super) fn repeat_reads(&mut self, leader: NodeId) {
-        let (now, interval) = (self.now, self.options.heartbeat_interval);
+        let now = self.now;
+        let interval = self.options.heartbeat_interval;
         let State::Follower(follower) = &mut self.state else { return };
         let mut overdue = Vec::new();
         for (context, requested_at) in &mut follower.reads {

@@ -130,7 +130,8 @@ impl Writes {
     /// the state machine contains all entries up to `applied`.
     pub(super) fn restored(hard_state: HardState, applied: Index) -> Self {
         let last_token = PersistToken::default();
-        let (durable_term, under_way) = (hard_state.term, VecDeque::new());
+        let durable_term = hard_state.term;
+        let under_way = VecDeque::new();
         Self { last_token, hard_state, durable_term, applying: applied, under_way }
     }
 
@@ -182,7 +183,8 @@ impl Writes {
     pub(super) fn check(&self, log_last: Index) {
         let mut before = PersistToken::default();
         for write in &self.under_way {
-            let (token, last_index) = (write.token, write.last_index);
+            let token = write.token;
+            let last_index = write.last_index;
             assert!(token > before, "{token:?} is in progress after {before:?}");
             assert!(token <= self.last_token, "{token:?} was never handed out");
             assert!(
@@ -220,7 +222,8 @@ impl Raft {
         let mut ready = std::mem::take(&mut self.out);
         self.writes.last_token.0 += 1;
         ready.token = self.writes.last_token;
-        let (before, hard_state) = (self.writes.hard_state, self.hard_state());
+        let before = self.writes.hard_state;
+        let hard_state = self.hard_state();
         let voted = (before.term, before.vote) != (hard_state.term, hard_state.vote);
         ready.hard_state = (hard_state != before).then_some(hard_state);
         ready.entries = self.log.take_unwritten();

@@ -91,7 +91,8 @@ pub enum RestoreError {
 /// Returns an error if this program cannot have written these contents.
 pub(super) fn verify(restored: &Restored) -> Result<(), RestoreError> {
     let Restored { hard_state, snapshot_index, snapshot_term, applied, .. } = *restored;
-    let (mut last, mut last_term) = (snapshot_index, snapshot_term);
+    let mut last = snapshot_index;
+    let mut last_term = snapshot_term;
     if snapshot_index.get() > POSITION_MAX || hard_state.term.get() > POSITION_MAX {
         return Err(RestoreError::TooLarge);
     }

@@ -111,7 +111,8 @@ impl Digests {
             return None;
         }
 
-        let (first, last) = (self.recent.front()?.index, self.recent.back()?.index);
+        let first = self.recent.front()?.index;
+        let last = self.recent.back()?.index;
         self.requested.retain(|&index| index >= first);
         let index = *self.requested.first().filter(|&&index| index <= last)?;
         self.requested.remove(&index);

@@ -88,7 +88,8 @@ impl Replica {
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });
         }
-        let (node, boot) = (log.identity.node, log.boot);
+        let node = log.identity.node;
+        let boot = log.boot;
         let last = last_of(&log);
         let restored = restored(&mut log, &genesis, applied);
         let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
@@ -187,7 +188,8 @@ fn claim(
     format: u32,
     (last_term, last_index): (Term, Index),
 ) -> Claim {
-    let (cluster, term) = (genesis.cluster, log.hard_state.term);
+    let cluster = genesis.cluster;
+    let term = log.hard_state.term;
     // `KnownPeers` fills in the index of the membership.
     let membership = Index(0);
     let state = ClaimedState::Member { cluster, term, last_term, last_index, membership };

@@ -49,11 +49,14 @@ pub(super) fn check_same(a: &StateMachine, b: &StateMachine) {
 }
 
 fn check_history(state: &StateMachine) {
-    let (compacted, newest) = (state.compact_revision, state.revision);
+    let compacted = state.compact_revision;
+    let newest = state.revision;
     assert!(newest >= Revision(1), "revision {newest} is before the empty store");
     assert!(compacted <= newest, "compacted to {compacted} beyond {newest}");
     let mut changed: BTreeMap<Revision, Vec<Bytes>> = BTreeMap::new();
-    let (mut live, mut coordination, mut all) = (0, 0, 0);
+    let mut live = 0;
+    let mut coordination = 0;
+    let mut all = 0;
     for (key, history) in state.keys.all() {
         let mut last = None;
         for version in history.versions() {
@@ -187,7 +190,8 @@ fn check_holds(state: &StateMachine) {
 
 fn check_requests(state: &StateMachine) {
     for (node, requests) in &state.requests {
-        let (first, floor) = (requests.applied.first(), requests.floor);
+        let first = requests.applied.first();
+        let floor = requests.floor;
         assert!(first.is_none_or(|first| *first >= floor), "{node}: {first:?} is below {floor}");
         let count = requests.applied.len();
         assert!(count <= limits::DEDUPE_WINDOW_MAX, "{node}: {count} requests are remembered");

@@ -199,7 +199,8 @@ impl StateMachine {
     /// Returns the number of idempotency keys, the number at which their largest user is refused,
     /// and that user.
     pub fn idempotency_usage(&self) -> (u64, u64, Option<(u32, u64)>) {
-        let (used, largest) = (self.idempotency.len() as u64, self.idempotency.largest_user());
+        let used = self.idempotency.len() as u64;
+        let largest = self.idempotency.largest_user();
         let others = used - largest.map_or(0, |(_, keys)| keys);
         (used, total_at_refusal(others), largest)
     }

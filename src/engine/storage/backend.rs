@@ -177,7 +177,8 @@ pub(super) fn copy_in_memory(
     handle.try_lock_shared().map_err(|error| not_locked(file, error))?;
     let copy = MemoryFile(InMemoryBackend::new());
     copy.set_len(handle.metadata().map_err(io)?.len()).map_err(io)?;
-    let (mut piece, mut offset) = (vec![0; 1024 * 1024], 0);
+    let mut piece = vec![0; 1024 * 1024];
+    let mut offset = 0;
     loop {
         let count = (&handle).read(&mut piece).map_err(io)?;
         if count == 0 {

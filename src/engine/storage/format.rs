@@ -157,7 +157,8 @@ pub(super) fn encode_identity(identity: &Identity) -> Vec<u8> {
 pub(super) fn decode_identity(sealed: &[u8]) -> Result<Identity, WireError> {
     let mut content = open_bytes(FACT_VERSION, KEY_IDENTITY, sealed)?;
     let node = NodeId(number(&mut content)?);
-    let (name, cluster_name) = (text(&mut content)?, text(&mut content)?);
+    let name = text(&mut content)?;
+    let cluster_name = text(&mut content)?;
     expect_end(content)?;
     Ok(Identity { node, name, cluster_name })
 }
@@ -185,7 +186,8 @@ pub(super) fn encode_cut(key: &[u8], cut: &Cut) -> Vec<u8> {
 
 pub(super) fn decode_cut(key: &[u8], sealed: &[u8]) -> Result<Cut, WireError> {
     let mut content = open_bytes(FACT_VERSION, key, sealed)?;
-    let (index, term) = (Index(number(&mut content)?), Term(number(&mut content)?));
+    let index = Index(number(&mut content)?);
+    let term = Term(number(&mut content)?);
     let membership = if content.is_empty() { None } else { Some(decode_membership(content)?) };
     Ok(Cut { index, term, membership })
 }

@@ -39,7 +39,8 @@ impl<B: StorageBackend> WithHeadCopy<B> {
         file.sync_data()?;
         let mut length = file.len()?;
         if length > PAGE_BYTES && length.is_multiple_of(PAGE_BYTES) {
-            let (mut head, last) = (read_page(&file, 0)?, read_page(&file, length - PAGE_BYTES)?);
+            let mut head = read_page(&file, 0)?;
+            let last = read_page(&file, length - PAGE_BYTES)?;
             if is_head(&last) && head != last && !head.starts_with(REDB_MAGIC) {
                 file.write(0, &last)?;
                 file.sync_data()?;

@@ -50,7 +50,8 @@ impl LogExtent {
     /// If there is a gap before them, all earlier entries are removed, because the log is cut up to
     /// the new ones.
     pub(super) fn append(&mut self, entries: &[Entry], record: u64) {
-        let (first, last) = (entries[0].index, entries[entries.len() - 1].index);
+        let first = entries[0].index;
+        let last = entries[entries.len() - 1].index;
         assert!(first > self.cut, "entry {first} is not after the cut at {}", self.cut);
         if first > self.last.next() {
             self.runs.clear();

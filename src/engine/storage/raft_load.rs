@@ -92,8 +92,12 @@ pub(super) fn check_and_decode(
     facts: &Facts,
     mut entries: Vec<Entry>,
 ) -> Result<RecoveredLog, StorageError> {
-    let (mut identity, mut boot, mut hard_state, mut genesis) = (None, None, None, None);
-    let (mut cut, mut marks) = (Cut::default(), Vec::new());
+    let mut identity = None;
+    let mut boot = None;
+    let mut hard_state = None;
+    let mut genesis = None;
+    let mut cut = Cut::default();
+    let mut marks = Vec::new();
     for (key, value) in facts {
         let refused = |error| StorageError::row(FILE, "a fact", error);
         match &key[..] {
@@ -117,7 +121,8 @@ pub(super) fn check_and_decode(
 /// Checks that cut, hard state and entries do not contradict each other.
 fn check(cut: &Cut, state: &HardState, entries: &[Entry]) -> Result<(), StorageError> {
     if let Some(first) = entries.first().filter(|first| first.index > cut.index.next()) {
-        let (first, cut) = (first.index, cut.index);
+        let first = first.index;
+        let cut = cut.index;
         return Err(corrupt(format!(
             "entries are missing between the cut at {cut} and entry {first}"
         )));

@@ -70,7 +70,8 @@ fn remove_parts(
     stored: &[u8],
 ) -> Result<u64, redb::Error> {
     let Some((count, rest)) = split(stored) else { return Ok((key.len() + stored.len()) as u64) };
-    let (mut table, mut bytes) = (transaction.open_table(PARTS)?, key.len() + rest.len());
+    let mut table = transaction.open_table(PARTS)?;
+    let mut bytes = key.len() + rest.len();
     for number in 0..count {
         bytes += table.remove(&part_key(key, number)[..])?.ok_or_else(missing_part)?.value().len();
     }
@@ -84,7 +85,8 @@ pub(super) fn whole_value<'a, T: ReadableTable<&'static [u8], &'static [u8]>>(
     open_parts: impl FnOnce() -> Result<T, redb::TableError>,
 ) -> Result<Cow<'a, [u8]>, redb::Error> {
     let Some((count, rest)) = split(stored) else { return Ok(Cow::Borrowed(stored)) };
-    let (table, mut value) = (open_parts()?, Vec::new());
+    let table = open_parts()?;
+    let mut value = Vec::new();
     for number in 0..count {
         let part = table.get(&part_key(key, number)[..])?.ok_or_else(missing_part)?;
         value.extend_from_slice(part.value());

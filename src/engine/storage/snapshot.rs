@@ -71,7 +71,8 @@ impl StateSnapshot {
             Some(key) => (std::ops::Bound::Excluded(key), std::ops::Bound::Unbounded),
             None => (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
         };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for row in self.table.range::<&[u8]>(from).map_err(|e| self.monitor.error(e))? {
             let (key, value) = row.map_err(|e| self.monitor.error(e))?;
             let value =

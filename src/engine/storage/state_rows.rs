@@ -102,7 +102,8 @@ impl StateStore {
         installed: Option<Cut>,
         row_bytes: u64,
     ) -> Self {
-        let (incoming, compacted) = (None, (u64::MAX, 0));
+        let incoming = None;
+        let compacted = (u64::MAX, 0);
         Self {
             incoming,
             database,
@@ -136,7 +137,8 @@ impl StateStore {
     ///
     /// After an error the store refuses all operations until it is opened again.
     pub fn compact(&mut self) -> Result<(), StorageError> {
-        let (rows, file) = (self.row_bytes, self.file_bytes());
+        let rows = self.row_bytes;
+        let file = self.file_bytes();
         // A save puts its pages beside the old ones, and the next one needs that room again.
         let needed = rows + self.written_bytes;
         let is_large = file > COMPACTED_BYTES_MIN.max(needed.saturating_mul(COMPACTED_RATIO));
@@ -183,7 +185,8 @@ impl StateStore {
 
     /// Returns the new length of all rows, and that of the written ones, in bytes.
     fn commit(&self, changes: &[RowChange]) -> Result<(u64, u64), StorageError> {
-        let (mut written, mut removed) = (0, 0);
+        let mut written = 0;
+        let mut removed = 0;
         let transaction = begin(&self.database, &self.monitor)?;
         if self.installed.is_some() {
             let mut facts = transaction.open_table(FACTS).map_err(|e| self.monitor.error(e))?;
@@ -285,7 +288,8 @@ fn read_rows(
     transaction: &WriteTransaction,
 ) -> Result<(Vec<(RowKey, Row)>, u64), StorageError> {
     let table = transaction.open_table(ROWS).map_err(|e| monitor.error(e))?;
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for row in table.iter().map_err(|e| monitor.error(e))? {
         let (key, value) = row.map_err(|e| monitor.error(e))?;
         let value = whole_value(key.value(), value.value(), || transaction.open_table(PARTS))

@@ -231,7 +231,8 @@ codes! {
 }
 
 fn check_acquire(acquire: Acquire) -> Result<Acquire, WireError> {
-    let (kind, slots) = (acquire.queue.kind, acquire.slots);
+    let kind = acquire.queue.kind;
+    let slots = acquire.slots;
     if kind == QueueKind::Election && slots != 1 {
         return Err(WireError::Malformed("an election with several slots"));
     }

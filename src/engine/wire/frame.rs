@@ -170,7 +170,8 @@ pub(super) fn write_frame(kind: u8, buffer: &mut BytesMut, write: impl Fn(&mut W
     let start = buffer.len();
     Writer::append(buffer, &[0, 0, 0, 0, kind, 0, 0, 0, 0], write);
     let (head, content) = buffer[start..].split_at_mut(HEAD_BYTES);
-    let (length, limit) = (content.len(), limits::FRAME_BYTES_MAX);
+    let length = content.len();
+    let limit = limits::FRAME_BYTES_MAX;
     assert!(length <= limit, "a message of {length} bytes is longer than a frame of {limit}");
     head[..4].copy_from_slice(&(length as u32).to_le_bytes());
     head[5..].copy_from_slice(&checksum(&[&[kind], content]).to_le_bytes());

@@ -138,7 +138,8 @@ pub(super) fn blocks(
 fn next_block(
     records: &mut std::iter::Peekable<impl Iterator<Item = Record>>,
 ) -> Vec<BackupRecord> {
-    let (mut block, mut bytes) = (Vec::new(), 0);
+    let mut block = Vec::new();
+    let mut bytes = 0;
     while block.len() < limits::BACKUP_BLOCK_KEYS_MAX {
         let fits = |next: &Record| {
             bytes += next.key.len() + next.value.len();

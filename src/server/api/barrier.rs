@@ -26,7 +26,8 @@ use crate::server::node::NodeStatus;
 
 /// `POST /v1/barriers/{name}`
 pub(super) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let (queue, head) = (request.queue(QueueKind::Barrier)?, Head::of(&request)?);
+    let queue = request.queue(QueueKind::Barrier)?;
+    let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: BarrierRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

@@ -44,7 +44,8 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
             requests.spawn(async { view(member, Ok((own, 0))) });
             continue;
         }
-        let (enrolment, permits) = (Arc::clone(enrolment), Arc::clone(&permits));
+        let enrolment = Arc::clone(enrolment);
+        let permits = Arc::clone(&permits);
         requests.spawn(async move {
             let request = async {
                 // The semaphore is never closed.

@@ -32,7 +32,8 @@ use crate::server::node::{NodeStatus, Watcher};
 
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let (queue, head) = (request.queue(QueueKind::Election)?, Head::of(&request)?);
+    let queue = request.queue(QueueKind::Election)?;
+    let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: CampaignRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
@@ -61,7 +62,8 @@ pub(super) async fn resign(context: &Context, request: ApiRequest) -> ApiResult 
 pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
     let params = request.params(&["token"])?;
-    let (token, timeout) = (token(&params, "token")?, params.timeout()?);
+    let token = token(&params, "token")?;
+    let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
     context.permit(&request.subject, vec![use_queue(&queue)])?;
     let requester =
@@ -271,7 +273,8 @@ impl LeaderStream {
         self.last_leader = Some(now);
         let entry = record.and_then(|record| {
             let token = Token(record.create_revision.get());
-            let (lease, mode) = (record.lease?, Mode::Exclusive);
+            let lease = record.lease?;
+            let mode = Mode::Exclusive;
             Some(QueueEntry { token, lease, mode, value: record.value.clone() })
         });
         let status = self.context.node.status();

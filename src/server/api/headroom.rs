@@ -62,13 +62,15 @@ pub(super) fn register_metrics(services: &Services, registry: &mut Registry) {
 }
 
 fn readings(services: &Services) -> Vec<Reading> {
-    let (host, node) = (&services.host, services.host.node());
+    let host = &services.host;
+    let node = services.host.node();
     let reading = |code, usage: Usage| Reading { name: usage.limit.to_owned(), code, usage };
     let local = host.usage().into_iter().map(|usage| reading("connections_nearly_full", usage));
     let mut readings: Vec<_> = local.collect();
     readings.push(reading("reports_nearly_full", room::usage(node)));
 
-    let (rules, store_bytes_max) = (host.access(), node.status().store_bytes_max);
+    let rules = host.access();
+    let store_bytes_max = node.status().store_bytes_max;
     let view = node.view();
     let machine = &view.machine;
     let mut add = |code, limit, used, max, largest: Option<(u32, u64)>| {
@@ -76,9 +78,11 @@ fn readings(services: &Services) -> Vec<Reading> {
         readings.push(reading(code, Usage { limit, used, max, scope: None, largest }));
     };
 
-    let (used, largest) = (machine.lease_count() as u64, machine.leases_by_user().largest());
+    let used = machine.lease_count() as u64;
+    let largest = machine.leases_by_user().largest();
     add("leases_nearly_full", "leases", used, limits::LEASES_MAX as u64, largest);
-    let (used, largest) = (machine.live_bytes(), machine.bytes_by_user().largest());
+    let used = machine.live_bytes();
+    let largest = machine.bytes_by_user().largest();
     add("store_nearly_full", "store bytes", used, store_bytes_max, largest);
     let (used, largest) = machine.longest_queue();
     add(

@@ -23,14 +23,16 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.params(&["consistency", "min_revision", "limit", "revision"])?;
     context.check_key(&key)?;
-    let (limit, last) = (limit(&params)?, params.revision("revision")?);
+    let limit = limit(&params)?;
+    let last = params.revision("revision")?;
     context.permit(&request.subject, vec![read_key(&key)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let encode = || {
         context.render(|view, status| {
             let revision = view.machine.revision();
             let mut log = view.machine.key_log(&key, last.unwrap_or(revision));
-            let (mut changes, mut bytes) = (Vec::new(), 0);
+            let mut changes = Vec::new();
+            let mut bytes = 0;
             while changes.len() < limit
                 && bytes < limits::PAGE_BYTES_MAX
                 && let Some(change) = log.next()
@@ -69,7 +71,8 @@ fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
 
 /// `DELETE /v1/log/{key}`
 pub(super) async fn forget_key(context: &Context, request: ApiRequest) -> ApiResult {
-    let (key, timeout) = (request.key()?, request.params(&[])?.timeout()?);
+    let key = request.key()?;
+    let timeout = request.params(&[])?.timeout()?;
     context.check_key(&key)?;
     forget(context, Selection::Key(key), timeout).await
 }

@@ -44,7 +44,8 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let target = target(&request.caller, bind, payload.pid)?;
     let ttl = payload.ttl.map(params::span);
     let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
-    let (ttl, operation) = (lease.ttl, Operation::GrantLease(lease));
+    let ttl = lease.ttl;
+    let operation = Operation::GrantLease(lease);
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let _claims = context.claim_quotas(&requester, &operation).await?;
@@ -130,8 +131,10 @@ pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResu
 
 /// `DELETE /v1/leases/{id}`
 pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
-    let (lease, params) = (request.lease()?, request.params(&["cause", "failed"])?);
-    let (timeout, has_failed) = (params.timeout()?, params.flag("failed")?);
+    let lease = request.lease()?;
+    let params = request.params(&["cause", "failed"])?;
+    let timeout = params.timeout()?;
+    let has_failed = params.flag("failed")?;
     let cause = String::from_utf8_lossy(&params.bytes("cause").unwrap_or_default()).into_owned();
     if cause.len() > limits::INFO_BYTES_MAX {
         return Err(ApiError::too_large("the cause", limits::INFO_BYTES_MAX, "bytes"));
@@ -156,7 +159,8 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         let detail = "this is the lease of a whole host, and ends with its daemon";
         return Err(ApiError::forbidden(detail));
     }
-    let (by, has_cause) = (request.subject.uid(), has_failed || !cause.is_empty());
+    let by = request.subject.uid();
+    let has_cause = has_failed || !cause.is_empty();
     let operation = if has_cause && Feature::EndCauses.is_in(context.node.view().machine.format()) {
         Operation::RevokeWithCause { lease, by, cause, has_failed }
     } else {
@@ -179,7 +183,8 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (status, promise) = (context.node.status(), context.node.promise_for_holder(lease));
+    let status = context.node.status();
+    let promise = context.node.promise_for_holder(lease);
     let (response, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
@@ -193,11 +198,13 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 /// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
-    let (limit, after) = (limit(&params)?, params.lease("start_after")?);
+    let limit = limit(&params)?;
+    let after = params.lease("start_after")?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let all = context.may_use_all_leases(&request.subject);
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (account, caller_uid) = (request.account(), request.caller.uid);
+    let account = request.account();
+    let caller_uid = request.caller.uid;
     let encode = || {
         let status = context.node.status();
         let (mut leases, store_version) = {
@@ -283,7 +290,8 @@ struct Tether {
 impl Tether {
     /// Needs no rights for the keys of the lease, because the process can also end it by exiting.
     fn new(context: &Context, request: &ApiRequest, lease: LeaseId) -> Result<Self, ApiError> {
-        let (bindings, process) = (context.services.host.bindings(), &request.caller.process);
+        let bindings = context.services.host.bindings();
+        let process = &request.caller.process;
         let own = &context.node.status().replica;
         let awaits_adoption =
             |it: &Lease| it.bind == Bind::Process && it.node == own.node && it.boot < own.boot;
@@ -295,7 +303,8 @@ impl Tether {
         if !process.as_ref().is_some_and(|process| bindings.is_bound_to(lease, process)) {
             return Err(ApiError::conflict("the lease is not bound to the calling process"));
         }
-        let (node, connection) = (context.node.clone(), request.connection.clone());
+        let node = context.node.clone();
+        let connection = request.connection.clone();
         Ok(Self { node, lease: Some(lease), connection })
     }
 }
@@ -388,7 +397,8 @@ impl LeaseStates {
     async fn run(mut self, sender: &MessageSender) {
         let mut reported = None;
         loop {
-            let (lease_report, now) = (self.current_report(), Instant::now());
+            let lease_report = self.current_report();
+            let now = Instant::now();
             if lease_report.state == LeaseState::Lost {
                 self.context.node.abandon_lease(self.lease);
             }

@@ -123,7 +123,8 @@ async fn request_change(
     wanted: WantedMembers,
     timeout: Span,
 ) -> Result<ChangeReport, ApiError> {
-    let (voters, remaining) = (status.replica.membership.voters(), wanted.goal().voters);
+    let voters = status.replica.membership.voters();
+    let remaining = wanted.goal().voters;
     let shrinks = (1..voters.len()).contains(&remaining.len()) && remaining.is_subset(voters);
     if shrinks && !wanted.force {
         let probes = context.node.probe_voters(&wanted.voters);
@@ -353,7 +354,8 @@ fn voter_named(membership: &Membership, name: &str) -> Option<NodeId> {
 
 /// Returns the drawbacks of a change. `signers` are the current voters that have the CA key.
 fn warnings(wanted: &WantedMembers, signers: &[String]) -> Vec<String> {
-    let (voters, mut warnings) = (wanted.voters.len(), Vec::new());
+    let voters = wanted.voters.len();
+    let mut warnings = Vec::new();
     if let Some(fewer) = voters.checked_sub(1).filter(|fewer| !fewer.is_multiple_of(2)) {
         warnings.push(format!(
             "{voters} voters tolerate no more failures than {fewer}: use an odd number of voters"
@@ -404,7 +406,8 @@ impl Change {
         let mut follower = self.context.node.follow(Topic::Status);
         let stopped = self.context.stopped();
         tokio::pin!(stopped);
-        let (mut last_message, mut last_sent_at) = (None, Instant::now());
+        let mut last_message = None;
+        let mut last_sent_at = Instant::now();
         loop {
             let status = self.context.node.status();
             let message = match self.step(&status)? {

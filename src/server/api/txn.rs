@@ -111,7 +111,8 @@ async fn run_txn(
 ) -> Result<Outcome, ApiError> {
     let Requester { subject, idempotency, timeout } = *requester;
     if txn.writes() {
-        let (uid, operation) = (Some(subject.uid()), Operation::Txn(txn));
+        let uid = Some(subject.uid());
+        let operation = Operation::Txn(txn);
         let _claims = context.claim_quotas(requester, &operation).await?;
         return Ok(context.node.submit_as(uid, operation, idempotency.cloned(), timeout).await?);
     }
@@ -144,7 +145,8 @@ fn read(context: &Context, request: TxnRequest) -> Result<Txn, ApiError> {
 /// Returns all accesses that a transaction may need, for both of its lists, and the leases that it
 /// attaches keys to.
 pub(super) fn required_access(txn: &Txn) -> (Vec<RequiredRight>, Vec<LeaseId>) {
-    let (mut wanted, mut leases) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut leases = Vec::new();
     collect_access(txn, &mut wanted, &mut leases);
     if wanted.is_empty() {
         // The transaction accesses no key, but it still costs the leader a confirmation.

@@ -28,7 +28,8 @@ const SUPERVISED_PREFIXES: [&[u8]; 3] = [OWN_PREFIX, b"service/", b"address/"];
 /// `DELETE /v1/users/{uid}/leases`
 pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["locks"])?;
-    let (timeout, includes_locks) = (params.timeout()?, params.flag("locks")?);
+    let timeout = params.timeout()?;
+    let includes_locks = params.flag("locks")?;
     let uid: u32 = request.rest.parse().map_err(|_| ApiError::invalid("the user is not a uid"))?;
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
     let node = &context.node;

@@ -61,7 +61,8 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     // Before the first start there is no data directory.
     let free = free_bytes(&config.data_dir).unwrap_or(u64::MAX);
     if free < config.disk_reserve_bytes {
-        let (directory, reserve) = (config.data_dir.display(), config.disk_reserve_bytes);
+        let directory = config.data_dir.display();
+        let reserve = config.disk_reserve_bytes;
         print_line(&format!(
             "{free} bytes are free on the disk of {directory}, but writes need {reserve}: free \
              some space (warning)"
@@ -123,7 +124,8 @@ pub(super) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
 /// configuration.
 pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
     let seed = |(name, seed): (&String, &Seed)| {
-        let (address, voter) = (seed.address.clone(), seed.role == MemberRole::Voter);
+        let address = seed.address.clone();
+        let voter = seed.role == MemberRole::Voter;
         (name.clone(), replica::Seed { address, voter })
     };
     EnrollOptions {

@@ -379,7 +379,8 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
     let (Some(first), Some(last)) = (sockets.first(), sockets.last()) else {
         bail!("a cluster has at least one node");
     };
-    let (first, last) = (first.display(), last.display());
+    let first = first.display();
+    let last = last.display();
     let control = std::env::current_exe()?.with_file_name("quorumctl");
     let control = if control.exists() {
         control.display().to_string()

@@ -66,7 +66,8 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
         if let (Some(token), Ok(roots)) = (token, fs::read_to_string(&config.tls.ca))
             && !Pin::of_pem(&roots).contains(&token.pin)
         {
-            let (name, directory) = (&config.name, options.place.config_dir.display());
+            let name = &config.name;
+            let directory = options.place.config_dir.display();
             let error = anyhow!(
                 "{name} already exists, but has another CA than the token: it belongs to another \
                  cluster, or the token is from before a rotation. To join again, remove \
@@ -189,7 +190,8 @@ impl JoinAttempt<'_> {
             }
         };
         loop {
-            let (mut reasons, mut signers) = (Vec::new(), BTreeSet::new());
+            let mut reasons = Vec::new();
+            let mut signers = BTreeSet::new();
             let mut tried: Vec<String> = Vec::new();
             let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
             while let Some(address) = queue.pop_front() {
@@ -276,7 +278,8 @@ fn check(
     admission: &Admission,
 ) -> anyhow::Result<()> {
     let roots = &admission.roots;
-    let (certificate, key) = (&admission.certificate, key.key_pem());
+    let certificate = &admission.certificate;
+    let key = key.key_pem();
     let credentials = Credentials::from_pem(certificate, &key, roots, SystemTime::now())
         .context("the member sent a certificate that cannot be used")?;
     let identity = credentials.identity();

@@ -30,7 +30,8 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
     }
     let configured = config.authority.as_ref().map(|it| it.directory.clone());
     let directory = configured.unwrap_or_else(|| path.with_file_name("ca"));
-    let (key, certificate) = (directory.join("ca.key"), directory.join("ca.pem"));
+    let key = directory.join("ca.key");
+    let certificate = directory.join("ca.pem");
     if key.exists() || directory.join("next").exists() {
         bail!(
             "{} has a key, and nothing was changed: `quorumctl ca rotate` replaces a CA whose key \

@@ -228,7 +228,8 @@ acknowledged.";
 /// Returns the lines that `--inspect` prints about the node's data.
 fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> String {
     let log = last_member.log();
-    let (committed, all) = (last_member.committed, last_member.all);
+    let committed = last_member.committed;
+    let all = last_member.all;
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing into a string does not fail.
@@ -269,7 +270,8 @@ fn role(last_member: &LastMember) -> String {
 }
 
 fn uncommitted(last_member: &LastMember) -> String {
-    let (committed, all) = (last_member.committed, last_member.all);
+    let committed = last_member.committed;
+    let all = last_member.all;
     match all.index.since(committed.index) {
         0 => "nothing".to_owned(),
         count => format!(

@@ -127,7 +127,8 @@ impl Reloader {
         host: &Host,
         mut requests: mpsc::Receiver<ReloadRequest>,
     ) -> Infallible {
-        let (mut watched, mut watch) = (self.paths(), self.watch());
+        let mut watched = self.paths();
+        let mut watch = self.watch();
         loop {
             // The files may have changed since the start read them.
             self.reload_if_changed(host).await;

@@ -26,7 +26,8 @@ pub(super) fn start(
         );
     }
 
-    let (dialer, mut options) = (node.clone(), reloader.enroll_options());
+    let dialer = node.clone();
+    let mut options = reloader.enroll_options();
     tokio::spawn(async move {
         while options.changed().await.is_ok() {
             dialer.set_configured_addresses(&options.borrow_and_update().listed);

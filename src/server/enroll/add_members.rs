@@ -372,7 +372,8 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
 
 /// Deletes the records of tokens that expired long ago, and of hosts that never started.
 async fn delete_expired(node: &Node) {
-    let (now, mut expired) = (now_ms(node), Vec::new());
+    let now = now_ms(node);
+    let mut expired = Vec::new();
     let pending = joins::not_added(node);
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
         // A token must stay revocable while one of its joins is pending.

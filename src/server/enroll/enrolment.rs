@@ -137,7 +137,8 @@ impl Enrolment {
 
     /// Returns what is worth knowing but no problem, each with a code and a message.
     pub fn notes(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let (options, status) = (self.options.borrow().clone(), self.node.status());
+        let options = self.options.borrow().clone();
+        let status = self.node.status();
         // Nobody maintains the list that `quorumd init` or `join` has written.
         let differ = listed::members_differ(&options.listed, &status.replica);
         let notes = [
@@ -162,7 +163,8 @@ impl Enrolment {
 
     /// Returns the state of the CA, as this node knows it.
     pub fn ca(&self) -> CaStatus {
-        let (node, status) = (&self.node, self.node.status());
+        let node = &self.node;
+        let status = self.node.status();
         let found = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
         let waiting = found.as_ref().map(|it| rotation::waiting(node, &status, it));
         let waiting = waiting.unwrap_or_default();
@@ -188,7 +190,8 @@ impl Enrolment {
 
     /// Returns the voters that have the CA key.
     fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
-        let (mut signers, status) = (list(&self.node, SIGNERS), self.node.status());
+        let mut signers = list(&self.node, SIGNERS);
+        let status = self.node.status();
         // A node stays announced until it deletes its own record, but only voters sign.
         let members = &status.replica.members;
         signers.retain(|(name, _)| members.iter().any(|it| it.voter && it.name == *name));

@@ -73,7 +73,8 @@ pub(super) async fn cancel(
     wait_until_current(node).await?;
 
     let status = node.status();
-    let (mut cancelled, mut added) = (Vec::new(), Vec::new());
+    let mut cancelled = Vec::new();
+    let mut added = Vec::new();
     for (name, join) in selected {
         if join.record.member(&name, &status.replica.membership).is_some() {
             added.push(name);

@@ -45,7 +45,8 @@ impl Signer {
     /// Returns true if this is the key of a former CA. One that was added to the trusted roots
     /// after the current CA stands in for its lost key (`quorumd new-authority`).
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
-        let (own, in_force) = (self.pin(), pin_in_force(node).and_then(|pin| Pin::parse(&pin)));
+        let own = self.pin();
+        let in_force = pin_in_force(node).and_then(|pin| Pin::parse(&pin));
         in_force.is_some_and(|pin| pin != own && !node.tls().credentials().trusts_after(own, pin))
     }
 }

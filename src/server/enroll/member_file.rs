@@ -162,7 +162,8 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
     let mut follower = node.follow(Topic::Status);
     let mut has_failed = false;
     loop {
-        let (file, status) = (options.borrow_and_update().member_file.clone(), node.status());
+        let file = options.borrow_and_update().member_file.clone();
+        let status = node.status();
         let pause = PAUSE_PER_MEMBER.mul_f64(status.replica.members.len() as f64);
         let recorded = status.replica.membership.clone();
         let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;

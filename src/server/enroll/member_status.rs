@@ -13,7 +13,8 @@ pub(super) async fn request(node: &Node, name: &str, address: &str) -> Result<By
     match node.ask_member(name, address, &JoinRequest::Status).await {
         Ok(JoinAnswer::Status { json }) => Ok(json),
         Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {
-            let (there, status) = (node.introduce(name, address).await, node.status());
+            let there = node.introduce(name, address).await;
+            let status = node.status();
             let members = &status.replica.members;
             Err(match there {
                 Ok(there) if members.iter().all(|member| member.node != there.node) => format!(

@@ -73,7 +73,8 @@ async fn renew_if_due(
         return (Renewal::Failed(error.to_string()), CHECK_INTERVAL_MAX);
     }
 
-    let (credentials, now) = (node.tls().credentials(), SystemTime::now());
+    let credentials = node.tls().credentials();
+    let now = SystemTime::now();
     let status = node.status();
     // Only a signer can replace a certificate that begins in the future: no peer accepts it.
     let is_early = now < credentials.not_before() && keyring.signer(node, &status).is_some();

@@ -58,7 +58,8 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
 
 /// Says that a member of another cluster dials this node, if one does.
 pub(super) fn dialed_note(status: &NodeStatus) -> Option<String> {
-    let (from, name) = (status.foreign_dialer?, &status.name);
+    let from = status.foreign_dialer?;
+    let name = &status.name;
     Some(format!(
         "{from} has another CA, and dials this node as the member {name} of its own cluster"
     ))

@@ -450,7 +450,8 @@ fn is_below(cgroup: &str, path: &str) -> bool {
 /// Returns true if the text matches a pattern with `*` and `?`. The time grows with the product of
 /// both lengths, which are short.
 pub(super) fn matches_glob(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut place) = (0, 0);
+    let mut at = 0;
+    let mut place = 0;
     let mut star = None;
     while place < text.len() {
         match pattern.get(at) {

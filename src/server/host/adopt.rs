@@ -133,7 +133,8 @@ impl Bindings {
 /// its process.
 fn former_leases(node: &Node) -> Vec<(LeaseId, String)> {
     let status = node.status();
-    let (own, boot) = (status.replica.node, status.replica.boot);
+    let own = status.replica.node;
+    let boot = status.replica.boot;
     let view = node.view();
     let former = view.machine.leases().filter(|it| it.node == own && it.boot < boot);
     let bound = former.filter(|lease| lease.bind == Bind::Process);

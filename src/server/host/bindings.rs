@@ -112,7 +112,8 @@ impl Bindings {
             None => {
                 let exits = self.shared.exits.as_ref().ok_or(io::ErrorKind::Unsupported)?;
                 let number = table.next;
-                let (data, flags) = (epoll::EventData::new_u64(number), epoll::EventFlags::IN);
+                let data = epoll::EventData::new_u64(number);
+                let flags = epoll::EventFlags::IN;
                 epoll::add(exits, process, data, flags)?;
                 table.next += 1;
                 let bound = BoundProcess { process: process.clone(), leases: BTreeSet::new() };
@@ -206,7 +207,8 @@ impl BindingsInner {
                     break;
                 }
             }
-            let (mut table, before) = (self.table(), ended.len());
+            let mut table = self.table();
+            let before = ended.len();
             for number in events.iter().map(|event| event.data.u64()) {
                 if let Some(bound) = self.forget(&mut table, number) {
                     tracing::info!(

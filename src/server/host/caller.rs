@@ -39,7 +39,8 @@ impl Caller {
     pub fn of(socket: &UnixStream) -> io::Result<Self> {
         let credentials = socket.peer_cred()?;
         let pid = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
-        let (uid, gid) = (credentials.uid(), credentials.gid());
+        let uid = credentials.uid();
+        let gid = credentials.gid();
         let supplementary_groups = supplementary_groups(socket);
         let process = match Process::of_peer(socket, pid.unwrap_or(0), uid) {
             Ok(process) => Some(Arc::new(process)),
@@ -74,7 +75,8 @@ impl Caller {
 
     /// Creates the caller for a request with the token of the loopback port.
     pub fn with_token() -> Self {
-        let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
+        let uid = rustix::process::getuid();
+        let gid = rustix::process::getgid();
         Self { uid: uid.as_raw(), gid: gid.as_raw(), ..Self::unknown() }
     }
 }

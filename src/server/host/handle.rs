@@ -31,7 +31,8 @@ impl Host {
     pub fn new(node: Node, rules: AccessRules) -> Self {
         warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
-        let (bindings, refusals) = (Bindings::new(node.clone()), RefusalLog::default());
+        let bindings = Bindings::new(node.clone());
+        let refusals = RefusalLog::default();
         let usage = UsageSource::default();
         Self { shared: Arc::new(HostInner { node, bindings, access, refusals, usage }) }
     }

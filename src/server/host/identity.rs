@@ -131,7 +131,10 @@ impl FromStr for ProcessIdentity {
     fn from_str(text: &str) -> Result<Self, InvalidIdentity> {
         let mut parts = text.split('.');
         let mut part = || parts.next().ok_or(InvalidIdentity);
-        let (kernel, namespace, pid, mark) = (part()?, part()?, part()?, part()?);
+        let kernel = part()?;
+        let namespace = part()?;
+        let pid = part()?;
+        let mark = part()?;
         let number = |text: &str| text.parse::<u64>().map_err(|_| InvalidIdentity);
         let mark = match mark.split_at_checked(1) {
             Some(("i", inode)) => Mark::Inode(number(inode)?),

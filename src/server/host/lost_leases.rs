@@ -33,7 +33,8 @@ pub(super) async fn record(node: Node, mut written: BTreeSet<LeaseId>) {
             written.iter().copied().filter(exists).chain(view.lost_by_processes()).collect()
         };
         if lost != written {
-            let (path, text) = (path(&node), lost.iter().map(|it| format!("{it}\n")).collect());
+            let path = path(&node);
+            let text = lost.iter().map(|it| format!("{it}\n")).collect();
             match tokio::task::spawn_blocking(move || replace(&path, text)).await {
                 Ok(Ok(())) => written = lost,
                 error => tracing::warn!(?error, "a restart may renew leases that were lost"),

@@ -35,7 +35,8 @@ pub(crate) fn priority_for_file(descriptor: impl AsFd) -> Option<Priority> {
 
 /// Fails with a message for the operator if this process cannot have so many connections.
 pub fn check_open_files(connections: usize) -> Result<(), String> {
-    let (needed, limit) = (PER_CONNECTION * connections as u64 + RESERVED, limit());
+    let needed = PER_CONNECTION * connections as u64 + RESERVED;
+    let limit = limit();
     if needed <= limit {
         return Ok(());
     }

@@ -56,7 +56,8 @@ impl Runner {
     /// Sends the address of this node to `peers`. A voter adds those of the other voters.
     pub(super) fn announce_addresses(&self, peers: impl IntoIterator<Item = NodeId>) {
         let hints = &self.shared.introducer.hints;
-        let (node, membership) = (self.replica.node(), self.replica.raft().membership());
+        let node = self.replica.node();
+        let membership = self.replica.raft().membership();
         let Some(own) = hints.announced(node) else { return };
 
         let announced = |voter: &NodeId| {

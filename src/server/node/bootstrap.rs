@@ -73,7 +73,8 @@ struct Round {
 /// start or add hosts at any time.
 pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
     let seeds = newcomer.seeds.clone();
-    let (own, wall) = (newcomer.peer_auth.claim(), Clock.now().wall);
+    let own = newcomer.peer_auth.claim();
+    let wall = Clock.now().wall;
     let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
     match newcomer.starting.past {
         Past::Member { .. } => bootstrap.forbid_founding(),
@@ -117,7 +118,8 @@ async fn greet_all(
 ) -> Option<Genesis> {
     let mut introductions = JoinSet::new();
     for (name, address) in newcomer.contacts(&bootstrap.waiting_for()) {
-        let (tls, hello) = (newcomer.tls.current(), newcomer.hello(&name));
+        let tls = newcomer.tls.current();
+        let hello = newcomer.hello(&name);
         introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
     }
     while let Some(introduced) = introductions.join_next().await {

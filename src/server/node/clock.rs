@@ -25,10 +25,11 @@ impl Clock {
             Span::from_duration(time.into())
         };
         // In this order, a pause between two calls never looks like a suspension.
-        let (boottime, monotonic) = (read(ClockId::CLOCK_BOOTTIME), read(ClockId::CLOCK_MONOTONIC));
+        let boottime = read(ClockId::CLOCK_BOOTTIME);
+        let monotonic = read(ClockId::CLOCK_MONOTONIC);
         let clocks = KernelClocks { raw: read(ClockId::CLOCK_MONOTONIC_RAW), monotonic, boottime };
-        let (seen, mut suspended) =
-            (clocks.suspended().as_micros(), SUSPENDED.load(Ordering::Relaxed));
+        let seen = clocks.suspended().as_micros();
+        let mut suspended = SUSPENDED.load(Ordering::Relaxed);
         if seen > suspended {
             suspended = SUSPENDED.fetch_max(seen, Ordering::Relaxed).max(seen);
         }

@@ -132,7 +132,8 @@ async fn write(
             *unsent = BytesMut::new();
         }
         loop {
-            let (is_closed, share) = (outbox.is_closed(), shared.window_share());
+            let is_closed = outbox.is_closed();
+            let share = shared.window_share();
             lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
             if !unsent.is_empty() {
                 break;

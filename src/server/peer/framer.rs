@@ -79,7 +79,8 @@ impl Framer {
         let (message, mut rest) = match self.unfinished.take() {
             Some(unfinished) => unfinished,
             None => {
-                let (message, start) = (outbox.take_bulky()?, buffer.len());
+                let message = outbox.take_bulky()?;
+                let start = buffer.len();
                 encode_frame_into(&message, buffer);
                 if buffer.len() - start <= allowance {
                     return Some(buffer.len() - start);

@@ -132,7 +132,8 @@ impl Cluster {
 
     /// Starts alpha and beta, and waits for the link between them.
     pub(super) async fn pair(&self) -> (Node, Node) {
-        let (mut alpha, mut beta) = (self.start("alpha"), self.start("beta"));
+        let mut alpha = self.start("alpha");
+        let mut beta = self.start("beta");
         alpha.links.set_targets(vec![beta.target("beta")]);
         beta.links.set_targets(vec![alpha.target("alpha")]);
         alpha.until_up("beta").await;
@@ -152,7 +153,8 @@ pub(super) fn credentials(
     let validity = Validity { not_before: issued_at - DAY, not_after: issued_at + DAY };
     let issued = authority.issue(name, validity).unwrap();
     let roots: String = trusted.iter().map(|authority| authority.certificate_pem()).collect();
-    let (certificate, key) = (&issued.certificate_pem, &issued.key_pem);
+    let certificate = &issued.certificate_pem;
+    let key = &issued.key_pem;
     Credentials::from_pem(certificate, key, &roots, issued_at).unwrap()
 }
 
@@ -188,7 +190,8 @@ pub(super) fn message(from: u64, number: u64) -> PeerMessage {
 pub(super) fn append(number: u64, bytes: usize) -> PeerMessage {
     let payload = Payload::Command(Bytes::from(vec![7; bytes]));
     let entries = vec![Entry { term: Term(1), index: Index(number + 1), payload }];
-    let (prev_index, prev_term) = (Index(number), Term(1));
+    let prev_index = Index(number);
+    let prev_term = Term(1);
     let body = Body::AppendRequest { prev_index, prev_term, entries, commit: Index(0) };
     PeerMessage::Raft(Message { from: node(1), to: node(2), term: Term(1), body })
 }

@@ -310,7 +310,8 @@ async fn receive_hello(
     let encoded = encode_hello_answer(&response);
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
         let format = format(&hello, &response);
-        let (node, name) = (hello.claim.node, hello.name);
+        let node = hello.claim.node;
+        let name = hello.name;
         let connection = Connection::new(node, format, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote };
         return Ok(Some(match hello.class {

@@ -109,7 +109,8 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, PeerError>> + Send + 'static,
 {
-    let (mut untried, mut attempts) = (addresses.into_iter().enumerate(), JoinSet::new());
+    let mut untried = addresses.into_iter().enumerate();
+    let mut attempts = JoinSet::new();
     let mut errors = BTreeMap::new();
     loop {
         if let Some((position, address)) = untried.next() {

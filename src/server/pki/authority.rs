@@ -96,8 +96,8 @@ impl Authority {
 
     /// Reads a CA that [`Authority::save`] wrote.
     pub fn load(directory: &Path) -> Result<Authority, PkiError> {
-        let (certificate_path, key_path) =
-            (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
+        let certificate_path = directory.join(CERTIFICATE_FILE);
+        let key_path = directory.join(KEY_FILE);
         let unusable = |path: &Path, expected| PkiError::Pem { path: path.to_owned(), expected };
         let certificate_pem = files::read_pem(&certificate_path)?;
         let key_pem = files::read_pem(&key_path)?;

@@ -67,7 +67,8 @@ impl Expiry {
         let roots = credentials.authorities.iter().filter_map(|root| {
             let (_, parsed) = X509Certificate::from_der(root).ok()?;
             let subject = parsed.subject().to_string().escape_debug().to_string();
-            let (kind, renewal) = (ExpiryKind::Authority, Renewal::ByHand);
+            let kind = ExpiryKind::Authority;
+            let renewal = Renewal::ByHand;
             Some(Expiry { kind, subject, not_after: not_after(root)?, renewal })
         });
         [own].into_iter().chain(roots).collect()

@@ -52,7 +52,9 @@ pub fn replace_obstacle(file: &Path) -> Option<String> {
     if owner.uid() == 0 || granted & 0o3 == 0o3 {
         return None;
     }
-    let (uid, file, directory) = (owner.uid(), file.display(), directory.display());
+    let uid = owner.uid();
+    let file = file.display();
+    let directory = directory.display();
     Some(format!(
         "user {uid}, who owns {file}, may not write in {directory}; run `chown --reference={file} \
          {directory} && chmod u+rwx {directory}`"

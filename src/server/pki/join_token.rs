@@ -78,7 +78,11 @@ impl JoinToken {
         }
         let mut parts = rest.rsplitn(6, '.');
         let mut part = || parts.next().ok_or(TokenFault::Form);
-        let (_, secret, id, addresses, pin) = (part()?, part()?, part()?, part()?, part()?);
+        let _ = part()?;
+        let secret = part()?;
+        let id = part()?;
+        let addresses = part()?;
+        let pin = part()?;
         let cluster = part()?;
         let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| TokenFault::Form);
         let addresses = String::from_utf8(decode(addresses)?).map_err(|_| TokenFault::Form)?;

@@ -18,7 +18,8 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
     let fault =
         |at: usize, why: &str| format!("line {}: {why}", text[..at].matches('\n').count() + 1);
     let find = |from: usize, word: &str| text[from..].find(word).map(|at| from + at);
-    let (mut blocks, mut done) = (String::new(), 0);
+    let mut blocks = String::new();
+    let mut done = 0;
     loop {
         let begin = find(done, BEGIN);
         if let Some(end) = find(done, END).filter(|end| begin.is_none_or(|begin| *end < begin)) {
@@ -27,7 +28,8 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
         let Some(begin) = begin else { return Ok(blocks) };
         let cut = || fault(begin, "a block begins here, but its END line is missing or damaged");
         let (label, _) = text[begin + BEGIN.len()..].split_once(DASHES).ok_or_else(cut)?;
-        let (first, last) = (format!("{BEGIN}{label}{DASHES}"), format!("{END}{label}{DASHES}"));
+        let first = format!("{BEGIN}{label}{DASHES}");
+        let last = format!("{END}{label}{DASHES}");
         let start = begin + first.len();
         let end = find(start, DASHES).filter(|end| text[*end..].starts_with(&last));
         let body = &text[start..end.ok_or_else(cut)?];

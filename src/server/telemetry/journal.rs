@@ -36,7 +36,8 @@ impl Journal {
 
 impl<S: Subscriber> Layer<S> for Journal {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (mut entry, source) = (Entry::default(), event.metadata());
+        let mut entry = Entry::default();
+        let source = event.metadata();
         event.record(&mut entry);
         let priority = match *source.level() {
             Level::ERROR => 3,
@@ -72,7 +73,8 @@ struct Entry {
 
 impl Visit for Entry {
     fn record_str(&mut self, field: &Field, value: &str) {
-        let (name, value) = (field.name(), one_line(value));
+        let name = field.name();
+        let value = one_line(value);
         if name == "message" {
             self.message = value;
             return;
@@ -91,7 +93,8 @@ impl Visit for Entry {
 /// Escapes control characters: a line feed would begin another field, and `journalctl` hides a
 /// message that contains others.
 fn one_line(text: &str) -> String {
-    let (mut line, mut characters) = (String::new(), text.chars());
+    let mut line = String::new();
+    let mut characters = text.chars();
     for character in characters.by_ref().take(VALUE_CHARS_MAX) {
         match character.is_control() {
             true => line.extend(character.escape_default()),

@@ -97,7 +97,8 @@ fn multicast(mac: Mac, from: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) ->
     let addresses = [from.octets(), group.octets()].concat();
     let sum = checksum(&[&addresses[..], &[0, length, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    let (version, hop_limit) = (0x60, 255);
+    let version = 0x60;
+    let hop_limit = 255;
     let ip_head = [version, 0, 0, 0, 0, length, ICMPV6, hop_limit];
     [&[0x33, 0x33][..], &group.octets()[12..], &mac, &TYPE_IPV6, &ip_head, &addresses, &message]
         .concat()

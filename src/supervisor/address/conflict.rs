@@ -23,7 +23,8 @@ pub(super) async fn other_owner(ip: IpAddr, interface: &Interface) -> io::Result
     let socket = listen(ip)?;
     Announcer::open()?.probe(ip, interface)?;
     sleep(RESPONSE_TIMEOUT).await;
-    let (own, mut packet) = (own_hardware_addresses(), [0; 64]);
+    let own = own_hardware_addresses();
+    let mut packet = [0; 64];
     // Each packet leaves room for a new one, so the loop needs a bound.
     for _ in 0..1_000 {
         let Ok((length, _)) = rustix::net::recv(&socket, &mut packet[..], RecvFlags::empty())

@@ -111,7 +111,8 @@ impl<'a> AddressTask<'a> {
             [first, rest @ ..] => format!("{first} with {} more", rest.len()),
         };
         let note = notes.map(|directory| directory.join(NOTE));
-        let (reporter, listing) = (runner.reporter, runner.listing.clone());
+        let reporter = runner.reporter;
+        let listing = runner.listing.clone();
         let (is_whole_service, held, refusal, status) = Default::default();
         Ok(Self {
             addresses,
@@ -151,7 +152,8 @@ impl<'a> AddressTask<'a> {
     }
 
     fn renew(&mut self) -> io::Result<()> {
-        let (label, interface) = (self.label.clone(), self.interface);
+        let label = self.label.clone();
+        let interface = self.interface;
         let Some(held) = &mut self.held else { return Ok(()) };
         let now = BootInstant::now();
         let Some(renewal) = Renewal::within(held.valid_until.since(now)) else {
@@ -304,7 +306,9 @@ impl Task for AddressTask<'_> {
     }
 
     fn start(&mut self, hold: &Hold) -> Result<(), Failure> {
-        let (mut assignments, mut changes, mut probes) = (Vec::new(), None, JoinSet::new());
+        let mut assignments = Vec::new();
+        let mut changes = None;
+        let mut probes = JoinSet::new();
         if !self.addresses.is_empty() {
             let interface = Interface::working(self.interface);
             let Interface { index, name, .. } =

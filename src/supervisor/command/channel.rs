@@ -153,7 +153,9 @@ impl GuardReceiver {
     /// Waits for the next messages, or for the end of `quorumctl`. This future may be dropped at
     /// any time.
     pub(crate) async fn next(&mut self) {
-        let (stream, buffer, input) = (&self.stream, &mut self.buffer, &mut self.input);
+        let stream = &self.stream;
+        let buffer = &mut self.buffer;
+        let input = &mut self.input;
         let got = stream.async_io(Interest::READABLE, || receive(stream, buffer, input)).await;
         self.is_closed |= !matches!(got, Ok(1..));
         self.apply_messages();

@@ -111,7 +111,8 @@ impl Guarded<'_> {
         mut channel: GuardReceiver,
     ) -> io::Result<u8> {
         'guarding: loop {
-            let (status, now) = (self.reap()?, BootInstant::now());
+            let status = self.reap()?;
+            let now = BootInstant::now();
             channel.report_to(&mut supervisor);
             if let Some(status) = status {
                 supervisor.handle(now, Event::WorkEnded(status));

@@ -107,7 +107,8 @@ impl Setup<'_> {
         let response = next.clone();
         let promise = Arc::new(Mutex::new(self.promise));
         let promised_until = Arc::new(Mutex::new(BootInstant::default()));
-        let (given, until) = (promise.clone(), promised_until.clone());
+        let given = promise.clone();
+        let until = promised_until.clone();
         let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
             _ if seen.target.ends_with("/keepalive") => match *given.lock().unwrap() {
                 Promise::Given(ttl, valid) => {

@@ -64,7 +64,8 @@ pub(crate) async fn run_command(
     if restart == Restart::OnFailure {
         candidate.make_service();
     }
-    let (name, reporter) = (&candidate.queue.name().clone(), &Reporter::start());
+    let name = &candidate.queue.name().clone();
+    let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
     let mut task = CommandTask { restart, ..CommandTask::new(&runner, own, name, command)? };
     runner.run_rounds(candidate, &mut task).await
@@ -176,7 +177,8 @@ impl Task for CommandTask<'_> {
         self.prepare(hold.lease())?;
         // An absolute path, because the command may change its directory.
         let socket = std::path::absolute(self.client.socket())?;
-        let (token, lease) = (hold.token().to_string(), hold.lease().to_string());
+        let token = hold.token().to_string();
+        let lease = hold.lease().to_string();
         let mut environment: Vec<(&str, &OsStr)> = vec![
             ("QUORUMD_LEASE", lease.as_ref()),
             ("QUORUMD_NAME", OsStr::from_bytes(hold.name())),

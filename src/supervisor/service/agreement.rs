@@ -38,7 +38,9 @@ pub(super) async fn report_file(
 
     // A pipe can be read only once. The thread keeps a hung disk from delaying renewals.
     if options.path.is_file() {
-        let (kind, running, listing) = (id.kind, options.clone(), listing.clone());
+        let kind = id.kind;
+        let running = options.clone();
+        let listing = listing.clone();
         std::thread::spawn(move || report_edits(kind, &running, file, &listing));
     }
 

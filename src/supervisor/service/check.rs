@@ -138,7 +138,8 @@ impl Check {
         let (sender, receiver) = watch::channel(Some("the check has not run yet".to_owned()));
         tokio::spawn(async move {
             let mut health = Health::new(self.options.failures, BootInstant::now());
-            let (mut due, mut sent_at) = (Instant::now(), None::<Instant>);
+            let mut due = Instant::now();
+            let mut sent_at = None::<Instant>;
             loop {
                 let next = tokio::select! {
                     biased;
@@ -163,7 +164,8 @@ impl Check {
     /// Runs the command when it is due, and sets the next time.
     async fn next(&self, health: &mut Health, due: &mut Instant) -> (Verdict, Result<(), String>) {
         sleep_until(*due).await;
-        let (started, result) = (Instant::now(), self.run().await);
+        let started = Instant::now();
+        let result = self.run().await;
         let verdict =
             if result.is_ok() { health.passed() } else { health.failed(BootInstant::now()) };
         let longest = if verdict == Verdict::Unknown { FIRST_INTERVAL_MAX } else { Duration::MAX };

@@ -182,7 +182,8 @@ fn list<T>(
     report: &mut Report,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Vec<T> {
-    let (path, most) = (section.path_of(key), limits::SERVICE_PARTS_MAX);
+    let path = section.path_of(key);
+    let most = limits::SERVICE_PARTS_MAX;
     section.take(key).and_then(|it| read_texts(&path, it, report, most, parse)).unwrap_or_default()
 }
 
@@ -205,8 +206,9 @@ fn check(node: &Node, units: &[String], report: &mut Report) -> Option<CheckOpti
         let found = section.duration(key, report, (least_ms, HOUR_MS));
         found.or(Span::from_secs(default_s)).as_duration()
     };
-    let (interval, timeout, grace) =
-        (time("interval", 100, 2), time("timeout", 100, 2), time("grace", 0, 30));
+    let interval = time("interval", 100, 2);
+    let timeout = time("timeout", 100, 2);
+    let grace = time("grace", 0, 30);
     let failures = section.number("failures", report, (1, 1_000)).or(3);
     let user = given(section.text("user", report, word));
     section.close(report);

@@ -32,7 +32,8 @@ impl Killer {
         if units.fence() != Fence::None {
             self.reset.get_or_insert_with(|| PendingReset::begin(&units.running_names()));
         }
-        let (services, points) = (units.with_processes(), units.mount_points());
+        let services = units.with_processes();
+        let points = units.mount_points();
         if !services.is_empty() && self.last.is_none_or(|at| at.elapsed() >= KILL_AGAIN_AFTER) {
             self.last = Some(Instant::now());
             tokio::spawn(systemctl::kill(services));

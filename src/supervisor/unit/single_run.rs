@@ -47,7 +47,8 @@ impl<'a> UnitRun<'a> {
         let notes = RuntimeDir::new(Some(directory.to_owned()));
         notes.write(units, hold)?;
         units.begin_lease(&notes);
-        let (lease, token) = (hold.lease(), hold.token());
+        let lease = hold.lease();
+        let token = hold.token();
         let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
         replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
         let activity = Box::pin(run_to_end(units, reporter));

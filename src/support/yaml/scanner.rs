@@ -47,7 +47,8 @@ impl<'a> Iterator for Scanner<'a> {
     fn next(&mut self) -> Option<Token<'a>> {
         self.skip_to_token();
         let first = self.peek()?;
-        let (offset, position) = (self.offset, (self.line + 1, self.column + 1));
+        let offset = self.offset;
+        let position = (self.line + 1, self.column + 1);
 
         if self.brackets == 0 {
             let still_open = self.indents.partition_point(|indent| *indent <= self.column);

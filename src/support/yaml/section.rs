@@ -91,13 +91,15 @@ impl<'a> Section<'a> {
         report: &mut Report,
         (least, most): (u64, u64),
     ) -> Setting<Span> {
-        let (least, most) = (Span::from_millis(least), Span::from_millis(most));
+        let least = Span::from_millis(least);
+        let most = Span::from_millis(most);
         self.text(key, report, |text| {
             let span = values::duration(text)?;
             if (least..=most).contains(&span) {
                 return Ok(span);
             }
-            let (least, most) = (values::duration_text(least), values::duration_text(most));
+            let least = values::duration_text(least);
+            let most = values::duration_text(most);
             Err(format!("between {least} and {most}"))
         })
     }
@@ -143,7 +145,8 @@ impl<'a> Section<'a> {
         (least, most): (u64, u64),
     ) -> Setting<u64> {
         let range = || {
-            let (least, most) = (values::size_text(least), values::size_text(most));
+            let least = values::size_text(least);
+            let most = values::size_text(most);
             format!("a size between {least} and {most}")
         };
         self.value(key, report, |value| {

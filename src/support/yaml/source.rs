@@ -45,7 +45,8 @@ impl Node {
 
     /// Returns the numbers and truth values of this tree.
     fn into_spelled(self) -> BTreeMap<NodeIndex, Value> {
-        let (mut spelled, mut ahead) = (BTreeMap::new(), vec![self]);
+        let mut spelled = BTreeMap::new();
+        let mut ahead = vec![self];
         while let Some(Self { at, value, .. }) = ahead.pop() {
             match value {
                 Value::Bool(_) | Value::Float(_) | Value::Integer(_) => {
@@ -112,7 +113,8 @@ fn read(
     stop_at: Option<NodeIndex>,
     spelled: &BTreeMap<NodeIndex, Value>,
 ) -> Result<Node, serde_yaml::Error> {
-    let (count, text_bytes) = (Cell::new(0), Cell::new(0));
+    let count = Cell::new(0);
+    let text_bytes = Cell::new(0);
     NodeSeed { count: &count, text_bytes: &text_bytes, stop_at, spelled }
         .deserialize(serde_yaml::Deserializer::from_str(text))
 }

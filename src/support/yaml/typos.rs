@@ -71,7 +71,8 @@ fn odd_character(line: &str) -> Slip {
 
 fn missing_space(line: &str) -> Slip {
     let at = line.find([':', '='])?;
-    let (key, rest) = (line[..at].trim(), &line[at + 1..]);
+    let key = line[..at].trim();
+    let rest = &line[at + 1..];
     let is_key = key.starts_with(|first: char| first.is_ascii_lowercase())
         && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let is_apart =

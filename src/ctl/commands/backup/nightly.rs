@@ -13,7 +13,8 @@ const DURATION_MAX: SignedDuration = SignedDuration::from_hours(1);
 
 pub(super) async fn report(client: &Client) {
     let variable = |name| std::env::var(name).unwrap_or_default();
-    let (result, status) = (variable("SERVICE_RESULT"), variable("EXIT_STATUS"));
+    let result = variable("SERVICE_RESULT");
+    let status = variable("EXIT_STATUS");
     let listing = Listing::default();
     match (&*result, &*status) {
         // Another host makes this backup.

@@ -47,7 +47,8 @@ impl Drop for Progress {
 }
 
 fn print(text: &Mutex<String>, ended: &mpsc::Receiver<()>) -> io::Result<()> {
-    let (begun, mut out) = (Instant::now(), io::stderr());
+    let begun = Instant::now();
+    let mut out = io::stderr();
     let (interval, before, after, last) = match out.is_terminal() {
         true => (TERMINAL_INTERVAL, CLEAR_LINE, "", CLEAR_LINE),
         false => (LOG_INTERVAL, "quorumctl: ", "\n", ""),

@@ -267,7 +267,8 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
 
 fn services(facts: &Facts) -> Vec<Finding> {
     let finding = |view: &ServiceView| {
-        let (problem, id) = (view.problem.as_ref()?, escaped(view.id().to_string().as_bytes()));
+        let problem = view.problem.as_ref()?;
+        let id = escaped(view.id().to_string().as_bytes());
         let why = match problem.code {
             ServiceProblemCode::Down => "this is an outage",
             ServiceProblemCode::AddressConflict => "clients may reach the wrong machine",

@@ -52,7 +52,8 @@ pub(crate) struct Calendar {
 impl Calendar {
     /// Returns the latest match that is not after `limit`.
     pub(super) fn latest(&self, limit: DateTime) -> Option<DateTime> {
-        let (first, last) = (*self.years.first()?, *self.years.last()?);
+        let first = *self.years.first()?;
+        let last = *self.years.last()?;
         let start = limit.date().min(Date::new(last, 12, 31).ok()?);
         successors(Some(start), |date| date.yesterday().ok())
             .take_while(|date| date.year() >= first)
@@ -234,7 +235,8 @@ impl Part {
             None => (item, None),
         };
         let (first, last) = range.split_once("..").unwrap_or((range, range));
-        let (first, last) = (self.value(first)?, self.value(last)?);
+        let first = self.value(first)?;
+        let last = self.value(last)?;
         let is_open = step.is_some() && !range.contains("..");
         let step = usize::try_from(step.unwrap_or(1)).ok()?;
         let values: Vec<i16> = match (self, is_open) {

@@ -22,7 +22,8 @@ pub(super) struct ListedRun<'a> {
 impl<'a> ListedRun<'a> {
     /// Shows that the job runs. `runs` includes this run.
     pub(super) fn begin(job: &'a Job<'a>, runs: Runs) -> Self {
-        let (listing, client) = (Listing::default(), &job.session.client);
+        let listing = Listing::default();
+        let client = &job.session.client;
         let name = String::from_utf8(job.key.name[JOB_KEY_PREFIX.len()..].to_vec()).ok();
         let publisher =
             name.map(|name| listing.publish(client, ServiceId { kind: ServiceKind::Job, name }));

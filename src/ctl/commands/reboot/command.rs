@@ -125,7 +125,8 @@ impl RebootCommand {
 
 impl Begin {
     async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, wait) = (&session.client, Wait::new(self.wait));
+        let client = &session.client;
+        let wait = Wait::new(self.wait);
         let had_slot = retry_unavailable(wait.left(), async || slots::held(client, None).await)
             .await?
             .is_some();
@@ -164,7 +165,8 @@ impl Begin {
 
 impl Finish {
     async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, wait) = (&session.client, Wait::new(self.wait));
+        let client = &session.client;
+        let wait = Wait::new(self.wait);
         let Some(slot) =
             retry_unavailable(wait.left(), async || slots::held(client, None).await).await?
         else {

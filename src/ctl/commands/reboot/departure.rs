@@ -158,7 +158,8 @@ impl Departure {
         let targets =
             view.standbys.iter().filter(|host| earlier.iter().all(|it| it.node != **host));
         let mut pauses = self.failed.get(&view.id()).map_or(PAUSES, |it| it.pauses.clone());
-        let (pause, mut reasons) = (pauses.pause(), Vec::new());
+        let pause = pauses.pause();
+        let mut reasons = Vec::new();
         let failed = |reason| FailedMove {
             reason,
             retry_at: Instant::now() + pause,
@@ -206,7 +207,8 @@ fn close_for_jobs(reboots: &mut Reboots, node: &str) {
 /// Queries logind, because `systemctl reboot` ignores the inhibitors for root before systemd 257,
 /// and fails because of them since then.
 async fn is_shutdown_inhibited() -> bool {
-    let (name, path) = ("org.freedesktop.login1", "/org/freedesktop/login1");
+    let name = "org.freedesktop.login1";
+    let path = "/org/freedesktop/login1";
     let question =
         ["busctl", "get-property", name, path, &format!("{name}.Manager"), "BlockInhibited"];
     Path::new("/run/systemd/system").exists()

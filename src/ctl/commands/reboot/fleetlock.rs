@@ -84,8 +84,8 @@ impl FleetLock {
             departure: Mutex::default(),
         });
         let serving = serve(listener, |stream| {
-            let (server, uid) =
-                (server.clone(), Caller::of_loopback(stream).ok().map(|caller| caller.uid));
+            let server = server.clone();
+            let uid = Caller::of_loopback(stream).ok().map(|caller| caller.uid);
             move |request| {
                 let server = server.clone();
                 async move { response(server.respond(uid, request).await) }

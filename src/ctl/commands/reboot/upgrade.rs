@@ -74,7 +74,8 @@ impl Upgrade {
 
     /// Waits for as long as other hosts upgrade, but only for `--wait` for anything else.
     async fn take_turn(&self, client: &Client) -> Result<(), Failure> {
-        let (mut since, mut printed) = (Instant::now(), None);
+        let mut since = Instant::now();
+        let mut printed = None;
         let ask = async || slots::ask(client, Some(UPGRADE), UPGRADE, self.wait * 2).await;
         while let Decision::Wait(obstacle) = retry_unavailable(self.wait, ask).await? {
             if let Obstacle::Taken(_) = obstacle {

@@ -48,7 +48,9 @@ fn key(client: &Client) -> JsonKey<'_> {
 
 impl Drain {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let (client, host, begun) = (&session.client, &self.host, Instant::now());
+        let client = &session.client;
+        let host = &self.host;
+        let begun = Instant::now();
         let all = read(client).await?.services;
         if !client.status().await?.members.iter().any(|member| member.name == *host) {
             let message = format!("{host:?} is not a member: `quorumctl members` lists them");
@@ -76,7 +78,8 @@ impl Drain {
             );
             return Err(Failure::new(CONDITION_FAILED, message));
         }
-        let (mut moved, mut printed) = (Vec::new(), String::new());
+        let mut moved = Vec::new();
+        let mut printed = String::new();
         note_services_on(host, &all, &mut moved);
         loop {
             let reason = match obstacle(client, host, &mut moved).await {
@@ -175,7 +178,8 @@ pub(crate) async fn running_job(client: &Client, host: &str) -> Result<Option<St
 /// Names the elections and locks that no drain can move, because their holders do not obey it.
 async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failure> {
     let is_here = |place: &Place| place.node.as_deref() == Some(host);
-    let (elections, locks) = (client.elections().await?.elections, client.locks().await?.locks);
+    let elections = client.elections().await?.elections;
+    let locks = client.locks().await?.locks;
     let led = elections.iter().filter(|it| it.leader.iter().any(is_here)).map(|it| &it.name);
     let held = locks.iter().filter(|it| it.holders.iter().any(is_here)).map(|it| &it.name);
     let names: Vec<String> = led.chain(held).map(|name| format!("\"{}\"", escaped(name))).collect();
@@ -195,7 +199,8 @@ fn shown(id: &ServiceId) -> String {
 
 impl Undrain {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let (client, host) = (&session.client, &self.host);
+        let client = &session.client;
+        let host = &self.host;
         let change =
             |drained: &mut Drained| drained.hosts.remove(host).inspect(|_| drained.split = None);
         if key(client).update(change).await?.is_none() {

@@ -122,7 +122,8 @@ impl Services {
 async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
     let all = read(&session.client).await?;
     let id = find(&all.services, name)?.id();
-    let (response, shown) = (session.client.remove_service(&id).await?, text(&id.to_string()));
+    let response = session.client.remove_service(&id).await?;
+    let shown = text(&id.to_string());
     if response.hosts.is_empty() {
         let message = format!(
             "all hosts of {shown} are running it or waiting for it: stop it on those hosts instead"

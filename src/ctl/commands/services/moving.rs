@@ -47,7 +47,8 @@ pub(crate) struct Move {
 
 impl Move {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let (client, mut signals) = (&session.client, Signals::listen()?);
+        let client = &session.client;
+        let mut signals = Signals::listen()?;
         let mut all = read(client).await?.services;
         all.retain(|view| view.kind.fails_over());
         let mut view = find(&all, &self.name)?.clone();
@@ -73,7 +74,8 @@ pub(crate) async fn move_to(
     wait: Duration,
     interrupted: impl Future<Output = Result<ServiceView, Failure>>,
 ) -> Result<ServiceView, Failure> {
-    let (ttl, info) = (Some(DurationText(TTL)), Some("quorumctl move".to_owned()));
+    let ttl = Some(DurationText(TTL));
+    let info = Some("quorumctl move".to_owned());
     let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
     let moved = async {
@@ -180,7 +182,8 @@ async fn until_arrived(
     to: &str,
 ) -> Result<ServiceView, String> {
     let on_target = |view: &ServiceView| view.candidates.iter().find(|it| it.host == to).cloned();
-    let (old_failure, mut seen_at) = (on_target(before).and_then(|it| it.failure), Instant::now());
+    let old_failure = on_target(before).and_then(|it| it.failure);
+    let mut seen_at = Instant::now();
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(all) = read(client).await else { continue };

@@ -131,7 +131,8 @@ fn summary(options: &ServiceOptions) -> String {
         }
     };
     let time = |duration: Duration| DurationText(duration).to_string();
-    let (ttl, priority) = (options.ttl.map_or("auto".to_owned(), time), options.priority);
+    let ttl = options.ttl.map_or("auto".to_owned(), time);
+    let priority = options.priority;
     let of = if options.units.is_empty() && !options.addresses.is_empty() { "of" } else { "on" };
     let mut line = format!("valid: {parts} {of} {host}; ttl {ttl}, priority {priority}");
     line.extend(options.preempts.then_some(", preempts"));

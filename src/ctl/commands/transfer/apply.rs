@@ -25,7 +25,8 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
         check_quota(changes, &metrics)
             .map_err(|error| Failure::new(FAILED, format!("nothing was changed: {error}")))?;
     }
-    let (mut revisions, mut done) = (Vec::new(), 0);
+    let mut revisions = Vec::new();
+    let mut done = 0;
     for batch in batches {
         let mut failure = match send(client, batch, |change| change.revision).await {
             Ok(Some(revision)) => {
@@ -55,7 +56,8 @@ async fn rehearse<'a>(
     client: &Client,
     changes: &'a [Change],
 ) -> Result<Vec<&'a [Change]>, Failure> {
-    let (mut accepted, mut pending) = (Vec::new(), batches(changes));
+    let mut accepted = Vec::new();
+    let mut pending = batches(changes);
     pending.reverse();
     while let Some(batch) = pending.pop() {
         match send(client, batch, |_| NEVER).await {

@@ -82,12 +82,14 @@ fn read_value(path: &Path) -> io::Result<Vec<u8>> {
 /// Returns the relative paths of all files. Refuses symbolic links, with which a commit could make
 /// an import publish any file of the host, or an export overwrite it.
 fn files(root: &Path) -> Result<Vec<PathBuf>, String> {
-    let (mut files, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    let mut files = Vec::new();
+    let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let path = root.join(&folder);
         for entry in fs::read_dir(&path).map_err(at(&path))? {
             let entry = entry.map_err(at(&path))?;
-            let (name, path) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let path = entry.path();
             match entry.file_type().map_err(at(&path))? {
                 _ if is_ignored(name.as_bytes()) => {}
                 kind if kind.is_dir() => folders.push(folder.join(name)),

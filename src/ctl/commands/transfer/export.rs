@@ -87,7 +87,8 @@ fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
 
 /// Reads the values as they are at one revision.
 async fn read(session: &Session, prefix: &Prefix) -> Result<Values, Failure> {
-    let (mut values, mut skipped) = (Values::new(), Vec::new());
+    let mut values = Values::new();
+    let mut skipped = Vec::new();
     for record in session.client.list_all(prefix.as_bytes()).await? {
         match Skip::of(&record) {
             Some(skip) => skipped.push((record.key, skip)),

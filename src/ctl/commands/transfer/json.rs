@@ -23,8 +23,10 @@ pub(super) fn trees(text: &str) -> Result<Vec<Tree>, String> {
 /// Returns the numbers of `text` in their order. The parser would turn `1.10` into 1.1.
 fn numbers(text: &str) -> VecDeque<&str> {
     let is_in_number = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-    let (bytes, mut numbers) = (text.as_bytes(), VecDeque::new());
-    let (mut at, mut is_in_string) = (0, false);
+    let bytes = text.as_bytes();
+    let mut numbers = VecDeque::new();
+    let mut at = 0;
+    let mut is_in_string = false;
     while let Some(byte) = bytes.get(at) {
         let mut length = 1;
         match byte {

@@ -129,7 +129,8 @@ fn difference(old: &[u8], new: &[u8]) -> Vec<String> {
     let (old, new): (Vec<String>, Vec<String>) = (lines(old), lines(new));
     let is_shared = |(old, new): &(&String, &String)| is_text && old == new;
     let start = old.iter().zip(&new).take_while(is_shared).count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(is_shared).count();
     let removed = old[..old.len() - end].iter().map(|line| format!("  - {line}"));
     removed.chain(new[..new.len() - end].iter().map(|line| format!("  + {line}"))).collect()

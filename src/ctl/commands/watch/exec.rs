@@ -110,7 +110,8 @@ pub async fn watch_and_run(
             return Ok(SUCCESS);
         }
         let reads = handler.wants_more();
-        let (runs, retry_at) = (handler.is_running, handler.retry_at);
+        let runs = handler.is_running;
+        let retry_at = handler.retry_at;
         tokio::select! {
             status = handler.guarded.ended(), if runs => {
                 if let Some(status) = handler.ended(status?)? {
@@ -298,7 +299,8 @@ impl<'a> Handler<'a> {
     fn ended(&mut self, status: u8) -> Result<Option<u8>, Failure> {
         self.is_running = false;
         let event = self.current.as_ref().expect("a running command handles an event");
-        let (revision, epoch) = (event.revision(), event.epoch());
+        let revision = event.revision();
+        let epoch = event.epoch();
         let failed = |next: &str| {
             format!("the command failed with status {status} for revision {revision}: {next}")
         };

@@ -22,7 +22,8 @@ impl Replica {
     /// Begins to count the time of all leases, because this node has applied the first entry of its
     /// own term.
     pub(crate) fn open_expiry(&mut self, now: Instant) {
-        let (term, last_led) = (self.raft.term(), self.raft.last_led());
+        let term = self.raft.term();
+        let last_led = self.raft.last_led();
         mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
         // This node has applied every grant, so the leases that it has only heard of have ended.
         self.leases.times.follow_unapplied(&[], now);
@@ -44,7 +45,8 @@ impl Replica {
     /// Times from `own_renewals` on stay, because this leader may have confirmed them.
     fn count_from_best_quorum(&mut self, own_renewals: Instant) {
         // A voter with the same configuration has allowed for the changes that led to it.
-        let (term, members) = (self.raft.term(), self.settled_members());
+        let term = self.raft.term();
+        let members = self.settled_members();
         let Some(expiry) = self.expiry.as_mut().filter(|_| members.is_some()) else { return };
         let votes = self.leases.votes.iter();
         let votes = votes.filter(|((of, _), vote)| (*of, vote.members) == (term, members));
@@ -122,7 +124,8 @@ impl Replica {
     }
 
     fn with_ages(&self, message: Message) -> PeerMessage {
-        let (members, ages) = (self.settled_members(), self.leases.times.ages(self.now));
+        let members = self.settled_members();
+        let ages = self.leases.times.ages(self.now);
         PeerMessage::WithAges { message, members, ages }
     }
 

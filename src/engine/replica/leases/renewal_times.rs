@@ -137,7 +137,8 @@ impl RenewalTimes {
         let new: Vec<&LeaseAge> = ages.iter().filter(is_new).collect();
         gone.into_iter().for_each(|id| self.end(id));
         for &LeaseAge { lease, generation, parent, .. } in new {
-            let (ttl, bind) = (limits::TTL_MAX, Bind::None);
+            let ttl = limits::TTL_MAX;
+            let bind = Bind::None;
             let timed = Timed { ttl, parent, bind, generation, is_applied: false, renewed: now };
             self.insert(lease, timed);
         }

@@ -53,7 +53,8 @@ fn with_addresses(current: &Membership, changes: Vec<AddressChange>) -> Option<M
         }
     }
 
-    let (voters, learners) = (current.voters().clone(), current.learners().clone());
+    let voters = current.voters().clone();
+    let learners = current.learners().clone();
     let next = Membership::new(voters, BTreeSet::new(), learners, members).ok()?;
     next.with_goal(current.goal().cloned()).ok()
 }

@@ -319,8 +319,10 @@ impl KnownPeers {
         }
         self.claimed_logs.insert(claim.node, (last_term, last_index));
         self.claimed_index = self.claimed_index.max(membership);
-        let (last_term, last_index) = (Term(0), Index(0));
-        let (node, boot) = (claim.node, claim.boot);
+        let last_term = Term(0);
+        let last_index = Index(0);
+        let node = claim.node;
+        let boot = claim.boot;
         self.raise_mark(PeerMark { node, boot, term, last_term, last_index });
     }
 
@@ -340,10 +342,8 @@ impl KnownPeers {
             self.marks_changed = true;
         }
         mark.boot = mark.boot.max(new.boot);
-        let (before, after) = (
-            (mark.term, mark.last_term, mark.last_index),
-            (new.term, new.last_term, new.last_index),
-        );
+        let before = (mark.term, mark.last_term, mark.last_index);
+        let after = (new.term, new.last_term, new.last_index);
         // Also true in a later term with an older last entry: nothing was acknowledged in that term
         // yet.
         if after > before {

@@ -139,7 +139,8 @@ impl Replica {
     /// all members. The core alone cannot tell it: after a restart or a snapshot it knows only that
     /// the configuration is not newer than the start of the log.
     pub fn members_index(&self) -> Index {
-        let (in_log, view) = (self.raft.membership_index(), self.view());
+        let in_log = self.raft.membership_index();
+        let view = self.view();
         let is_applied = in_log <= view.machine.applied_index();
         mutant!(MembersIndexFromCut, return in_log);
         view.machine.members_index().filter(|_| is_applied).unwrap_or(in_log)
@@ -392,7 +393,8 @@ impl Replica {
     /// if another node leads.
     pub(super) fn change_report(&self, now: Instant) -> ChangeReport {
         let membership = self.raft.membership();
-        let (index, last_index) = (self.members_index(), self.raft.last_index());
+        let index = self.members_index();
+        let last_index = self.raft.last_index();
         let mut report = ChangeReport { index, last_index, ..ChangeReport::default() };
         let Some(goal) = membership.goal().filter(|_| self.leadership.leads) else {
             return report;

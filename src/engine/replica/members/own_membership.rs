@@ -67,7 +67,8 @@ impl Replica {
     pub fn contacts(&self) -> BTreeMap<NodeId, Member> {
         let memberships = [self.raft.membership(), self.raft.committed_membership().1];
         let has_vote = |node| memberships.iter().any(|members| members.is_voter(node));
-        let (votes, known_peers) = (has_vote(self.node), self.known_peers());
+        let votes = has_vote(self.node);
+        let known_peers = self.known_peers();
         self.raft.contacts_among(|node| (votes || has_vote(node)) && known_peers.knows(node))
     }
 

@@ -86,7 +86,8 @@ impl Replica {
         let readable = self.known_peers().format_of_all(self.raft.membership());
         if readable > last && self.all_members_respond() {
             self.format.proposed = readable;
-            let (term, format) = (self.raft.term(), readable);
+            let term = self.raft.term();
+            let format = readable;
             self.requests.submit_own(Operation::RaiseFormat { term, format }, now);
         }
     }

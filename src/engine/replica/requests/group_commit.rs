@@ -21,7 +21,8 @@ pub(crate) struct Group {
 impl Replica {
     /// Returns until when the accepted requests wait for others, or `None` if none of them waits.
     pub(crate) fn group_deadline(&self) -> Option<Instant> {
-        let (last, accepted) = (self.admission.last_group()?, self.admission.accepted().len());
+        let last = self.admission.last_group()?;
+        let accepted = self.admission.accepted().len();
         let is_busy = last.entries >= self.options.busy_group_entries;
         let is_complete = accepted >= last.entries && self.raft.commit() == self.raft.last_index();
         let deadline = last.at + WAIT_MAX;

@@ -97,7 +97,8 @@ impl Replica {
     fn discard_outdated_snapshot(&mut self) {
         mutant!(OutdatedSnapshotInstalled, return);
         let Some(offer) = self.receiver.complete() else { return };
-        let (id, start) = (offer.id, &offer.start);
+        let id = offer.id;
+        let start = &offer.start;
         let is_held = self.raft.term_at(start.index) == Some(start.term);
         if !is_held && start.index > self.raft.commit() {
             return;
@@ -185,7 +186,9 @@ impl Replica {
     fn offer(&self, id: u64, meta: &Meta, rows: u64) -> Option<SnapshotOffer> {
         let start = self.raft.log_start(meta.applied_index)?;
         assert_eq!(start.term, meta.applied_term, "entry {} has two terms", start.index);
-        let (term, digest, epoch) = (self.raft.term(), meta.digest, meta.epoch);
+        let term = self.raft.term();
+        let digest = meta.digest;
+        let epoch = meta.epoch;
         Some(SnapshotOffer { term, id, start, digest, epoch, rows, is_needed: false })
     }
 
@@ -219,7 +222,8 @@ impl Replica {
     /// Replaces the view by the installed state, and everything that was derived from the previous
     /// one. `start` is where the log now begins.
     fn install(&mut self, now: Instant, machine: StateMachine, start: LogStart) {
-        let (index, term) = (start.index, start.term);
+        let index = start.index;
+        let term = start.term;
         let membership = start.membership.clone();
         if !self.raft.install(now, start) {
             // Nothing was appended since the snapshot was complete, so only a faulty leader can
@@ -265,7 +269,9 @@ impl Replica {
         let View { machine, promises, .. } = &mut *view;
         let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
         let own = (self.node, self.boot);
-        let (mut host, mut orphans, mut adopted) = (None, Vec::new(), Vec::new());
+        let mut host = None;
+        let mut orphans = Vec::new();
+        let mut adopted = Vec::new();
         for lease in machine.leases() {
             let is_own = (lease.node, lease.boot) == own;
             if lease.bind == Bind::Node && is_own {
@@ -306,7 +312,8 @@ impl Replica {
     /// effects are in the state. Their outcomes are known only for requests with an idempotency
     /// key. This node had applied the log up to `applied` before the snapshot.
     fn complete_skipped_requests(&mut self, applied: Index) {
-        let (node, boot) = (self.node, self.boot);
+        let node = self.node;
+        let boot = self.boot;
         let responses: Vec<_> = {
             let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
             // A skipped entry may have removed this node. Then the state no longer knows which of

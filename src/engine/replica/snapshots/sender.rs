@@ -321,7 +321,8 @@ impl Sender {
         }
         if !out.reading && !out.read_all && out.window.len() < limits::SNAPSHOT_CHUNKS_IN_FLIGHT {
             out.reading = true;
-            let (number, after) = (out.read, out.after.clone());
+            let number = out.read;
+            let after = out.after.clone();
             steps.push(Step::Job(SnapshotJob::Read { id: out.id, number, after }));
         }
         steps

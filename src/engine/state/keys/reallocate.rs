@@ -17,7 +17,8 @@ impl StateMachine {
     pub(crate) fn reallocate(&mut self, after: Option<&Bytes>, bytes_max: u64) -> Option<Bytes> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         // All copies are made before anything is freed, so that they fill the same pages.
-        let (mut copies, mut bytes) = (Vec::new(), 0);
+        let mut copies = Vec::new();
+        let mut bytes = 0;
         for (key, history) in self.keys.map.range::<Bytes, _>((start, Bound::Unbounded)) {
             let Version { revision, ref content, author, hash } = history.newest;
             let content = content.as_ref().map(|it| Content { value: copy(&it.value), ..*it });

@@ -103,7 +103,8 @@ impl StateMachine {
             }
             Step::Operation(_) => None,
             Step::Txn(chosen) => {
-                let (succeeded, results) = (chosen.succeeded, self.read_all(chosen));
+                let succeeded = chosen.succeeded;
+                let results = self.read_all(chosen);
                 Some(TxnResult::Txn { succeeded, results })
             }
         };
@@ -262,7 +263,8 @@ impl<'a> Writes<'a> {
     /// with a put and a delete that covers the key. Two deletes may overlap, because the second one
     /// finds nothing.
     fn of(txn: &'a Txn) -> Result<Self, Refusal> {
-        let (mut then, or_else) = (Self::of_list(&txn.then)?, Self::of_list(&txn.or_else)?);
+        let mut then = Self::of_list(&txn.then)?;
+        let or_else = Self::of_list(&txn.or_else)?;
         then.puts.extend(or_else.puts);
         then.deletes.extend(or_else.deletes);
         Ok(then)

@@ -52,7 +52,8 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
 
 /// Returns the raised alarms, and that of this node if it is full.
 pub(super) fn all(call: &Call) -> impl Iterator<Item = AlarmMember> {
-    let (status, raised) = (call.context.node.status(), raised(call));
+    let status = call.context.node.status();
+    let raised = raised(call);
     let is_full = status.replica.disk_full || status.live_bytes >= status.store_bytes_max;
     let own = AlarmMember { memberID: status.replica.node.get(), alarm: NO_SPACE };
     (is_full && !raised.contains(&own)).then_some(own).into_iter().chain(raised)
@@ -77,7 +78,8 @@ fn raised_on(node: &Node) -> Vec<AlarmMember> {
             alarm: alarm.parse().ok()?,
         })
     };
-    let (view, keys) = (node.view(), Selection::Prefix(PREFIX.into()));
+    let view = node.view();
+    let keys = Selection::Prefix(PREFIX.into());
     let records = view.machine.records(&keys, None, view.machine.revision());
     records.into_iter().flatten().filter_map(|record| parse(&record.key)).collect()
 }

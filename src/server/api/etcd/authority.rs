@@ -116,7 +116,8 @@ enum Text {
 
 impl Field {
     fn after(self, byte: &mut u8) -> Self {
-        let (continues, low) = (*byte >= 0x80, *byte & 0x7f);
+        let continues = *byte >= 0x80;
+        let low = *byte & 0x7f;
         match self {
             Self::Start => Self::beginning_with(*byte),
             Self::Index(_) if continues => self,

@@ -78,10 +78,13 @@ fn tree<M: Message>(
     count: usize,
     entry: impl Fn(usize) -> (Vec<u8>, M) + Send,
 ) -> (u64, u64, impl Iterator<Item = Bytes> + Send) {
-    let (mut leaves, mut level, mut next_page) = (Vec::new(), Items::new(), first_page);
+    let mut leaves = Vec::new();
+    let mut level = Items::new();
+    let mut next_page = first_page;
     let mut end = 0;
     while end < count || leaves.is_empty() {
-        let (start, mut bytes) = (end, HEADER_BYTES);
+        let start = end;
+        let mut bytes = HEADER_BYTES;
         while end < count && bytes < LEAF_BYTES {
             let (key, value) = entry(end);
             bytes += ELEMENT_BYTES + key.len() + value.encoded_len();
@@ -126,10 +129,12 @@ fn revision_key(revision: Revision, number: usize) -> Vec<u8> {
 }
 
 fn node(id: u64, kind: u16, items: &[(Vec<u8>, Item)]) -> Bytes {
-    let (mut table, mut data) = (Vec::new(), Vec::new());
+    let mut table = Vec::new();
+    let mut data = Vec::new();
     for (key, item) in items {
         let distance = items.len() * ELEMENT_BYTES - table.len() + data.len();
-        let (distance, key_bytes) = (distance as u32, key.len() as u32);
+        let distance = distance as u32;
+        let key_bytes = key.len() as u32;
         data.put_slice(key);
         let element = match item {
             Item::Value(value) => {
@@ -149,7 +154,10 @@ fn node(id: u64, kind: u16, items: &[(Vec<u8>, Item)]) -> Bytes {
 }
 
 fn meta(id: u64, pages: u64) -> Bytes {
-    let (version, flags, sequence, transaction) = (2, 0, 0, id);
+    let version = 2;
+    let flags = 0;
+    let sequence = 0;
+    let transaction = id;
     let mut content =
         [BOLT_MAGIC, version, BOLT_PAGE_BYTES as u32, flags].map(u32::to_le_bytes).concat();
     content.extend(

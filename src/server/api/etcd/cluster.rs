@@ -104,7 +104,8 @@ pub(super) async fn update(
 ) -> Result<MembersResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
     call.barrier(Consistency::Linearizable).await?;
-    let (status, node) = (call.context.node.status(), NodeId(request.ID));
+    let status = call.context.node.status();
+    let node = NodeId(request.ID);
     let address = free_address(&status, &request.peerURLs, Some(node))?;
     let name = status.replica.membership.members().get(&node).ok_or(MEMBER_NOT_FOUND)?.name.clone();
     // `identify_node` takes any address for this node.

@@ -54,7 +54,8 @@ impl<Q: Message + Default + 'static> Decoder for CountingDecoder<Q> {
         let message = source.copy_to_bytes(source.remaining());
 
         // prost would decode a field that is longer than its parent before it notices the error.
-        let (shape, mut fields) = (Shape::of::<Q>(), 0);
+        let shape = Shape::of::<Q>();
+        let mut fields = 0;
         if shape.count_fields(&message, &mut fields).is_none() {
             return Err(Status::internal("failed to decode Protobuf message"));
         }

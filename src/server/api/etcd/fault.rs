@@ -110,7 +110,8 @@ impl Fault {
 
     /// Returns the response of the JSON gateway.
     pub(super) fn into_json(self) -> Response<Body> {
-        let (code, message) = (self.code as i32, json!(self.text));
+        let code = self.code as i32;
+        let message = json!(self.text);
         let text = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
         json_response(http_status(self.code), text.into())
     }

@@ -43,7 +43,8 @@ fn probe_members(context: &Context) -> Silent {
     members.truncate(limits::MEMBERS_ASKED_AT_ONCE_MAX);
     let (sender, silent): (_, Silent) = watch::channel(members.iter().map(|it| it.node).collect());
     for member in members {
-        let (enrolment, sender) = (context.services.enrolment.clone(), sender.clone());
+        let enrolment = context.services.enrolment.clone();
+        let sender = sender.clone();
         tokio::spawn(timeout(RESPONSE_TIME, async move {
             // A refusal is a sign of life too.
             let _ = enrolment.member_status(&member.name, &member.address).await;

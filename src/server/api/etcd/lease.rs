@@ -113,7 +113,8 @@ pub(super) async fn keep_alive(
     responses: ResponseSender<LeaseKeepAliveResponse>,
 ) -> Result<(), Fault> {
     let permit = call.permit(vec![RequiredRight::Lease])?;
-    let (must_end, leader_lost) = (call.context.must_end(&permit), call.leader_lost());
+    let must_end = call.context.must_end(&permit);
+    let leader_lost = call.leader_lost();
     tokio::pin!(must_end, leader_lost);
     let mut renewals = JoinSet::new();
     // The number of requests for each lease that is being renewed.

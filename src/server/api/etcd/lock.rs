@@ -110,7 +110,8 @@ pub(super) async fn campaign(
 ) -> Result<CampaignResponse, Fault> {
     let CampaignRequest { name, lease, value } = request;
     let held = acquire(&call, QueueKind::Election, name.clone(), lease, value.clone()).await?;
-    let (rev, lease) = (signed(held.token.get()), held.lease.get().cast_signed());
+    let rev = signed(held.token.get());
+    let lease = held.lease.get().cast_signed();
     let leader = LeaderKey { name, key: held.key, rev, lease };
     // The lease may have had this queue entry before, with another value.
     let place = call.context.node.view().machine.get(&leader.key, None)?;

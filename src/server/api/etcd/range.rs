@@ -179,7 +179,8 @@ impl<'a> Found<'a> {
         if self.request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
-        let (more, count) = (self.more || is_cut, signed(self.count));
+        let more = self.more || is_cut;
+        let count = signed(self.count);
         Ok(RangeResponse { header: Some(header), kvs, more, count })
     }
 }

@@ -159,14 +159,16 @@ pub(crate) async fn serve_connection<S>(
 /// Refuses a user who may do nothing at all. Such a connection still counts as unused, so that it
 /// is closed in favour of others when connections run short.
 async fn admit(call: &Call) -> Result<(), Fault> {
-    let (rules, subject) = (call.context.services.host.access(), call.client.subject.clone());
+    let rules = call.context.services.host.access();
+    let subject = call.client.subject.clone();
     // The database of users may be slow.
     let known = tokio::task::spawn_blocking(move || rules.has_rule_for(&subject));
     if known.await.unwrap_or(false) {
         call.client.activity.enter(Phase::Request);
         return Ok(());
     }
-    let (uid, what) = (call.client.caller.uid, "use the port for etcd");
+    let uid = call.client.caller.uid;
+    let what = "use the port for etcd";
     call.context.services.host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
     // `etcdctl endpoint health` takes the usual refusal as a sign of a quorum.
     Err(if call.has_leader() { PERMISSION_DENIED } else { NO_LEADER })
@@ -211,7 +213,8 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
         };
         return refuse(&call, request, fault);
     };
-    let (metrics, start) = (Arc::clone(&call.context.metrics), Instant::now());
+    let metrics = Arc::clone(&call.context.metrics);
+    let start = Instant::now();
     let response = match call.check_leader().await {
         Ok(()) => (method.run)(call, request).await,
         Err(fault) => refuse(&call, request, fault),

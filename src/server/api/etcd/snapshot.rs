@@ -40,7 +40,8 @@ pub(super) async fn snapshot(
     // Nothing else would end a stalled download, which keeps its room.
     let _unread = UnreadResponse::on(call.client.activity.clone());
     let send_all = async {
-        let (mut digest, mut length) = (Digest::new(&SHA256), 0);
+        let mut digest = Digest::new(&SHA256);
+        let mut length = 0;
         let send = async |blob: Bytes| {
             let header = Some(header_of_answer.clone());
             // The size is not known before the end. Clients only show it.

@@ -109,7 +109,8 @@ async fn reserve_records(call: &Call, request: &TxnRequest) -> Result<(), Fault>
 
 fn check_size(call: &Call, request: &TxnRequest) -> Result<(), Fault> {
     let max = call.context.options.txn_operations_max;
-    let (then, or_else) = (count(&request.success), count(&request.failure));
+    let then = count(&request.success);
+    let or_else = count(&request.failure);
     let keeps = any(request, keeps_something);
     // To keep something, the whole transaction is nested in another one.
     let size = if keeps { 1 + request.compare.len() + then + or_else } else { then.max(or_else) };
@@ -222,7 +223,8 @@ impl Translation<'_> {
             list => list.map(|list| (list, None)),
         };
         let compares = read_compares(request)?;
-        let (then, or_else) = (read(&request.success)?, read(&request.failure)?);
+        let then = read(&request.success)?;
+        let or_else = read(&request.failure)?;
         Ok((Txn { compares, then: then.0, or_else: or_else.0 }, [then.1, or_else.1]))
     }
 
@@ -241,7 +243,8 @@ impl Translation<'_> {
             } else if let Some(delete) = &operation.request_delete_range {
                 list.push(TxnOperation::Delete(read_delete(self.call, delete)?));
             } else if let Some(txn) = &operation.request_txn {
-                let (then, or_else) = (self.list(&txn.success)?, self.list(&txn.failure)?);
+                let then = self.list(&txn.success)?;
+                let or_else = self.list(&txn.failure)?;
                 list.push(TxnOperation::Txn(Txn { compares: read_compares(txn)?, then, or_else }));
             }
         }

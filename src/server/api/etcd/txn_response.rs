@@ -110,7 +110,8 @@ impl Replay<'_> {
         results: Vec<TxnResult>,
     ) -> Pin<Box<dyn Future<Output = Result<TxnResponse, Fault>> + Send + 'a>> {
         Box::pin(async move {
-            let (mut results, mut responses) = (results.into_iter(), Vec::new());
+            let mut results = results.into_iter();
+            let mut responses = Vec::new();
             for operation in if succeeded { &request.success } else { &request.failure } {
                 let result = match &operation.request_range {
                     Some(range) if !self.reads.is_in_entry(range) => None,
@@ -130,7 +131,8 @@ impl Replay<'_> {
         if matches!(result, Some(TxnResult::Put { .. } | TxnResult::Deleted(1..))) {
             self.seen = self.revision;
         }
-        let (mut response, header) = (ResponseOp::default(), Some(inner_header(self.seen)));
+        let mut response = ResponseOp::default();
+        let header = Some(inner_header(self.seen));
         match (operation, result) {
             (RequestOp { request_range: Some(range), .. }, result) => {
                 response.response_range = Some(self.range(range, result).await?);
@@ -142,7 +144,8 @@ impl Replay<'_> {
                 response.response_put = Some(PutResponse { header, prev_kv });
             }
             (RequestOp { request_delete_range: Some(it), .. }, Some(TxnResult::Deleted(count))) => {
-                let (keys, deleted) = (selection(&it.key, &it.range_end)?, signed(count));
+                let keys = selection(&it.key, &it.range_end)?;
+                let deleted = signed(count);
                 let prev_kvs = if it.prev_kv { self.previous(&keys)? } else { Vec::new() };
                 self.written.push(keys);
                 response.response_delete_range =

@@ -39,7 +39,8 @@ async fn send_in_fragments(
         while rest.fragment
             && let Some(end) = end_of_fragment(&rest.events)
         {
-            let (header, watch_id) = (rest.header.clone(), rest.watch_id);
+            let header = rest.header.clone();
+            let watch_id = rest.watch_id;
             let events = rest.events.drain(..end).collect();
             let part =
                 WatchResponse { header, watch_id, events, fragment: true, ..Default::default() };
@@ -72,7 +73,8 @@ async fn serve(
         running: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let (outdated, stopped) = (call.outdated(), call.context.stopped());
+    let outdated = call.outdated();
+    let stopped = call.context.stopped();
     tokio::pin!(outdated, stopped);
     let mut has_requests = true;
     while has_requests || !watchers.running.is_empty() {

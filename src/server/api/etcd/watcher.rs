@@ -96,7 +96,8 @@ impl Watch {
 
     /// Sends events until the watcher ends, and then the reason.
     pub(super) async fn run(mut self, mut halts: mpsc::Receiver<Halt>) {
-        let (call, permit) = (self.call.clone(), self.permit.clone());
+        let call = self.call.clone();
+        let permit = self.permit.clone();
         // It outlives the last message, which must precede a claim that nothing is missing.
         let mut halt = None;
         let last = tokio::select! {
@@ -198,7 +199,8 @@ impl Watch {
     }
 
     fn response(&self, events: Vec<Event>, revision: Revision) -> WatchResponse {
-        let (header, watch_id) = (Some(self.call.header(revision)), self.request.watch_id);
+        let header = Some(self.call.header(revision));
+        let watch_id = self.request.watch_id;
         // `watch.rs` takes this as the permission to divide the response.
         let fragment = self.request.fragment;
         WatchResponse { header, watch_id, events, fragment, ..WatchResponse::default() }
@@ -251,7 +253,8 @@ impl Watch {
 }
 
 fn canceled(call: &Call, watch_id: i64, fault: Fault) -> WatchResponse {
-    let (header, cancel_reason) = (Some(call.current()), fault.text.into_owned());
+    let header = Some(call.current());
+    let cancel_reason = fault.text.into_owned();
     WatchResponse { header, watch_id, canceled: true, cancel_reason, ..WatchResponse::default() }
 }
 

@@ -35,8 +35,10 @@ fn first_excess(text: &[u8]) -> Option<usize> {
         return None;
     }
 
-    let (mut containers, mut items) = (0, 0);
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut containers = 0;
+    let mut items = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     text.iter().position(|byte| {
         match byte {
             _ if is_escaped => is_escaped = false,

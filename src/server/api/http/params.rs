@@ -180,8 +180,8 @@ fn decode(text: &str, plus: PlusMeaning) -> Option<Cow<'_, [u8]>> {
 
 /// Parses `If-Match` and `If-None-Match` of a write.
 pub fn condition(headers: &HeaderMap) -> Result<Condition, ApiError> {
-    let (matches, none) =
-        (single_header(headers, IF_MATCH)?, single_header(headers, IF_NONE_MATCH)?);
+    let matches = single_header(headers, IF_MATCH)?;
+    let none = single_header(headers, IF_NONE_MATCH)?;
     match (matches, none) {
         (None, None) => Ok(Condition::None),
         (Some(tag), None) => match revision_of(tag.trim()) {
@@ -249,7 +249,8 @@ fn revision_of(tag: &str) -> Option<Revision> {
 /// Returns a header that may occur only once.
 fn single_header(headers: &HeaderMap, name: http::HeaderName) -> Result<Option<&str>, ApiError> {
     let mut values = headers.get_all(&name).iter();
-    let (first, second) = (values.next(), values.next());
+    let first = values.next();
+    let second = values.next();
     match (first.map(|value| value.to_str()), second) {
         (None, _) => Ok(None),
         (Some(Ok(text)), None) => Ok(Some(text)),

@@ -48,7 +48,8 @@ pub(crate) async fn attend(context: Arc<Context>) -> Infallible {
         {
             if marked_at.is_none_or(|at| at.elapsed() >= MARK_EVERY) {
                 marked_at = Some(Instant::now());
-                let (key, value) = (key.clone(), reason.to_string().into());
+                let key = key.clone();
+                let value = reason.to_string().into();
                 let mark = Operation::Put { key, value, lease: None, condition: Condition::None };
                 let _ = node.submit(mark, None, SEND_FOR).await;
             }

@@ -96,7 +96,8 @@ impl Entry {
     }
 
     fn read(id: ServiceId, reports: Vec<HostReport>, view: &View, status: &NodeStatus) -> Self {
-        let (mut entry, machine) = (Self::new(id, reports), &view.machine);
+        let mut entry = Self::new(id, reports);
+        let machine = &view.machine;
         let followed = entry.reports.iter().filter_map(|it| it.report.follows.as_deref());
         // A service file is paused by its name, and followed by that of its election.
         let followed = followed.flat_map(|it| [it, it.trim_start_matches("service/")]);

@@ -63,7 +63,8 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 
 /// `DELETE /v1/services/{kind}/{name}`
 pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult {
-    let (id, params) = (id_of(&request)?, request.params(&[])?);
+    let id = id_of(&request)?;
+    let params = request.params(&[])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let mut hosts = Vec::new();
     for entry in facts::collect(&context.node).1.into_iter().filter(|entry| entry.id == id) {
@@ -196,7 +197,8 @@ fn permitted_report(
     context: &Context,
     request: &ApiRequest,
 ) -> Result<(ServiceId, Span), ApiError> {
-    let (id, timeout) = (id_of(request)?, request.params(&[])?.timeout()?);
+    let id = id_of(request)?;
+    let timeout = request.params(&[])?.timeout()?;
     let rights = match queue_of(&id) {
         Some(queue) => vec![use_queue(&queue)],
         None if id.kind != ServiceKind::Files => vec![RequiredRight::Admin],

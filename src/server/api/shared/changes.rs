@@ -31,7 +31,8 @@ pub struct Ending {
 impl Changes {
     /// Follows a lease.
     pub fn of_lease(context: &Arc<Context>, lease: LeaseId, permit: &AccessPermit) -> Self {
-        let (shared, permit) = (context.clone(), permit.clone());
+        let shared = context.clone();
+        let permit = permit.clone();
         let must_end = async move {
             shared.must_end(&permit).await;
             let (failure, reason) = shared.ending(&permit);

@@ -190,7 +190,8 @@ impl Context {
     /// this user has too many.
     pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
         let mut streams = self.streams();
-        let (own, all) = (streams.get(&uid).copied().unwrap_or(0), streams.values().sum::<usize>());
+        let own = streams.get(&uid).copied().unwrap_or(0);
+        let all = streams.values().sum::<usize>();
         let [own_max, all_max] = [self.options.connections_per_uid_max, self.options.streams_max()]
             .map(|max| self.priority.limit(max, limits::CONNECTIONS_RESERVE));
         if all >= all_max || own >= own_max {

@@ -34,7 +34,8 @@ pub async fn names(
     kind: QueueKind,
 ) -> Result<(Vec<QueueName>, bool), ApiError> {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
-    let (limit, after) = (limit(&params)?, params.bytes("start_after"));
+    let limit = limit(&params)?;
+    let after = params.bytes("start_after");
     context.permit(&request.subject, vec![read_queues(kind)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let view = context.node.view();
@@ -62,7 +63,8 @@ pub async fn remove_place(
 ) -> Result<(Token, Revision), ApiError> {
     let queue = request.queue(kind)?;
     let params = request.params(&[parameter])?;
-    let (token, timeout) = (token(&params, parameter)?, params.timeout()?);
+    let token = token(&params, parameter)?;
+    let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
     context.permit(&request.subject, vec![use_queue(&queue)])?;
     let requester =
@@ -100,7 +102,8 @@ pub async fn release_entries(
     let mut releases = JoinSet::new();
     for (queue, token) in entries {
         let release = Operation::Release { queue, token, by: Some(requester.subject.uid()) };
-        let (node, timeout) = (context.node.clone(), requester.timeout);
+        let node = context.node.clone();
+        let timeout = requester.timeout;
         releases.spawn(async move { node.submit(release, None, timeout).await });
     }
     Ok(!releases.join_all().await.is_empty())

@@ -32,7 +32,8 @@ impl Context {
         requester: &Requester<'_>,
         operation: &Operation,
     ) -> Result<Option<Claim>, ApiError> {
-        let (node, uid) = (self.node.status().replica.node, requester.subject.uid());
+        let node = self.node.status().replica.node;
+        let uid = requester.subject.uid();
         let deadline = Instant::now() + requester.timeout.as_duration();
         let mut is_newest = false;
         loop {

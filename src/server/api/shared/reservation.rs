@@ -67,7 +67,8 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
         RequiredRight::Write(_) => return false,
     };
     let status = context.node.status();
-    let (node, term) = (status.replica.node, status.replica.term);
+    let node = status.replica.node;
+    let term = status.replica.term;
     let votes = status.replica.members.iter().any(|member| member.node == node && member.voter);
     let origin = Origin { node, name: Some(&status.name), votes, leads: false, term };
     let view = context.node.view();

@@ -23,7 +23,8 @@ pub(crate) async fn check_not_split(context: &Context) -> Result<(), ApiError> {
 pub(crate) async fn end_split_block(node: &Node, timeout: Span) {
     if split_block(node).is_some() {
         let value = serde_json::to_vec(&Drained::default()).unwrap_or_default().into();
-        let (key, condition) = (DRAINED_KEY.into(), Condition::None);
+        let key = DRAINED_KEY.into();
+        let condition = Condition::None;
         // If this fails, the status still names the command that ends the block.
         let _ =
             node.submit(Operation::Put { key, value, lease: None, condition }, None, timeout).await;

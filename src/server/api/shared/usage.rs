@@ -18,7 +18,8 @@ pub fn of_connections(connections: &[Arrival], options: &Options) -> Usage {
         Consumer { uid, process: process.filter(|(_, count)| count * 2 > used), used }
     });
 
-    let (used, max) = (connections.len() as u64, options.connections_max as u64);
+    let used = connections.len() as u64;
+    let max = options.connections_max as u64;
     closer_limit(Usage { limit: "connections", used, max, scope: None, largest }, options)
 }
 
