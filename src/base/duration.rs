@@ -49,6 +49,7 @@ fn micros(text: &str) -> Option<u128> {
             "" => SECOND,
             _ => UNITS.iter().find(|(names, _)| names.contains(&name))?.1,
         });
+
         has_unit |= !name.is_empty();
         let append = |number: u128, digit| number.saturating_mul(10).saturating_add(digit);
         sum = sum.saturating_add(digits(whole).fold(0, append).saturating_mul(unit));
@@ -56,8 +57,10 @@ fn micros(text: &str) -> Option<u128> {
             unit /= 10;
             sum = sum.saturating_add(digit * unit);
         }
+
         rest = after_unit.trim_start_matches(BLANKS);
     }
+
     has_unit.then_some(sum)
 }
 

@@ -102,6 +102,9 @@ impl Raft {
         if let Some(transfer) = &leader.transfer {
             return Err(ChangeError::Transferring { to: transfer.to });
         }
+
+        // Until this leader commits an entry of its term, an uncommitted configuration of an
+        // earlier leader may still win, and its quorums need not overlap with the new ones.
         let has_committed_in_term = self.commit >= leader.term_start;
         mutant!(ChangeBeforeOwnCommit, let has_committed_in_term = true);
         if !has_committed_in_term {
@@ -113,6 +116,7 @@ impl Raft {
         if !is_committed || self.membership().is_joint() {
             return Err(ChangeError::UnderWay { index });
         }
+
         if target.is_joint() {
             return Err(ChangeError::Joint);
         }
@@ -122,10 +126,12 @@ impl Raft {
         if target.voters().len() > limits::VOTERS_MAX {
             return Err(ChangeError::TooManyVoters { voters_max: limits::VOTERS_MAX });
         }
+
         let next = self.next_configuration(target);
         if next.members().len() > limits::MEMBERS_MAX {
             return Err(ChangeError::TooManyMembers { members_max: limits::MEMBERS_MAX });
         }
+
         self.append_configuration(next);
         let last = self.log.last_index();
         Ok(Proposed { term: self.term, first: last, last })
@@ -238,6 +244,7 @@ impl Raft {
         assert!(next.is_voter(self.node), "leader {} would remove its own vote", self.node);
         self.append_own(Payload::Membership(Box::new(next.clone())));
         self.configurations.append(index, next.clone());
+
         let progress: Vec<(NodeId, PeerProgress)> =
             next.members().keys().map(|node| (*node, self.new_progress(*node, index))).collect();
         let State::Leader(leader) = &mut self.state else { return };
@@ -245,6 +252,7 @@ impl Raft {
         for (node, peer_progress) in progress.into_iter().filter(|(node, _)| *node != self.node) {
             leader.progress.entry(node).or_insert(peer_progress);
         }
+
         // Every voter of the new configuration gets a full election timeout to respond. Otherwise,
         // a change that adds silent voters would depose the leader before it has even contacted
         // them.
@@ -253,6 +261,7 @@ impl Raft {
                 peer_progress.last_contact(now);
             }
         }
+
         // Those who have confirmed the current round of reads may be a quorum now. If this node is
         // the only voter left, no further response would complete the round.
         mutant!(ReadWaitsForRemovedVoter, return);

@@ -113,6 +113,7 @@ impl Raft {
             shortened.entries.retain(|entry| entry.index <= shortened.hard_state.commit);
             shortened
         });
+
         let Restored { hard_state, snapshot_index, snapshot_term, membership, .. } = restored;
         let mut configurations = Configurations::new(snapshot_index, membership);
         for entry in &restored.entries {
@@ -120,6 +121,7 @@ impl Raft {
                 configurations.append(entry.index, (**membership).clone());
             }
         }
+
         let timeout = options.election_timeout;
         let alone = {
             let membership = configurations.current();
@@ -144,6 +146,7 @@ impl Raft {
             writes: Writes::restored(hard_state, restored.applied),
             out: Ready::default(),
         };
+
         let deadline = raft.turn_between(timeout, timeout + timeout.divided_by(2));
         // A single voter has no leader to wait for.
         if !alone {
@@ -225,6 +228,7 @@ impl Raft {
         if let Some(transfer) = &leader.transfer {
             return Err(ProposeError::Transferring { to: transfer.to });
         }
+
         // If everything is committed, a proposal of any size is accepted: other limits bound its
         // size.
         let bytes = leader.uncommitted_bytes;
@@ -232,6 +236,7 @@ impl Raft {
         if bytes > 0 && bytes + more > bytes_max {
             return Err(ProposeError::TooMuchUncommitted { bytes, bytes_max });
         }
+
         let first = self.log.last_index().next();
         for command in commands {
             self.append_own(Payload::Command(command));
@@ -387,6 +392,7 @@ impl Raft {
                 .collect(),
             _ => BTreeMap::new(),
         };
+
         Status {
             node: self.node,
             role: self.role(),
@@ -423,12 +429,14 @@ impl Raft {
             }
             return;
         }
+
         if term > self.term {
             self.become_follower(term, from_leader.then_some(from));
         }
         if from_leader && !self.follow(from) {
             return;
         }
+
         match body {
             Body::AppendRequest { prev_index, prev_term, entries, commit } => {
                 self.append_request(from, prev_index, prev_term, entries, commit);
@@ -563,6 +571,7 @@ impl Raft {
                 panic!("invalid change from {from:?} to {to:?} on node {node} in term {term}")
             }
         }
+
         self.state = next;
         tracing::debug!(%term, role = ?self.role(), leader = ?self.leader(), "changed role");
     }

@@ -100,6 +100,7 @@ impl Raft {
                     // If the leader itself campaigns, it has stepped down.
                     self.leader_lost(self.now, from);
                 }
+
                 let granted = !self.has_live_leader()
                     && self.may_grant_vote(from, term, last_index, last_term);
                 // A refusal contains this node's own term. If that is newer, the candidate adopts
@@ -107,6 +108,7 @@ impl Raft {
                 let term = if granted { term } else { self.term };
                 self.send_with_term(from, term, response(granted, Span::ZERO));
                 mutant!(PreVoteTakesVote, self.vote = granted.then_some(from).or(self.vote));
+
                 if !granted {
                     self.repeat_pre_vote(from);
                 }
@@ -121,12 +123,14 @@ impl Raft {
                     }
                     self.become_follower(term, None);
                 }
+
                 let granted = self.may_grant_vote(from, term, last_index, last_term);
                 if !granted {
                     self.send(from, response(granted, Span::ZERO));
                     self.end_tie((last_term, last_index, from));
                     return;
                 }
+
                 assert!(
                     self.vote.is_none_or(|vote| vote == from),
                     "a second vote in term {}: first {:?}, then {from}",
@@ -138,6 +142,7 @@ impl Raft {
                 if let State::Follower(follower) = &mut self.state {
                     (follower.deadline, follower.has_voted) = (deadline, true);
                 }
+
                 let vote = response(granted, self.now.since(self.last_led));
                 mutant!(VoteBeforeSync, return self.send(from, vote));
                 self.send_after_persist(from, vote);
@@ -161,6 +166,7 @@ impl Raft {
             self.become_follower(term, None);
             return;
         }
+
         let current = self.term;
         let campaigner = match (&mut self.state, campaign) {
             (State::PreCandidate(own), Campaign::PreVote) => {
@@ -175,6 +181,7 @@ impl Raft {
         if !self.configurations.current().is_voter(from) {
             return;
         }
+
         // The first response of a voter counts. A later one, which may be older, does not change
         // it.
         campaigner.votes.entry(from).or_insert(granted);
@@ -184,6 +191,7 @@ impl Raft {
         {
             self.last_led = self.last_led.max(self.now - leaderless);
         }
+
         self.count_votes();
     }
 

@@ -53,14 +53,18 @@ impl Raft {
             prev_index = start;
             prev_term = self.log.term_at(start).expect("the term at the start is kept");
         }
+
         if self.log.term_at(prev_index) != Some(prev_term) {
             self.reject_append(from, prev_index, prev_term);
             return;
         }
+
         let matched = prev_index.plus(entries.len() as u64);
         if !self.append_missing(entries) {
             return;
         }
+
+        // Entries after `matched` were not compared, and may differ from the leader's.
         self.commit_to(commit.min(matched));
         mutant!(AppendCommitsUnproven, self.commit_to(commit.min(self.log.last_index())));
         self.acknowledge_append(from, matched);
@@ -116,6 +120,7 @@ impl Raft {
             let known = entries[..known].partition_point(|entry| entry.index <= self.commit));
         let mut news = entries.into_iter().skip(known).peekable();
         let Some(first) = news.peek().map(|entry| entry.index) else { return true };
+
         if first <= self.log.last_index() {
             if first <= self.commit {
                 self.report_lost_entries(first);
@@ -125,6 +130,7 @@ impl Raft {
             self.configurations.truncate_from(first);
             self.writes.truncate_from(first);
         }
+
         self.last_led = self.now;
         for entry in news {
             if let Payload::Membership(membership) = &entry.payload {

@@ -157,6 +157,7 @@ fn check_role(raft: &Raft) {
         }
         State::Leader(leader) => check_leader(raft, leader),
     }
+
     if raft.vote.is_some() {
         assert!(term > Term(0), "there is a vote in term 0");
     }
@@ -173,6 +174,7 @@ fn check_leader(raft: &Raft, leader: &Leader) {
         let entry = raft.log.entry(term_start).expect("the log holds the leader's first entry");
         assert_eq!((entry.term, &entry.payload), (term, &Payload::Empty), "entry {term_start}");
     }
+
     assert!(raft.membership().is_voter(node), "{node} leads term {term} but is not a voter");
     let members = raft.membership().members().keys().filter(|member| **member != node);
     let tracked: BTreeSet<NodeId> = members.chain(leader.removed.keys()).copied().collect();
@@ -181,8 +183,10 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     for peer_progress in leader.progress.values() {
         peer_progress.check(last);
     }
+
     let bytes = raft.log.bytes_between(raft.commit, last);
     assert_eq!(leader.uncommitted_bytes, bytes, "uncommitted bytes are miscounted");
+
     if raft.commit >= leader.term_start {
         // The commit was counted under the configuration in force or, if that is newer than the
         // commit, under the one before.

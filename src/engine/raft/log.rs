@@ -115,6 +115,7 @@ impl Log {
         if first > last {
             return Vec::new();
         }
+
         let from = self.offset(first);
         let to = self.offset(last) + 1;
         let mut end = from;
@@ -126,6 +127,7 @@ impl Log {
             }
             end += 1;
         }
+
         self.entries.range(from..end).cloned().collect()
     }
 

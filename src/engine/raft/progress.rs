@@ -181,11 +181,13 @@ impl PeerProgress {
         if index < self.matched || (index == self.matched && !self.is_probing()) {
             return false;
         }
+
         if self.snapshot_index().is_some() || (self.catching_up.is_some() && index > self.matched) {
             self.catching_up = Some(now);
         }
         self.matched = index;
         self.next = self.next.max(index.next());
+
         mutant!(LateAckRepeatsSnapshot,
             let start = if self.is_probing() { Index(0) } else { start });
         match &mut self.state {

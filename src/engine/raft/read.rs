@@ -211,6 +211,7 @@ impl Raft {
         }) else {
             return false;
         };
+
         let term_start = leader.term_start;
         mutant!(ReadBeforeOwnCommit, let term_start = round.index);
         assert!(
@@ -218,6 +219,7 @@ impl Raft {
             "read index {} is before the leader's term",
             round.index
         );
+
         for (requester, context) in round.reads {
             if requester == node {
                 self.out.reads.push(ReadState { context, index: round.index });

@@ -219,9 +219,11 @@ impl Raft {
                 leader.dirty = false;
             }
         }
+
         let mut ready = std::mem::take(&mut self.out);
         self.writes.last_token.0 += 1;
         ready.token = self.writes.last_token;
+
         let before = self.writes.hard_state;
         let hard_state = self.hard_state();
         let voted = (before.term, before.vote) != (hard_state.term, hard_state.vote);
@@ -229,6 +231,7 @@ impl Raft {
         ready.entries = self.log.take_unwritten();
         ready.must_sync = voted || !ready.entries.is_empty() || ready.cut.is_some();
         ready.committed = self.take_committed();
+
         self.writes.hard_state = hard_state;
         if ready.must_sync {
             self.writes.under_way.push_back(Write {

@@ -99,6 +99,7 @@ pub(super) fn verify(restored: &Restored) -> Result<(), RestoreError> {
     if restored.membership.voters().is_empty() {
         return Err(RestoreError::NoVoters { index: snapshot_index });
     }
+
     for entry in &restored.entries {
         let expected = last.next();
         if entry.index != expected {
@@ -114,6 +115,7 @@ pub(super) fn verify(restored: &Restored) -> Result<(), RestoreError> {
         }
         (last, last_term) = (entry.index, entry.term);
     }
+
     if hard_state.term < last_term {
         return Err(RestoreError::TermBelowLog { term: hard_state.term, last_term });
     }

@@ -123,6 +123,7 @@ impl Raft {
         if point.index <= self.commit {
             return false;
         }
+
         let LogStart { index, term, membership } = point.clone();
         let is_in_log = self.log.term_at(index) == Some(term);
         mutant!(InstallKeepsLog, let is_in_log = self.log.last_index() >= index);
@@ -141,12 +142,15 @@ impl Raft {
             self.configurations.restart(index, membership);
             self.commit = index;
         }
+
         (self.applied, self.last_led) = (index, self.now);
         self.writes.begin_after(index);
         self.out.cut = Some(point);
+
         if let Some(leader) = self.leader().filter(|leader| *leader != self.node) {
             self.acknowledge_after_persist(leader, index);
         }
+
         assert!(
             self.commit >= index,
             "{index} is installed, but only {} is committed",

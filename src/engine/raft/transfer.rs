@@ -67,15 +67,18 @@ impl Raft {
         if leader.transfer.is_some_and(|transfer| transfer.to == to) {
             return Ok(());
         }
-        let peer_progress =
-            leader.progress.get(&to).filter(|_| self.membership().voters().contains(&to));
-        let peer_progress = peer_progress.ok_or(TransferError::NotVoter { to })?;
+
+        if !self.membership().voters().contains(&to) {
+            return Err(TransferError::NotVoter { to });
+        }
+        let peer_progress = leader.progress.get(&to).ok_or(TransferError::NotVoter { to })?;
         if !peer_progress.is_active(self.now, self.options.election_timeout) {
             return Err(TransferError::Silent { to });
         }
         if peer_progress.needs_snapshot(&self.log) {
             return Err(TransferError::Behind { to });
         }
+
         self.begin_transfer(to);
         Ok(())
     }

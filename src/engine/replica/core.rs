@@ -333,6 +333,7 @@ impl Replica {
             leader: status.leader == Some(node),
             progress: status.progress.get(&node).copied(),
         };
+
         ReplicaStatus {
             node: self.node,
             boot: self.boot,
@@ -429,7 +430,7 @@ impl Replica {
         priority: Priority,
         now: Instant,
     ) {
-        let uid = uid.filter(|_| Feature::Authors.is_in(self.format.current));
+        let uid = if Feature::Authors.is_in(self.format.current) { uid } else { None };
         // The others would apply the write, and this node would not learn its outcome.
         let submitted = match self.falls_behind() {
             Some(reason) if !needs_no_outcome(&operation) => Err(RequestError::Unavailable(reason)),

@@ -248,6 +248,7 @@ impl Replica {
                 agreed = index;
             }
         }
+
         let is_quiet = self.digests.logged_at.is_some_and(|at| now.since(at) < LOG_INTERVAL);
         if !differing.is_empty() && !is_quiet {
             tracing::error!(
@@ -257,6 +258,7 @@ impl Replica {
             );
             self.digests.logged_at = Some(now);
         }
+
         self.digests.agreed = agreed;
         if let Some(divergence) = found {
             self.digests.found = Some((divergence, now + self.options.raft.election_timeout));

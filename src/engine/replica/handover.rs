@@ -119,9 +119,10 @@ impl Replica {
 
     /// Reports to the leader that this voter should not lead.
     pub(super) fn report_if_unfit(&mut self, now: Instant) {
-        let Some(leader) = self.leadership.leader.filter(|_| !self.leadership.leads) else {
+        if self.leadership.leads {
             return;
-        };
+        }
+        let Some(leader) = self.leadership.leader else { return };
         let Some(reason) = self.unfitness() else { return };
         let is_early = |at| now.since(at) < REPORT_INTERVAL;
         if self.raft.role() == Role::Learner || self.transfer.reported_at.is_some_and(is_early) {
@@ -235,7 +236,8 @@ impl Replica {
             if self.replicates_bulk() {
                 self.raft.prolong_transfer();
             }
-            let why = match own.filter(|_| !is_stopping) {
+            let unfitness = if is_stopping { None } else { own };
+            let why = match unfitness {
                 None => "this node is stopping",
                 Some(Unfitness::Witness) => "this node is a witness",
                 Some(_) if self.disk.hangs => "the disk of this node is not responding",

@@ -88,17 +88,21 @@ impl Replica {
         if applied < log.cut.index {
             return Err(RecoverError::Gap { state: applied, log: log.cut.index });
         }
+
         let node = log.identity.node;
         let boot = log.boot;
         let last = last_of(&log);
         let restored = restored(&mut log, &genesis, applied);
         let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
+
         let claim = claim(&log, &genesis, options.format, last);
         let members = (Index(0), raft.membership().clone());
         let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
+
         let history = History::of(options.watch_history(), &machine);
         let leases = LeaseRecords::of(&machine, now);
         let view = View { machine, history, promises: Promises::default(), removed: None };
+
         let mut replica = Self {
             node,
             boot,
@@ -138,6 +142,7 @@ impl Replica {
             published: Published::default(),
             options,
         };
+
         replica.begin(now);
         Ok(replica)
     }

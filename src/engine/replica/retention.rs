@@ -42,6 +42,7 @@ impl Retention {
         if self.next.is_some_and(|next| now.instant < next) {
             return None;
         }
+
         let is_pending = machine.compact_revision() < self.proposed;
         let is_idle =
             !is_pending && revision == self.last_revision && options.history_age_ms.is_none();
@@ -50,6 +51,7 @@ impl Retention {
         if is_pending {
             return None;
         }
+
         let kept = revision.get() - machine.compact_revision().get();
         let mut target = machine.compact_revision();
         // The history may grow a tenth beyond the limit, so that compactions are rare.
@@ -65,6 +67,7 @@ impl Retention {
             let oldest = WallMillis(now.wall.0.saturating_sub(age));
             target = target.max(machine.revision_at(oldest));
         }
+
         let target = target.min(revision);
         let due = (target > machine.compact_revision()).then_some(target);
         if let Some(revision) = due {

@@ -114,6 +114,7 @@ impl StateMachine {
             return Refusal::RestoreEnded.into();
         };
         staged.restore.wall = self.wall;
+
         let revision = staged.restore.revision;
         let mut versions = Vec::with_capacity(records.len());
         for record in records {
@@ -127,6 +128,7 @@ impl StateMachine {
             versions.push((key.clone(), version.clone()));
             staged.keys.replace(key, version);
         }
+
         self.unsaved.add_versions(versions);
         Outcome::Done { revision: self.revision }
     }
@@ -158,6 +160,7 @@ impl StateMachine {
         let Some(mut staged) = self.staged.take_if(is_complete) else {
             return Refusal::RestoreEnded.into();
         };
+
         let revision = staged.restore.revision;
         let kept = self.kept_versions();
         for (key, version) in &kept {
@@ -166,11 +169,13 @@ impl StateMachine {
                 self.unsaved.drop_version(key, revision);
             }
         }
+
         let former = std::mem::replace(&mut self.keys, staged.keys);
         self.unsaved.discard(former, std::mem::take(&mut self.changed));
         self.unsaved.add_versions(kept);
         // The history that would lead from the retained versions to the current values is gone.
         self.retained.clear(&mut self.unsaved);
+
         self.jump_to(revision, effects);
         self.enter_epoch(epoch);
         Outcome::Done { revision }
@@ -198,9 +203,9 @@ impl StateMachine {
             Selection::Prefix(Bytes::from_static(JOB_KEY_PREFIX.as_bytes())),
             Selection::Key(Bytes::from_static(REBOOT_KEY.as_bytes())),
         ];
-        let selections =
-            RECORDS.iter().filter(|_| Feature::RestoreKeepsActivity.is_in(self.format));
-        selections.flat_map(|selection| self.keys.selected(selection)).filter_map(
+        let selections: &[Selection] =
+            if Feature::RestoreKeepsActivity.is_in(self.format) { &RECORDS } else { &[] };
+        selections.iter().flat_map(|selection| self.keys.selected(selection)).filter_map(
             |(key, history)| history.newest().content.as_ref()?.lease.is_none().then_some(key),
         )
     }

@@ -168,6 +168,7 @@ impl StateMachine {
                 return;
             }
         );
+
         let bytes = outcome_bytes(outcome);
         let all = self.idempotency.bytes + bytes;
         let stored = match outcome {
@@ -179,12 +180,14 @@ impl StateMachine {
             }
             _ => outcome.clone(),
         };
+
         let fingerprint = if Feature::Fingerprints.is_in(self.format) {
             fingerprint(&command.operation)
         } else {
             0
         };
         let remembered = Remembered { wall: self.wall, outcome: stored, fingerprint };
+
         self.digest.add(idempotency_hash(key, &remembered));
         self.unsaved.set(RowKey::Idempotency(key.clone()), Row::Idempotency(remembered.clone()));
         self.idempotency.insert(key.clone(), remembered);

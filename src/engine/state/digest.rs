@@ -204,6 +204,7 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Bind::Process => 4,
         Bind::Restart => 5,
     };
+
     let hash = Hash::new(2)
         .word(lease.id.get())
         .word(lease.ttl.as_micros())

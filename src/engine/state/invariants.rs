@@ -53,6 +53,7 @@ fn check_history(state: &StateMachine) {
     let newest = state.revision;
     assert!(newest >= Revision(1), "revision {newest} is before the empty store");
     assert!(compacted <= newest, "compacted to {compacted} beyond {newest}");
+
     let mut changed: BTreeMap<Revision, Vec<Bytes>> = BTreeMap::new();
     let mut live = 0;
     let mut coordination = 0;
@@ -77,12 +78,14 @@ fn check_history(state: &StateMachine) {
             coordination += history.newest().coordination_bytes(key);
         }
     }
+
     assert_eq!(state.live_bytes(), live, "live bytes");
     assert_eq!(state.coordination_bytes(), coordination, "bytes of coordination keys");
     assert_eq!(state.history_bytes(), all, "history bytes");
     let unreserved = state.keys.all().filter(|(key, _)| !crate::base::is_reserved(key));
     let unreserved_bytes: u64 = unreserved.map(|(key, _)| state.bytes_of_key(key)).sum();
     assert_eq!(state.bytes_under(&Bytes::new()), unreserved_bytes, "bytes under a prefix");
+
     let first = state.first_retained();
     let keys = |events: &RevisionEvents| {
         events.events.iter().map(|event| event.record.key.clone()).collect::<Vec<Bytes>>()
@@ -103,6 +106,7 @@ fn check_leases(state: &StateMachine) {
             keys.entry(lease).or_default().insert(key.clone());
         }
     }
+
     for lease in state.leases() {
         let id = lease.id;
         assert!(id != LeaseId(0), "a lease has the id zero");
@@ -121,6 +125,7 @@ fn check_leases(state: &StateMachine) {
             assert_eq!(parent, Some(id), "the parent of {child}");
         }
     }
+
     assert!(keys.is_empty(), "keys are attached to leases that do not exist: {keys:?}");
 }
 
@@ -135,6 +140,7 @@ fn check_queues(state: &StateMachine) {
             places.entry(name).or_default().push(entry);
         }
     }
+
     for kind in [QueueKind::Barrier, QueueKind::Election, QueueKind::Lock] {
         for name in state.queues(kind) {
             let view = state.queue(&name).expect("a listed queue exists");
@@ -152,6 +158,7 @@ fn check_queues(state: &StateMachine) {
             }
         }
     }
+
     assert!(places.is_empty(), "keys are places in no queue: {places:?}");
 }
 

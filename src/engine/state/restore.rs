@@ -211,6 +211,7 @@ impl StateMachine {
             let Some(hash) = row_hash(&name, &row) else { return Err(RestoreError::Kind(name)) };
             self.digest.add(hash);
         }
+
         match (name, row) {
             (RowKey::Idempotency(key), Row::Idempotency(remembered))
                 if !matches!(
@@ -285,6 +286,7 @@ impl StateMachine {
             staged.keys.replace(key, version);
             return Ok(());
         }
+
         if revision > self.revision {
             return Err(RestoreError::Revision(revision));
         }
@@ -300,6 +302,7 @@ impl StateMachine {
                 Err(RestoreError::History { key, revision })
             }
         })?;
+
         if revision > compacted {
             changed.entry(revision).or_default().push(event);
         } else if (event.previous.is_some() || event.kind == EventKind::Delete)

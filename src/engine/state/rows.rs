@@ -162,17 +162,20 @@ impl StateMachine {
         let requests = self.requests.iter();
         let requests = requests
             .map(|(&node, requests)| (RowKey::AppliedRequests(node), requests_row(requests)));
+
         let staged = self.staged.iter().flat_map(|staged| staged.keys.all());
         let keys = self.keys.all().chain(staged);
         let versions = keys.flat_map(|(key, history)| history.versions().map(move |it| (key, it)));
         let versions = versions.chain(self.retained.versions()).map(|(key, version)| {
             (RowKey::Version(key.clone(), version.revision), version_row(version))
         });
+
         let holds = self.holds.all.values();
         let holds = holds.map(|hold| (RowKey::Hold(hold.token), Row::Hold(hold.clone())));
         let repeated = self.repeated_acquires.iter();
         let repeated = repeated
             .map(|(&token, &it)| (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(it)));
+
         let small = outcomes.chain(leases).chain([meta]).chain(queues).chain(requests);
         let mut rows: Vec<_> = small.chain(versions).chain(holds).chain(repeated).collect();
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));

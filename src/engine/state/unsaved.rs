@@ -120,6 +120,7 @@ impl UnsavedRows {
     pub fn changes(self) -> Vec<RowChange> {
         let change = |key, revision, row| RowChange { key: RowKey::Version(key, revision), row };
         let removal = |(key, revision)| change(key, revision, None);
+
         let mut rows: Vec<RowChange> = Vec::with_capacity(self.len());
         let mut removed = Vec::new();
         for versions in self.versions {
@@ -145,13 +146,17 @@ impl UnsavedRows {
                 }
             }
         }
+
         rows.extend(self.dropped.into_iter().map(removal));
         let other = |(key, it): (_, OtherChange)| RowChange { key, row: it.row.map(|row| *row) };
         rows.extend(self.others.into_iter().map(other));
+
+        // `dedup_by` keeps the first change of each row, so the newest must come first.
         // The sort is stable, and does not move the large rows around more than once.
         rows.reverse();
         rows.sort_by_cached_key(|row| row.key.clone());
         rows.dedup_by(|earlier, last| earlier.key == last.key);
+
         if removed.is_empty() {
             return rows;
         }

@@ -120,7 +120,8 @@ impl KeyUsage {
 
 /// Returns the user for whom a version counts. [`QueueUsage`] counts the queue entries.
 fn writer(key: &[u8], version: &Version) -> Option<u32> {
-    version.author?.uid.filter(|_| parse_queue_key(key).is_none())
+    let uid = version.author?.uid?;
+    if parse_queue_key(key).is_some() { None } else { Some(uid) }
 }
 
 /// What the queue entries take. An entry counts for the user of its lease.

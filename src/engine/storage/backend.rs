@@ -66,11 +66,13 @@ impl FileMonitor {
         let failed = |error| monitor.error(redb::Error::Io(error));
         let backend = WithHeadCopy::open(MonitoredBackend { inner: backend, notes });
         let backend = backend.map_err(failed)?;
+
         let length = backend.len().map_err(failed)?;
         if length > 0 && is_unfinished(&backend, length, marker).map_err(failed)? {
             backend.set_len(0).map_err(failed)?;
             backend.sync_data().map_err(failed)?;
         }
+
         let database = Builder::new()
             .set_cache_size(CACHE_BYTES)
             .set_check_integrity_on_open(true)

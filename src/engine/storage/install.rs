@@ -71,6 +71,7 @@ impl StateStore {
                 self.begin_snapshot()?
             }
         };
+
         {
             let table = RowWriter::open(&incoming.transaction);
             let mut rows = table.map_err(|e| self.monitor.error(e))?;
@@ -87,6 +88,7 @@ impl StateStore {
                 incoming.row_bytes += (key.len() + value.len()) as u64;
             }
         }
+
         incoming.next += 1;
         Ok(Ok(incoming))
     }

@@ -152,11 +152,13 @@ impl Journal {
             unpacked: Unpacked::default(),
             is_made: false,
         };
+
         journal.sync_earlier_writes()?;
         let Some(node) = journal.read_head()? else {
             journal.node = fresh();
             return Ok(journal);
         };
+
         journal.node = node;
         journal.is_made = true;
         journal.find_records()?;

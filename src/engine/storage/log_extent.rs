@@ -38,7 +38,7 @@ impl LogExtent {
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         let runs = self.runs.partition_point(|run| run.first <= index);
         let is_held = self.cut < index && index <= self.last;
-        self.runs[..runs].last().filter(|_| is_held).map(|run| run.term)
+        if is_held { self.runs[..runs].last().map(|run| run.term) } else { None }
     }
 
     /// Returns the number of the oldest record that contains an entry of the log.

@@ -110,9 +110,11 @@ pub(super) fn check_and_decode(
             _ => return Err(refused(WireError::UnknownKind("fact"))),
         }
     }
+
     let (Some(identity), Some(boot), Some(hard_state)) = (identity, boot, hard_state) else {
         return Err(corrupt("the identity, the boot or the term is missing".to_owned()));
     };
+
     check(&cut, &hard_state, &entries)?;
     entries.retain(|entry| entry.index > cut.index);
     Ok(RecoveredLog { identity, boot, genesis, hard_state, cut, entries, marks })
@@ -131,9 +133,11 @@ fn check(cut: &Cut, state: &HardState, entries: &[Entry]) -> Result<(), StorageE
     if at_cut.is_some_and(|entry| entry.term != cut.term) {
         return Err(corrupt(format!("entry {} has another term than the cut", cut.index)));
     }
+
     if entries.windows(2).any(|pair| pair[0].term > pair[1].term) {
         return Err(corrupt("the terms of the log decrease".to_owned()));
     }
+
     let (last, last_term) = entries
         .last()
         .filter(|last| last.index >= cut.index)

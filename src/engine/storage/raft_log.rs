@@ -181,6 +181,7 @@ impl RaftStore {
             facts.insert(KEY_BOOT.to_vec(), encode_boot(Boot(0)));
             facts.insert(KEY_HARD_STATE.to_vec(), encode_hard_state(&HardState::default()));
         }
+
         let mut recovered = check_and_decode(&facts, entries)?;
         recovered.boot = recovered.boot.next();
         log.cut(recovered.cut.index);
@@ -194,6 +195,7 @@ impl RaftStore {
             bytes_until_facts: 0,
             is_failed: false,
         };
+
         let boot = (KEY_BOOT.to_vec(), encode_boot(recovered.boot));
         store.commit(&LogBatch::default(), Facts::from([boot]))?;
         Ok((store, recovered))

@@ -23,6 +23,7 @@ pub fn finish_install(
     if point.index <= log.cut.index {
         return Ok(());
     }
+
     let holds = holds(log, point);
     if !holds && log.hard_state.commit >= point.index {
         return mismatch(format!(
@@ -31,6 +32,7 @@ pub fn finish_install(
             point.index
         ));
     }
+
     let mut hard_state = log.hard_state;
     if hard_state.term < point.term {
         (hard_state.term, hard_state.vote) = (point.term, None);
@@ -41,6 +43,7 @@ pub fn finish_install(
         must_sync: true,
         ..LogBatch::default()
     })?;
+
     log.hard_state = hard_state;
     log.entries.retain(|entry| holds && entry.index > point.index);
     log.cut = point.clone();
@@ -69,6 +72,7 @@ pub fn check(log: &RecoveredLog, meta: Option<&Meta>) -> Result<(), StorageError
              removed; put it back, or replace the member"
         ));
     };
+
     let applied = meta.applied_index;
     if applied < cut {
         return mismatch(format!(
@@ -77,6 +81,7 @@ pub fn check(log: &RecoveredLog, meta: Option<&Meta>) -> Result<(), StorageError
              member"
         ));
     }
+
     let last = log.entries.last().map_or(cut, |entry| entry.index);
     if applied > last {
         return mismatch(format!(
@@ -85,6 +90,7 @@ pub fn check(log: &RecoveredLog, meta: Option<&Meta>) -> Result<(), StorageError
              replace the member"
         ));
     }
+
     let expected = if applied == cut { log.cut.term } else { term_at(log, applied) };
     if meta.applied_term != expected {
         return mismatch(format!(

@@ -192,6 +192,7 @@ impl StateStore {
             let mut facts = transaction.open_table(FACTS).map_err(|e| self.monitor.error(e))?;
             facts.remove(KEY_INSTALLED).map_err(|e| self.monitor.error(e))?;
         }
+
         {
             let mut rows = RowWriter::open(&transaction).map_err(|e| self.monitor.error(e))?;
             let format = changes.iter().find_map(|it| format_in(it.row.as_ref()?)).unwrap_or(1);
@@ -209,6 +210,7 @@ impl StateStore {
                 removed += former_bytes.map_err(|e| self.monitor.error(e))?;
             }
         }
+
         transaction.commit().map_err(|e| self.monitor.error(e))?;
         Ok((self.row_bytes + written - removed, written))
     }
@@ -254,11 +256,13 @@ fn check_identity(
         let what = "the identity is missing".to_owned();
         return Err(StorageError::Corrupt { file: FILE, what });
     };
+
     let found = decode_identity(value.value())
         .map_err(|error| StorageError::row(FILE, "the identity", error))?;
     if found == *expected {
         return Ok(());
     }
+
     let what = format!(
         "state.redb belongs to node {:?} ({}) of cluster {:?}, raft.log to node {:?} ({}) of \
          cluster {:?}; put back the files that were made together",

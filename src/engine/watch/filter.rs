@@ -53,6 +53,7 @@ impl Filter {
                 [start..start + count, 0..0]
             }
         };
+
         match parts.iter().map(|part| part.len()).sum::<usize>() {
             0 => None,
             count if count == events.len() => Some(Selected::All),

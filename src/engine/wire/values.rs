@@ -301,6 +301,7 @@ fn read_items<R, T: Value<R>>(
             items.push(T::read(&mut numbers, rule)?);
         }
     }
+
     check_length(items.len(), size)?;
     Ok(items)
 }

@@ -47,10 +47,15 @@ impl Replica {
         // A voter with the same configuration has allowed for the changes that led to it.
         let term = self.raft.term();
         let members = self.settled_members();
-        let Some(expiry) = self.expiry.as_mut().filter(|_| members.is_some()) else { return };
+        if members.is_none() {
+            return;
+        }
+        let Some(expiry) = self.expiry.as_mut() else { return };
+
         let votes = self.leases.votes.iter();
         let votes = votes.filter(|((of, _), vote)| (*of, vote.members) == (term, members));
         let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
+
         mutant!(ElectionForgetsAges, return);
         let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
         mutant!(TransferRestartsLease, let own_renewals = self.leases.role_since);

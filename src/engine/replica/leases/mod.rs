@@ -120,12 +120,14 @@ impl Replica {
                     if timed.is_some_and(|timed| timed.bind == Bind::Restart) {
                         self.revoke_run_out(view, view.promises.lost());
                     }
+
                     let parent = timed.and_then(|timed| timed.parent);
                     self.leases.entries.note(id, parent, index, Effect::Ended);
                     self.leases.times.end(id);
                     if let Some(expiry) = &mut self.expiry {
                         expiry.end(id);
                     }
+
                     if view.promises.end(id) {
                         self.published.promises.push(id);
                     }
@@ -135,6 +137,7 @@ impl Replica {
                 }
             }
         }
+
         for lease in applied.affected.iter().filter_map(|&id| view.machine.lease(id)) {
             self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
         }
@@ -173,6 +176,7 @@ impl Replica {
             // The leader would not say which leases the missing entries affect.
             return self.keepalives.hold_back(now);
         }
+
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         let applied = view.machine.applied_index();
         // A new leader first needs the ages of all other voters.
@@ -184,6 +188,7 @@ impl Replica {
             && is_settled
             && (lacks_grants || self.leases.times.is_estimate());
         mutant!(LaggingVoterLacksAges, let wants_ages = wants_ages && self.caught_up);
+
         let state = if !Feature::KeepaliveEntries.is_in(self.format.current) {
             SenderState::Unreported
         } else if wants_ages {
@@ -191,6 +196,7 @@ impl Replica {
         } else {
             SenderState::Applied(applied)
         };
+
         let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
         drop(view);
         if leader == self.node {

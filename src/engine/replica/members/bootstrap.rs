@@ -198,11 +198,13 @@ impl Bootstrap {
         if self.coordinator() != &self.name || !complete {
             return BootstrapStep::Wait;
         }
+
         let distinct: BTreeSet<NodeId> = self.known.values().copied().collect();
         if distinct.len() < self.seeds.len() {
             // Two data directories have the same incarnation: one is a copy of the other.
             return self.refused(&self.name, HelloRefusal::Incarnation);
         }
+
         let pick = |voter: bool| -> BTreeSet<NodeId> {
             let named = self.seeds.iter().filter(|(_, seed)| seed.voter == voter);
             named.map(|(name, _)| self.known[name]).collect()
@@ -214,6 +216,7 @@ impl Bootstrap {
         let membership =
             Membership::new(pick(true), BTreeSet::new(), pick(false), members.collect())
                 .expect("every seed is a voter or a learner, has one member, and one votes");
+
         let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
         let cluster = ClusterId(rng.next_u64() | 1);
         let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;

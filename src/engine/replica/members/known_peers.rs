@@ -86,6 +86,7 @@ impl KnownPeers {
                 if cluster == genesis.cluster),
             "a member claims another cluster than its own"
         );
+
         let known = membership.1.members().clone();
         // The state may name a newer one.
         let format = genesis.first_state().format();
@@ -103,6 +104,7 @@ impl KnownPeers {
             format,
             readable: BTreeMap::new(),
         };
+
         known_peers.set_members(membership, known);
         known_peers
     }
@@ -206,6 +208,7 @@ impl KnownPeers {
             // Checked before the names: a node of another cluster may have a member's name.
             return Err(HelloRefusal::ClusterIdentity);
         }
+
         match self.known.get(&claim.node) {
             Some(member) if member.name == name => {}
             Some(_) => return Err(HelloRefusal::Incarnation),
@@ -214,6 +217,7 @@ impl KnownPeers {
             None if membership > self.committed_index => {}
             None => return Err(HelloRefusal::Removed),
         }
+
         match self.marks.get(&claim.node) {
             Some(mark) => {
                 // What a peer acknowledged in a term stays in its log during that term. Only the

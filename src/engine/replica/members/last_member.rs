@@ -133,11 +133,13 @@ impl LastMember {
             [(identity.node, member)].into(),
         )
         .expect("one voter is a valid configuration");
+
         // Votes in the old cluster do not bind anyone in the new one. So the new term follows the
         // last entry and not the recorded term, which a malicious member may have raised to the
         // maximum.
         let term = self.all.term.next();
         let first = self.all.index.next();
+
         // Opening the files counted as a boot. These are the only requests of that boot.
         let command = |sequence, operation| {
             let request = RequestId { node: identity.node, boot: self.log.boot, sequence };
@@ -150,6 +152,7 @@ impl LastMember {
             command(Sequence(1), Operation::RaiseFormat { term, format: FORMAT }),
             command(Sequence(2), Operation::StartEpoch { start: Some(start) }),
         ];
+
         let entries: Vec<Entry> = (0..)
             .zip(payloads)
             .map(|(offset, payload)| Entry { term, index: first.plus(offset), payload })
@@ -161,6 +164,7 @@ impl LastMember {
             must_sync: true,
             ..LogBatch::default()
         };
+
         // New members may still receive the log from its first entry on.
         (Genesis { cluster, membership, index: Index(0), ..self.genesis }, batch)
     }

@@ -143,7 +143,7 @@ impl Replica {
         let view = self.view();
         let is_applied = in_log <= view.machine.applied_index();
         mutant!(MembersIndexFromCut, return in_log);
-        view.machine.members_index().filter(|_| is_applied).unwrap_or(in_log)
+        if is_applied { view.machine.members_index().unwrap_or(in_log) } else { in_log }
     }
 
     /// Sends the requests of this node's callers to the leader.
@@ -276,10 +276,12 @@ impl Replica {
             }
             return Ok(());
         }
+
         if current.is_joint() || (current.goal().is_some() && !wanted.supersede) {
             return Err(MembersRefusal::UnderWay);
         }
         self.check_base(wanted.base)?;
+
         if !wanted.force {
             let silent = self.unresponsive_voters(target.voters());
             if !is_majority(target.voters().len() - silent.len(), target.voters().len()) {
@@ -287,6 +289,8 @@ impl Replica {
                 return Err(MembersRefusal::QuorumLost { silent, voters });
             }
         }
+
+        // New voters begin as learners, so that no quorum depends on them while they catch up.
         let newcomers = target.voters().difference(current.voters()).next().is_some();
         let next = if newcomers {
             with_new_voters_as_learners(current, &target, goal.clone())
@@ -296,6 +300,7 @@ impl Replica {
         if next.members().len() > limits::MEMBERS_MAX {
             return Err(MembersRefusal::TooManyMembers);
         }
+
         self.append_members(now, next)?;
         self.members.forced = wanted.force.then_some(goal);
         Ok(())
@@ -328,11 +333,13 @@ impl Replica {
     pub(super) fn continue_change(&mut self, now: Instant) {
         let membership = self.raft.membership();
         let leads = self.raft.role() == Role::Leader;
-        let Some(goal) = membership.goal().filter(|_| leads).cloned() else {
+        let goal = if leads { membership.goal().cloned() } else { None };
+        let Some(goal) = goal else {
             self.members.catching_up.clear();
             self.members.forced = None;
             return;
         };
+
         let newcomers: BTreeSet<NodeId> =
             goal.voters.difference(membership.voters()).copied().collect();
         self.update_catch_up_rounds(now, &newcomers);
@@ -342,11 +349,13 @@ impl Replica {
         if !is_settled || !ready {
             return;
         }
+
         let silent = self.unresponsive_voters(&goal.voters);
         let alive = goal.voters.len() - silent.len();
         if !is_majority(alive, goal.voters.len()) && self.members.forced.as_ref() != Some(&goal) {
             return;
         }
+
         let members = self.raft.membership().members().iter();
         let members = members
             .filter(|(node, _)| goal.voters.contains(node) || goal.learners.contains(node))
@@ -354,6 +363,7 @@ impl Replica {
             .collect();
         let target = Membership::new(goal.voters, BTreeSet::new(), goal.learners, members)
             .expect("a goal has a voter, and each node in it is a member and occurs once");
+
         // If the core rejects the change, for example during a leadership transfer, the next poll
         // retries.
         if self.append_members(now, target).is_ok() {
@@ -396,9 +406,11 @@ impl Replica {
         let index = self.members_index();
         let last_index = self.raft.last_index();
         let mut report = ChangeReport { index, last_index, ..ChangeReport::default() };
-        let Some(goal) = membership.goal().filter(|_| self.leadership.leads) else {
+        if !self.leadership.leads {
             return report;
-        };
+        }
+        let Some(goal) = membership.goal() else { return report };
+
         let timeout = self.options.raft.election_timeout;
         for &node in goal.voters.difference(membership.voters()) {
             let Some(progress) = self.raft.progress(node) else { continue };
@@ -410,6 +422,7 @@ impl Replica {
                 caught_up: self.members.is_caught_up(node, now, timeout),
             });
         }
+
         let silent = self.unresponsive_voters(&goal.voters);
         if !is_majority(goal.voters.len() - silent.len(), goal.voters.len()) {
             report.silent = silent;

@@ -90,6 +90,7 @@ impl Reservations {
             at: None,
             content: RangeContent::Records,
         };
+
         while let Ok(page) = machine.range(&query) {
             for record in &page.records {
                 match Reservation::parse(&record.value) {
@@ -100,10 +101,12 @@ impl Reservations {
                     }
                 }
             }
-            match page.records.last().filter(|_| page.more) {
-                Some(last) => query.start_after = Some(last.key.clone()),
-                None => break,
+
+            if !page.more {
+                break;
             }
+            let Some(last) = page.records.last() else { break };
+            query.start_after = Some(last.key.clone());
         }
         Self { all }
     }
@@ -280,6 +283,7 @@ fn write(range: &KeyRange) -> Permission {
     if PLACES.into_iter().any(touches) {
         return Permission::Never;
     }
+
     if let KeyRange::Key(key) = range
         && let Some(node) = REPORTS.iter().find_map(|prefix| key.strip_prefix(*prefix))
     {
@@ -296,6 +300,7 @@ fn write(range: &KeyRange) -> Permission {
     {
         return Permission::Move(key.slice_ref(name));
     }
+
     if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }
 }
 
@@ -310,6 +315,7 @@ impl Reservation {
     fn parse(value: &[u8]) -> Option<Self> {
         let mut text = Reader { rest: std::str::from_utf8(value).ok()? };
         let mut reservation = Self::default();
+
         text.take('{')?;
         loop {
             let field = text.string()?;
@@ -334,6 +340,7 @@ impl Reservation {
                 break;
             }
         }
+
         text.take('}')?;
         text.rest.is_empty().then_some(reservation)
     }

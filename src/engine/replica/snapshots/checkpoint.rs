@@ -97,7 +97,7 @@ impl Replica {
     /// Returns when the next save is due. Nothing is saved while a snapshot arrives, because it
     /// will replace the state.
     pub(crate) fn save_deadline(&self) -> Option<Instant> {
-        self.checkpoint.next_deadline().filter(|_| !self.receiver.is_active())
+        if self.receiver.is_active() { None } else { self.checkpoint.next_deadline() }
     }
 
     /// Starts a save if one is due, and cuts the log up to the last durable save.
@@ -112,6 +112,7 @@ impl Replica {
             self.checkpoint.due = None;
             self.checkpoint.held = Some(changes);
         }
+
         // Both indexes are needed. An entry that was durable here may have been replaced by one
         // that is not durable yet, which only the core knows. And where the log begins anew after
         // an install, only the finished write shows what is durable.
@@ -124,6 +125,7 @@ impl Replica {
         {
             self.actions.push(Action::Save(changes));
         }
+
         let retain = Retain {
             entries: self.options.log_retained_entries,
             bytes: self.options.log_retained_bytes,
@@ -139,6 +141,7 @@ impl Replica {
         if !self.is_worth_cutting(saved) {
             return;
         }
+
         let up_to = saved.min(self.raft.compactable(retain));
         if self.is_worth_cutting(up_to) {
             let (term, membership) = self.raft.compact(up_to);

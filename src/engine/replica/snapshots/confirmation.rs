@@ -46,6 +46,7 @@ impl Replica {
     fn confirm_snapshot(&mut self, now: Instant, to: NodeId, held: HeldOffer) -> Option<HeldOffer> {
         let timeout = self.options.raft.election_timeout;
         let (index, (since, commit)) = (held.offer.start.index, held.since);
+
         self.compare_new_digests(now);
         let offer = if !Feature::DigestRequests.is_in(self.format.current)
             || self.digests.agreed() >= index
@@ -71,12 +72,14 @@ impl Replica {
         } else {
             None
         };
+
         let is_stalled =
             self.sender.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
         let is_needed = Feature::NeededSnapshots.is_in(self.format.current)
             && is_stalled
             && self.raft.membership().is_voter(to);
         let offer = offer.map(|offer| SnapshotOffer { is_needed, ..offer });
+
         let steps = self.sender.opened(to, offer, now);
         self.perform_steps(now, steps);
         None

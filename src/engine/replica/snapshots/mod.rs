@@ -151,6 +151,7 @@ impl Replica {
                 self.perform_steps(now, steps);
             }
         }
+
         self.published.status = true;
     }
 
@@ -178,6 +179,7 @@ impl Replica {
                 self.perform_steps(now, step);
             }
         }
+
         self.published.status = true;
     }
 
@@ -238,6 +240,7 @@ impl Replica {
         if !self.check_sole_daemon(&machine) {
             return;
         }
+
         tracing::info!(%index, "a state from the leader was installed");
         self.checkpoint.installed(index);
         self.state_installed((term, index));
@@ -245,15 +248,18 @@ impl Replica {
         self.expiry = None;
         self.leases.install(&machine, now);
         self.digests = Default::default();
+
         let history = History::of(self.options.watch_history(), &machine);
         let former = {
             let mut view = Self::view_mut(&self.view);
             view.history = history;
             std::mem::replace(&mut view.machine, machine)
         };
+
         self.leases_replaced(now, &former);
         self.complete_skipped_requests(former.applied_index());
         self.members_applied(now, index, &membership);
+
         let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         let queues = former.queue_names().chain(view.machine.queue_names());
         self.published.queues.extend(queues.cloned());
@@ -267,6 +273,7 @@ impl Replica {
         let shared = self.shared_view();
         let mut view = Self::view_mut(&shared);
         let View { machine, promises, .. } = &mut *view;
+
         let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
         let own = (self.node, self.boot);
         let mut host = None;
@@ -290,6 +297,7 @@ impl Replica {
                 adopted.push(lease.id);
             }
         }
+
         for lease in before.into_iter().filter(|&lease| machine.lease(lease).is_none()) {
             self.published.leases.push(LeaseChange::Ended(lease));
             if promises.end(lease) {
@@ -298,6 +306,7 @@ impl Replica {
         }
         self.revoke_run_out(&view, view.promises.lost());
         drop(view);
+
         self.keepalives.set_host(host, now);
         for part in orphans.chunks(limits::BOUND_LEASES_BATCH_MAX) {
             self.requests
@@ -323,6 +332,7 @@ impl Replica {
                 is_forgotten || view.machine.is_finished(RequestId { node, boot, sequence })
             };
             let skipped = self.requests.finish_skipped(is_finished);
+
             let outcome = |command: &bytes::Bytes| {
                 let outcome = view.machine.repeated_outcome(&decode_command(command).ok()?)?;
                 // A granted lease is revoked instead, because no lease deadline was set for it.
@@ -330,6 +340,7 @@ impl Replica {
                 (!grants).then_some(outcome)
             };
             let result_of = |command| outcome(command).ok_or(RequestError::OutcomeUnknown);
+
             for (_, command) in skipped.iter().filter(|(ticket, _)| ticket.is_none()) {
                 let Ok(command) = decode_command(command) else { continue };
                 // Perhaps only some of several leases were revoked, and nobody else revokes the
@@ -342,10 +353,12 @@ impl Replica {
                     self.requests.submit_own(command.operation, self.now);
                 }
             }
+
             let waiting =
                 skipped.iter().filter_map(|(ticket, command)| Some(((*ticket)?, command)));
             waiting.map(|(ticket, command)| (ticket, result_of(command))).collect()
         };
+
         for (ticket, response) in responses {
             self.respond(ticket, response);
         }

@@ -82,6 +82,7 @@ impl Receiver {
         if offer.start.index <= context.commit {
             return Some(SnapshotMessage::Progress { id, next: 0, done: true });
         }
+
         if let Some(incoming) = &mut self.incoming {
             if (incoming.from, incoming.offer.id) == (from, id) {
                 incoming.at = now;
@@ -91,12 +92,14 @@ impl Receiver {
                 return Some(refuse(id, SnapshotRefusal::Busy));
             }
         }
+
         if context.disk_full {
             return Some(self.refused(from, id, SnapshotRefusal::DiskFull));
         }
         if context.is_saving {
             return None;
         }
+
         // A new offer replaces an incomplete snapshot.
         self.give_up(|_| true);
         self.incoming = Some(Incoming {
@@ -129,6 +132,7 @@ impl Receiver {
             return Step::Send(from, refuse(id, SnapshotRefusal::Unknown));
         };
         incoming.at = now;
+
         let unwritten = (incoming.next - incoming.written) as usize;
         if chunk.number != incoming.next
             || incoming.rows == incoming.offer.rows
@@ -139,6 +143,7 @@ impl Receiver {
         if disk_full {
             return Step::Send(from, self.refused(from, id, SnapshotRefusal::DiskFull));
         }
+
         match incoming.check(&chunk, bytes_max) {
             Ok(()) => {
                 // The first chunk replaces the rows of a snapshot that was given up.

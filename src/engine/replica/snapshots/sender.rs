@@ -295,6 +295,7 @@ impl Sender {
             tracing::warn!(member = %to, "a member stopped responding during a snapshot");
             return self.fail(to, now);
         }
+
         let mut steps = Vec::new();
         if now.since(out.last_offer_at) >= OFFER_INTERVAL {
             out.last_offer_at = now;
@@ -303,6 +304,8 @@ impl Sender {
         if !out.accepted {
             return steps;
         }
+
+        // Without progress, a chunk may have been lost: resend from the one the member expects.
         if out.send > out.wanted && now.since(out.last_progress_at) >= RESEND_AFTER {
             (out.send, out.last_progress_at) = (out.wanted, now);
         }
@@ -319,6 +322,7 @@ impl Sender {
             steps.push(Step::Send(to, SnapshotMessage::Chunk(chunk.clone())));
             out.send += 1;
         }
+
         if !out.reading && !out.read_all && out.window.len() < limits::SNAPSHOT_CHUNKS_IN_FLIGHT {
             out.reading = true;
             let number = out.read;
@@ -355,6 +359,7 @@ impl Sender {
             rows_done: 0,
             refusal: self.refusals.get(&member).copied(),
         };
+
         let waiting = self.waiting.iter().map(|&to| blank(to, SnapshotPhase::Waiting));
         let resting = self.resting.keys().map(|&to| blank(to, SnapshotPhase::Failed));
         let active = self.active.iter().map(|(&to, out)| SnapshotStatus {

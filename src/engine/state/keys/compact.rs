@@ -27,6 +27,7 @@ impl StateMachine {
         if revision > self.revision {
             return Refusal::FutureRevision { revision: self.revision }.into();
         }
+
         let first = self.first_retained();
         let wanted = (revision.get() + 1).saturating_sub(first.get());
         let wanted = usize::try_from(wanted).expect("all revisions to compact are in memory");
@@ -35,6 +36,7 @@ impl StateMachine {
             "{wanted} revisions to compact, {} are retained",
             self.changed.len()
         );
+
         // Larger steps if many revisions wait, so that compaction always keeps up with the writes.
         let limit = (wanted / 16).clamp(limits::COMPACTED_CHANGES_MAX, limits::ENTRY_CHANGES_MAX);
         let mut changes = 0;
@@ -47,6 +49,7 @@ impl StateMachine {
         let revision =
             if count == wanted { requested } else { Revision(first.get() + count as u64 - 1) };
         effects.rest = (revision < requested).then_some(Operation::Compact { revision: requested });
+
         for reached in self.changed.drain(..count) {
             for event in &reached.events {
                 if event.kind == EventKind::Put && event.previous.is_none() {
@@ -64,10 +67,12 @@ impl StateMachine {
                 }
             }
         }
+
         self.retained.shrink(&mut self.unsaved);
         if self.changed.capacity() > 4 * self.changed.len() + 1_024 {
             self.changed.shrink_to_fit();
         }
+
         self.compact_revision = revision;
         self.revision_times.forget_before(revision);
         effects.compacted = Some(revision);

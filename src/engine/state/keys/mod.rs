@@ -244,6 +244,7 @@ impl Keys {
             Some(after) if after >= &selection.start()[..] => (after, Bound::Excluded(after)),
             _ => (&selection.start()[..], Bound::Included(&selection.start()[..])),
         };
+
         let rest = (low, Bound::Unbounded);
         let ranges = match selection.is_reserved_included() {
             true => [Some(rest), None],
@@ -256,6 +257,7 @@ impl Keys {
             }
             false => [Some(rest), None],
         };
+
         let keys = ranges.into_iter().flatten();
         let keys = keys.flat_map(|range| self.map.range::<[u8], _>(range)).map(unboxed);
         keys.take_while(move |(key, _)| selection.reaches(key))
@@ -290,6 +292,7 @@ impl Keys {
         };
         let version = Version::new(entry.key(), revision, content_after(newest)?, author);
         let previous = newest.and_then(|newest| newest.record(entry.key()));
+
         let bytes = version.bytes(entry.key());
         self.history_bytes += bytes;
         self.digest.add(version.hash);
@@ -303,6 +306,7 @@ impl Keys {
             self.coordination_bytes -= newest.coordination_bytes(entry.key());
             self.usage.remove(entry.key(), newest);
         }
+
         let event = event_of(entry.key(), &version, previous);
         match entry {
             Entry::Occupied(mut entry) => entry.get_mut().push(version),
@@ -557,11 +561,13 @@ impl StateMachine {
         }
         let is_last = keys.next().is_none();
         drop(keys);
+
         for key in &found {
             assert!(self.delete_key(key, effects), "a key that was found does not exist");
         }
+
         let deleted = before + found.len() as u64;
-        if let Some(after) = last.filter(|_| !is_last) {
+        if !is_last && let Some(after) = last {
             let selection = selection.clone();
             effects.rest = Some(Operation::DeleteRest { selection, after, deleted });
         }

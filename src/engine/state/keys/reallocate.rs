@@ -28,7 +28,11 @@ impl StateMachine {
                 break;
             }
         }
-        let last = copies.last().filter(|_| bytes >= bytes_max).map(|(key, _)| key.clone());
+
+        let last =
+            if bytes >= bytes_max { copies.last().map(|(key, _)| key.clone()) } else { None };
+
+        // `insert` alone would keep the old allocation of the key, so the key is removed first.
         for (key, mut history) in copies {
             // Older versions stay in place, because the next compactions free them anyway.
             history.older = self.keys.map.remove(&key).expect("the key was just found").older;

@@ -158,6 +158,7 @@ impl StateMachine {
                 }
                 TxnOperation::Txn(_) => continue,
             };
+
             // A read also returns what the list has written before, so one large value can be read
             // many times.
             let written = puts.iter().copied().filter(|(key, _)| selection.contains(key));
@@ -165,6 +166,7 @@ impl StateMachine {
                 let value = history.newest().content.as_ref().map(|content| &content.value);
                 (key, value)
             });
+
             for (key, value) in stored.chain(written.map(|(key, value)| (key, Some(value)))) {
                 work.look_at_key()?;
                 let Some(value) = value else { continue };
