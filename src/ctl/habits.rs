@@ -173,22 +173,25 @@ impl<'a> Translation<'a> {
         let flag = parts.next().unwrap_or_default().to_string_lossy();
         let value = parts.next();
         let name = flag.trim_start_matches('-');
+
         let next = value.or(self.unread.front().map(OsString::as_os_str));
         let is_number = |word: &OsStr| word.as_bytes().iter().all(u8::is_ascii_digit);
         if name == "n" && self.is_in("lock") && next.is_some_and(is_number) {
             return Err("use --slots N for several holders, or --wait 0 in order not to wait");
         }
+
         if name == "prefix" && self.is_in("get list delete forget watch") {
             self.is_prefix = true;
             return value.map_or(Ok(()), |prefix| self.operand(prefix));
         }
+
         // `get` may turn out to be a list, and then has the options of `list`.
         let values = if name == "limit" && self.is_in("get") {
             self.words.push(with_value("--limit", value));
             1
         } else if let Some((long, option)) = self.known_option(name) {
             self.words.push(with_value(&format!("--{long}"), value));
-            let values = option.get_num_args().filter(|_| !option.is_require_equals_set());
+            let values = if option.is_require_equals_set() { None } else { option.get_num_args() };
             values.map_or(0, |values| values.max_values())
         } else {
             match (self.look_up(OPTIONS, name)?, value) {
@@ -201,6 +204,7 @@ impl<'a> Translation<'a> {
             }
             0
         };
+
         if value.is_none() {
             self.words.extend(self.unread.drain(..values.min(self.unread.len())));
         }

@@ -34,11 +34,13 @@ where
     loop {
         let (stream, _) = next_connection(|| listener.accept(), |_| {}).await;
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+
         let answer = connected(&stream);
         let service = service_fn(move |request| {
             let response = answer(request);
             async { Ok::<_, Infallible>(response.await) }
         });
+
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
         let connection = builder.serve_connection(TokioIo::new(stream), service);

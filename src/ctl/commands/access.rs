@@ -116,12 +116,18 @@ impl Check {
             (None, Some(uid)) => User::from_uid(Uid::from_raw(uid)).ok().flatten(),
             (None, None) => User::from_uid(Uid::effective()).ok().flatten(),
         };
+
+        // A request without a user ID is about the caller.
         let others = !self.gids.is_empty() || !self.groups.is_empty();
         let described =
             self.user.is_some() || others || self.unit.is_some() || self.cgroup.is_some();
-        let own = described.then(|| Uid::effective().as_raw());
-        let uid = self.uid.or(user.as_ref().map(|user| user.uid.as_raw()).filter(|_| described));
-        let uid = uid.or(own);
+        let uid = if described {
+            let found = user.as_ref().map(|user| user.uid.as_raw());
+            self.uid.or(found).or(Some(Uid::effective().as_raw()))
+        } else {
+            self.uid
+        };
+
         let mut gids: BTreeSet<u32> = self.gids.into_iter().collect();
         if uid.is_some() {
             gids.extend(user.iter().flat_map(groups_of));
@@ -131,6 +137,7 @@ impl Check {
             let group = found.ok_or_else(|| Failure::new(USAGE, format!("no group named {name}")));
             gids.insert(group?.gid.as_raw());
         }
+
         Ok(AccessCheckRequest {
             right: match self.right {
                 Right::Admin => AccessRight::Admin,

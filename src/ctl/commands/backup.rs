@@ -111,6 +111,7 @@ impl Save {
         let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
         let progress = Progress::start("the daemon is collecting the keys");
         let mut backup = session.client.backup(&options).await?;
+
         let path = match self.keep {
             Some(_) => self.file.join(format!("quorumd-{}{ENDING}", now().replace(':', "-"))),
             None => self.file.clone(),
@@ -120,6 +121,7 @@ impl Save {
             true => None,
             false => Some(ReplacedFile::create(&path, 0o600).map_err(|e| failed(&path, &e))?),
         };
+
         let mut scan = Scan::default();
         while let Some(bytes) = backup.next().await? {
             scan.add(&bytes)?;
@@ -132,15 +134,19 @@ impl Save {
         let summary = scan.finish().map_err(|_| {
             Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
         })?;
+
         let saved = format!("{} keys at revision {}", summary.keys, summary.revision);
         let Some(file) = file else {
             io::stdout().lock().flush()?;
             return Ok(SUCCESS);
         };
+
         progress.set("writing the file to disk");
         file.commit().map_err(|error| failed(&path, &error))?;
         drop(progress);
         session.output.print(&summary, format!("{}: {saved}", path.display()))?;
+
+        // Old backups are deleted last, so that a failed backup costs none of them.
         if let Some(keep) = self.keep {
             delete_old(&self.file, &path, keep as usize)
                 .map_err(|error| failed(&self.file, &error))?;
@@ -207,6 +213,7 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
         progress.set("all keys are uploaded, and the cluster is switching to them");
         scan.finish()
     };
+
     let restored = session.client.restore(chunks);
     tokio::pin!(restored, send);
     let response = tokio::select! {

@@ -70,18 +70,21 @@ impl Barrier {
         let Some(name) = self.name.as_deref().map(bytes_of) else {
             return list(session).await.map_err(Failure::into_read_failure);
         };
+
         if let Some(place) = self.leave {
             let options = WriteOptions::default();
             let response = session.client.leave_barrier(&name, place, &options).await?;
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
+
         let Some(count) = self.count else {
             let view = session.client.barrier(&name).await;
             let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
             session.output.print(&view, page(&view))?;
             return Ok(SUCCESS);
         };
+
         let options = BarrierOptions { ttl: self.ttl, wait: self.wait, info: self.info };
         let mut barrier_wait = session.client.enter_barrier(&name, count, &options).await?;
         loop {
@@ -98,6 +101,7 @@ impl Barrier {
                 // Only the command writes to standard output.
                 print_note(&format!("\"{}\": {}", escaped(&name), printed_state.line()));
             }
+
             if let BarrierState::Ready { token } = barrier_state {
                 return match self.command.split_first() {
                     Some((program, arguments)) => {

@@ -76,6 +76,7 @@ impl Elect {
         let Some(name) = self.name.as_deref().map(bytes_of) else {
             return list(session).await.map_err(Failure::into_read_failure);
         };
+
         if self.list || self.history {
             let view = session.client.election(&name).await;
             let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
@@ -88,9 +89,11 @@ impl Elect {
             session.output.print(&view, text)?;
             return Ok(SUCCESS);
         }
+
         if self.observe {
             return observe(session, &name).await.map_err(Failure::into_read_failure);
         }
+
         if let Some(token) = self.resign {
             if !self.yes {
                 confirm_takeover(&format!("resigning token {token}"))?;
@@ -99,6 +102,7 @@ impl Elect {
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
+
         let request = HoldRequest::Election(CampaignOptions {
             value: self.value.as_deref().map_or_else(Bytes::new, bytes_of),
             ttl: self.ttl.and_then(|ttl| ttl.0),

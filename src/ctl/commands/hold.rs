@@ -51,6 +51,7 @@ pub(super) async fn hold_until_interrupted(
         }
         HoldRequest::Lock(_) => hint_at_subcommand("lock", name),
     }
+
     let mut signals = Signals::listen()?;
     let reporter = Reporter::start();
     let mut acquiring = request.place(&session.client, name);
@@ -69,6 +70,7 @@ pub(super) async fn hold_until_interrupted(
             }
         }
     };
+
     let mut last = None;
     loop {
         let state = hold.state();
@@ -79,6 +81,7 @@ pub(super) async fn hold_until_interrupted(
             }
             last = Some(state.condition);
         }
+
         tokio::select! {
             _ = hold.changed() => {}
             signal = signals.next() => {

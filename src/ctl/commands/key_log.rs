@@ -122,6 +122,7 @@ impl Undo {
         {
             return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
         }
+
         let options = UndoOptions { to: self.to, no_lease: self.no_lease, write };
         let undone = match session.client.undo(&key, &options).await {
             Err(error) if error.code() == Some(Code::LeaseNotFound) => {
@@ -137,6 +138,7 @@ impl Undo {
                 format!("the earlier state of \"{key}\" is not remembered: see `quorumctl log`");
             return Err(Failure::new(NOT_FOUND, message));
         };
+
         let done = match undone.value_of {
             Some(former) => format!("the value of revision {former} is back"),
             None => "deleted, because it did not exist then".to_owned(),
@@ -177,11 +179,13 @@ impl Forget {
             }
             (None, prefix) => Target::Prefix(bytes_of(&prefix)),
         };
+
         if let Target::Key(key) = &keys
             && session.client.log(key, &last_change()).await?.changes.is_empty()
         {
             return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
         }
+
         let response = session.client.forget_matching(&keys, &self.write_args.options()).await?;
         if let Target::Prefix(prefix) = &keys
             && !prefix.is_empty()
@@ -193,6 +197,7 @@ impl Forget {
                 None => print_note("this daemon is too old to say if the prefix matched any key"),
             }
         }
+
         let text = format!("former values are forgotten, revision {}", response.revision);
         session.output.print(&response, text)?;
         Ok(SUCCESS)

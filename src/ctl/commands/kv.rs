@@ -66,6 +66,7 @@ impl Put {
     ) -> Result<(), Failure> {
         definition.build();
         let put = definition.find_subcommand("put").expect("this command exists");
+
         let mut words = arguments.iter().skip(1);
         let mut operands = Vec::new();
         while let Some(word) = words.next() {
@@ -189,6 +190,7 @@ impl Delete {
         let write = self.write_args.options();
         let name = self.key.as_deref().or(self.prefix.as_deref()).map(bytes_of).unwrap_or_default();
         let is_folder = self.key.is_some() && name.ends_with(b"/");
+
         let response = match (self.key, self.prefix) {
             (Some(key), _) => {
                 let options = DeleteOptions { if_revision: self.if_revision, write };
@@ -204,8 +206,10 @@ impl Delete {
                 session.client.delete_prefix(prefix, &write).await?
             }
         };
+
         let text = format!("deleted {}, revision {}", response.deleted, response.revision);
         session.output.print(&response, text)?;
+
         if response.deleted == 0 && is_folder {
             print_note(&format!(
                 "--prefix deletes the keys that begin with \"{}\"",
@@ -251,6 +255,7 @@ impl List {
             read: read_options(self.local),
             ..ListOptions::default()
         };
+
         while left > 0 {
             // The daemon returns 1000 keys per page unless the request asks for fewer.
             options.limit = Some(left).filter(|left| *left < 1_000);
@@ -262,8 +267,13 @@ impl List {
                 session.output.print(record, list_line(record))?;
             }
             left = left.saturating_sub(u64::try_from(page.keys.len()).unwrap_or(u64::MAX));
-            let Some(last) = page.keys.last().filter(|_| page.more) else { break };
+
+            if !page.more {
+                break;
+            }
+            let Some(last) = page.keys.last() else { break };
             options.start_after = Some(last.key.clone());
+            // All pages are read at one revision, so that the list is consistent.
             options.revision = Some(page.revision);
         }
         Ok(SUCCESS)
@@ -301,12 +311,15 @@ impl Txn {
             Some(file) => fs::read(&file),
             None => standard_input(),
         };
+
         let wrong = |error: &dyn std::fmt::Display| Failure::new(USAGE, format!("{name}: {error}"));
         let json = json.map_err(|error| wrong(&error))?;
         let json = decode_text(&json).map_err(|error| wrong(&error))?;
         let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
+
         let response = session.client.txn(&request, &self.write_args.options()).await?;
         session.output.print(&response, txn_page(&response))?;
+
         let operations = if response.succeeded { &request.then } else { &request.or_else };
         for (operation, result) in operations.iter().zip(&response.results) {
             if let TxnOperation::Delete(Target::Key(name) | Target::Prefix(name)) = operation
@@ -315,6 +328,7 @@ impl Txn {
                 hint_at_glob(name);
             }
         }
+
         Ok(if response.succeeded { SUCCESS } else { CONDITION_FAILED })
     }
 }

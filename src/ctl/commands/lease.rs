@@ -211,6 +211,7 @@ async fn keep_alive(session: &Session, id: HexId, once: bool) -> Result<u8, Fail
             }
             Err(error) => return Err(error.into()),
         };
+
         if once {
             return Ok(SUCCESS);
         }

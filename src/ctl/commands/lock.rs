@@ -74,6 +74,7 @@ impl Lock {
         if self.history {
             return history(session, &name).await.map_err(Failure::into_read_failure);
         }
+
         if let Some(token) = self.release {
             if !self.yes {
                 confirm_takeover(&format!("releasing token {token}"))?;
@@ -83,6 +84,7 @@ impl Lock {
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }
+
         let mode = if self.shared { Mode::Shared } else { Mode::Exclusive };
         let request = HoldRequest::Lock(AcquireOptions {
             ttl: self.ttl.and_then(|ttl| ttl.0),

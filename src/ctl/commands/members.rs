@@ -371,6 +371,7 @@ async fn follow(
         if output != Output::Text {
             output.print(&message, "")?;
         }
+
         let line = match message {
             MembersMessage::CatchingUp { members, waits, .. } => {
                 let mut lines: Vec<String> = members.iter().map(newcomer_line).collect();
@@ -385,11 +386,13 @@ async fn follow(
             MembersMessage::Joint { waits: None, .. } => "switching to the new members".to_owned(),
             MembersMessage::Unknown => continue,
         };
+
         if output == Output::Text && line != last_line && !line.is_empty() {
             print_note(&line);
             last_line = line;
         }
     }
+
     let message = "the daemon closed the connection; the change continues: see `quorumctl members`";
     Err(Failure::new(FAILED, message))
 }
@@ -441,6 +444,7 @@ fn done_text(done: &ChangeDone) -> String {
 pub(crate) fn members_table(members: &[MemberView]) -> String {
     let head = ["NAME", "ROLE", "ADDRESS", "INCARNATION", "LEADER"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
+
     for member in members {
         let role = match member.role {
             MemberRole::Learner => "learner",
@@ -461,6 +465,7 @@ pub(crate) fn members_table(members: &[MemberView]) -> String {
             if member.leader { "yes".to_owned() } else { String::new() },
         ]);
     }
+
     table(&rows)
 }
 

@@ -148,16 +148,19 @@ fn status_page(status: &StatusAnswer) -> String {
             ),
         ),
     ];
+
     // A daemon that is still starting knows nothing about its disk.
     let rows = rows.into_iter().filter(|(name, _)| *name != "disk" || !storage.data_dir.is_empty());
     let rows: Vec<_> = rows.map(|(name, text)| vec![format!("{name}:"), text]).collect();
     let mut page = table(&rows);
+
     page.push_str("\n\n");
     page.push_str(&members_table(&status.members));
     for link in status.links.iter().filter(|link| !link.connected) {
         let why = link.last_error.as_deref().unwrap_or("no connection yet");
         page.push_str(&format!("\nnot connected to {}: {why}", link.name));
     }
+
     // A transfer to a member that was replaced lasts until it times out.
     let is_member = |name: &str| status.members.iter().any(|member| member.name == name);
     for it in status.snapshots.iter().filter(|it| !it.outgoing || is_member(&it.member)) {
@@ -168,6 +171,7 @@ fn status_page(status: &StatusAnswer) -> String {
             page.push_str(&format!(", {} of {} rows", it.rows_done, it.rows));
         }
     }
+
     if status.health.is_empty() {
         page.push_str("\n\nhealth: ok");
     } else {

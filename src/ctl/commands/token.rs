@@ -115,6 +115,7 @@ impl TokenCommand {
 fn tokens_table(tokens: &[TokenView]) -> String {
     let heads = ["ID", "ROLE", "FOR", "STATE", "EXPIRES IN"];
     let mut rows = vec![heads.map(str::to_owned).to_vec()];
+
     rows.extend(tokens.iter().map(|token| {
         let role = match token.role {
             MemberRole::Learner => "learner",
@@ -140,7 +141,9 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             TokenPhase::Open => format!("{}s", token.remaining_ms / 1_000),
             _ => String::new(),
         };
+
         vec![token.id.clone(), role.to_owned(), name, state, left]
     }));
+
     table(&rows)
 }

@@ -185,12 +185,14 @@ impl Observations {
         let locks = responses.locks.map_err(|error| problem("locks", error));
         let elections = responses.elections.map_err(|error| problem("elections", error));
         let leases = responses.leases.map_err(|error| problem("leases", error));
+
         if let Some(all) = &responses.services {
             overview.services = all.services.iter().map(ServiceRow::of).collect();
             // Problems come first, because a screen has room for only a few rows.
             overview.services.sort_by_key(|row| !row.has_problem);
             overview.notes.extend(drained_line(all));
         }
+
         let mut holders = BTreeMap::new();
         let clock = (now, responses.status.time_ms);
         for lock in locks.iter().flat_map(|response| &response.locks) {
@@ -209,8 +211,10 @@ impl Observations {
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);
+
         let leases = leases.iter().flat_map(|response| &response.leases);
         overview.leases_at_risk = leases.filter_map(lease_at_risk).collect();
+
         self.compare_members(&overview, now);
         overview.events = self.event_rows(now);
         self.last = overview.clone();
@@ -253,7 +257,7 @@ impl Observations {
 
             // The value of a virtual IP's election is the address, which is never hidden.
             let value = place.value.as_deref();
-            let public_value = value.filter(|_| kind == "address");
+            let public_value = if kind == "address" { value } else { None };
             rows.push(HolderRow {
                 owner,
                 token: place.token,
@@ -282,6 +286,7 @@ impl Observations {
         if last.members.is_empty() {
             return;
         }
+
         if last.unavailable.is_some() {
             self.record(format!("node {}", overview.node), "answers again", now);
         }
@@ -295,6 +300,7 @@ impl Observations {
             };
             self.record(format!("node {}", member.name), text, now);
         }
+
         let text = match &overview.leader {
             Some(leader) => format!("led by {leader} in term {}", overview.term),
             None => "has no leader".to_owned(),

@@ -122,24 +122,30 @@ impl Server {
         if request.method() != Method::GET {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, "this page is read-only");
         }
+
+        // After DNS rebinding, a foreign page reaches this port under its own host name.
         let mut hosts = headers.get_all(HOST).iter();
         if hosts.next().is_none_or(|host| host != &*self.host) || hosts.next().is_some() {
             return refusal(StatusCode::FORBIDDEN, "the link contains another host");
         }
+
         // The page itself contains nothing secret.
         if request.uri().path() == "/" {
             return page();
         }
+
         if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
             return refusal(StatusCode::FORBIDDEN, "other web pages may not use this one");
         }
         if request.uri().path() == "/key" {
             return self.exchange_code(headers);
         }
+
         // A comparison of numbers takes the same time for every wrong key.
         if bearer(headers) != Some(self.key) {
             return refusal(StatusCode::FORBIDDEN, "run `quorumctl ui` again for a new link");
         }
+
         match request.uri().path() {
             "/overviews" => self.overviews(),
             "/members" => self.members().await,
@@ -186,7 +192,7 @@ impl Server {
             Err(error) => {
                 let note = format!("Details of other members cannot be shown: {error}");
                 let own = self.client.status().await.into_iter().collect();
-                (own, Some(note).filter(|_| !error.is_transient()))
+                (own, if error.is_transient() { None } else { Some(note) })
             }
         };
         let members: Vec<MemberDetails> = statuses.iter().map(MemberDetails::of).collect();
@@ -209,7 +215,7 @@ impl Server {
             Ok(list) => list,
             Err(error) => return refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
         };
-        let last = list.keys.last().filter(|_| list.more);
+        let last = if list.more { list.keys.last() } else { None };
         let next = last.map(|last| percent_encode(&last.key, NON_ALPHANUMERIC).to_string());
         let answer = KeysPage { keys: list.keys.iter().map(KeyRow::of).collect(), next };
         response(StatusCode::OK, "application/json", json_line(&answer))

@@ -74,7 +74,7 @@ fn units(updates: &[Update], changing: Vec<usize>) -> Vec<Vec<usize>> {
     let reload = |at: usize| updates[at].file.entry.reload.as_ref();
     let only_program = |files: &[usize]| {
         let mut programs = BTreeSet::from_iter(files.iter().filter_map(|&it| reload(it)));
-        programs.pop_first().filter(|_| programs.is_empty())
+        if programs.len() == 1 { programs.pop_first() } else { None }
     };
     let program = |at: usize| {
         let mut files: Vec<usize> = changing.clone();
@@ -107,12 +107,13 @@ async fn install_units(updates: &mut [Update], plans: &[Option<Plan>], units: Ve
             refused.push(members);
         }
     }
+
     // A check of the whole configuration, such as `nginx -t`, refuses the repair of one file for as
     // long as another file is invalid too.
     let repairs = linked_sets(refused, |one, other| {
         let check = |member: &Member| {
             let in_place = member.1.check == Some(CheckKind::InPlace);
-            updates[member.0].file.entry.check.as_ref().filter(|_| in_place)
+            if in_place { updates[member.0].file.entry.check.as_ref() } else { None }
         };
         one.iter().filter_map(check).any(|argv| other.iter().any(|it| check(it) == Some(argv)))
     });
@@ -147,6 +148,8 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
             Err(_) => refused.push((at, plan, staged)),
         }
     }
+
+    // Trials can be undone, in case a later file or an in-place check fails.
     let is_final = matches!(unit, [(_, plan)] if plan.check != Some(CheckKind::InPlace));
     let mut trials = Vec::new();
     if !is_final {
@@ -161,6 +164,8 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
         }
         check_in_place(updates, unit).await?;
     }
+
+    // The notes are saved before the change is final, so that a crash cannot lose a reload.
     for &(at, plan) in unit {
         updates[at].file.announce(plan).map_err(|error| (at, error))?;
     }
@@ -168,6 +173,7 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
         plan.replace(staged).map_err(|error| (at, error))?;
     }
     keep(trials)?;
+
     for (&(at, plan), fingerprint) in unit.iter().zip(fingerprints) {
         updates[at].file.installed(plan, fingerprint);
     }
@@ -216,7 +222,7 @@ async fn reload_program(updates: Vec<&mut Update>) {
     let is_shared = matches!(&updates[..], [Update { file, .. }, _, ..]
         if file.entry.reload.as_deref().is_some_and(serves_all_files));
     let timeouts = updates.iter().map(|update| update.file.entry.command_timeout);
-    let longest = timeouts.max().filter(|_| is_shared);
+    let longest = if is_shared { timeouts.max() } else { None };
     let mut shared = None;
     for update in updates {
         let timeout = longest.unwrap_or(update.file.entry.command_timeout);

@@ -37,6 +37,7 @@ pub(super) async fn run(
     let path = content.to_string_lossy();
     let mut argv = argv.iter().map(|argument| argument.replace(PLACEHOLDER, &path));
     let program = argv.next().unwrap_or_default();
+
     let spawned = Command::new(&program)
         .args(argv)
         .env_clear()
@@ -54,9 +55,11 @@ pub(super) async fn run(
         let why = script_fault(&program).unwrap_or_else(|| error.to_string());
         format!("{program} cannot be started: {why}")
     })?;
+
     let mut group = Group(child);
     let mut output = Vec::new();
     let ended = timeout(time_limit, group.finish(&mut output)).await;
+
     let output = one_line(&output);
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),

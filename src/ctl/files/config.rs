@@ -76,6 +76,7 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
     let files = top.take("files");
     let publish = top.take("publish");
     top.close(report);
+
     let mut options = Options {
         state_directory: directory.join(state_directory),
         entries: BTreeMap::new(),
@@ -93,6 +94,7 @@ pub(super) fn read(root: &Node, directory: &Path, report: &mut Report) -> Option
         check_apart(&place, at, &entry, &options.entries, report);
         options.entries.insert(place, entry);
     }
+
     if options.entries.is_empty() {
         report.warnings.push((root.at, "there is no entry in `files` or `publish`".to_owned()));
     }
@@ -143,6 +145,7 @@ fn read_entries<'a>(
             return Vec::new();
         }
     };
+
     let mut entries: Vec<(String, NodeIndex, &Node)> = Vec::new();
     for (key, value) in pairs {
         let what = format!("a name in {section}");
@@ -173,6 +176,7 @@ fn read_file(
     if located == Setting::Absent {
         report.errors.push((node.at, format!("`{place}.path` is missing: an absolute path")));
     }
+
     let content = read_content(place, node, &mut section, config_directory, report);
     let on_missing = section.text("on_missing", report, |text| {
         let empty = OnMissing::Empty;
@@ -184,6 +188,7 @@ fn read_file(
         let text = "is for `key` and `prefix`: a template handles missing keys itself";
         report.errors.push((at, format!("`{place}.on_missing` {text}")));
     }
+
     let required = texts(&format!("{place}.required"), section.take("required"), report, key);
     let timeout = section.duration("command_timeout", report, TIMEOUTS).or(COMMAND_TIMEOUT);
     let interval = section.duration("min_interval", report, (0, 3_600_000)).or(MIN_INTERVAL);
@@ -196,6 +201,7 @@ fn read_file(
     let check = read_command(&format!("{place}.check"), check, report);
     let reload = read_command(&format!("{place}.reload"), reload, report);
     section.close(report);
+
     let (_, (directory, beneath)) = located.given()?;
     let entry = FileOptions {
         directory: directory.clone(),
@@ -211,6 +217,7 @@ fn read_file(
         command_timeout: timeout.as_duration(),
         min_interval: interval.as_duration(),
     };
+
     let count = super::inputs::targets(&entry).len();
     if count > limits::FILE_KEYS_MAX {
         let most = limits::FILE_KEYS_MAX;
@@ -233,12 +240,14 @@ fn read_content(
     let format = read_format(place, section, report);
     let keys = texts(&format!("{place}.keys"), section.take("keys"), report, key);
     let prefixes = texts(&format!("{place}.prefixes"), section.take("prefixes"), report, key);
+
     let mut refuse = |at, text: &str| report.errors.push((at, format!("`{place}{text}")));
     let named = [&single, &prefix, &template];
     if named.iter().filter(|setting| ***setting != Setting::Absent).count() != 1 {
         refuse(node.at, "` needs exactly one of `key`, `prefix` and `template`");
         return None;
     }
+
     let has_inputs = keys.is_some() || prefixes.is_some();
     if template == Setting::Absent && has_inputs {
         refuse(node.at, "` has `keys` or `prefixes`, which are for templates");
@@ -251,6 +260,7 @@ fn read_content(
     if let (Some((at, _)), Setting::Absent) = (format.given(), &prefix) {
         refuse(at, ".format` is for `prefix`");
     }
+
     let keys = keys.unwrap_or_default();
     let prefixes = prefixes.unwrap_or_default();
     match (single, prefix, template) {
@@ -323,11 +333,13 @@ fn read_publish(
         one_of(text, &[("delete", OnVanish::Delete), ("keep", OnVanish::Keep)])
     });
     section.close(report);
+
     for (setting, what) in [(&directory, "directory"), (&prefix, "prefix")] {
         if *setting == Setting::Absent {
             report.errors.push((node.at, format!("`{place}.{what}` is missing")));
         }
     }
+
     Some(PublishOptions {
         directory: config_directory.join(directory.given()?.1),
         prefix: prefix.given()?.1.clone(),

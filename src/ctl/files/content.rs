@@ -63,6 +63,7 @@ fn document(format: &Format, prefix: &str, inputs: &Inputs) -> Result<Option<Str
     if listed.is_empty() {
         return Ok(None);
     }
+
     let mut text = String::new();
     match format {
         Format::Env(variables) => {
@@ -80,6 +81,7 @@ fn document(format: &Format, prefix: &str, inputs: &Inputs) -> Result<Option<Str
                 if it.value.contains('\0') {
                     return Err(format!("the key {:?} holds a NUL, which no variable can", it.key));
                 }
+
                 text += &format!("{variable}=\"{}\"\n", quoted(&it.value));
                 if let Some(other) = names.insert(variable, it.key.clone()) {
                     return Err(format!("the keys {other:?} and {:?} give one variable", it.key));

@@ -70,10 +70,12 @@ impl Entry {
             };
             let is_disputed = turn == Ok(Next::Dispute);
             status.set(&self.name, self.failure(turn));
+
             let targets = self.publisher.targets();
             if targets != keys.targets {
                 keys = KeyWatches::start(&self.client, targets);
             }
+
             tokio::select! {
                 () = keys.changed.notified() => {}
                 () = files.notified() => {}

@@ -126,6 +126,7 @@ impl Inputs {
         let revision = Some(position.revision);
         let read = position.read_options();
         let mut records = BTreeMap::new();
+
         for target in &targets {
             let found = match target {
                 Target::Key(key) => {
@@ -136,11 +137,13 @@ impl Inputs {
                     list(client, prefix, options).await?
                 }
             };
+
             records.extend(found.into_iter().map(|record| (record.key.clone(), record)));
             if exceed_limits(records.values()) {
                 break;
             }
         }
+
         Ok(Self { position, targets, records, services: Vec::new() })
     }
 

@@ -64,6 +64,7 @@ pub(super) fn judge(
         Some(key) => PutCondition::Revision(key.revision),
         None => PutCondition::Absent,
     };
+
     match (file, key) {
         (Some(file), Some(key)) if key.hash == *file => Verdict::Same { ours: written.is_some() },
         (Some(_), Some(_)) if files_win || ours => Verdict::Put(condition),

@@ -58,6 +58,7 @@ impl PublishedDirectory {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(path, flags, Mode::empty()).map_err(failed)?;
         let stat = fstat(&directory).map_err(failed)?;
+
         let mut listed = Self {
             directory,
             identity: (stat.st_dev, stat.st_ino),
@@ -72,6 +73,7 @@ impl PublishedDirectory {
             if name.starts_with(b".") || name.ends_with(b"~") {
                 continue;
             }
+
             match publishable_name(name) {
                 Some(name) => listed.add(name).map_err(failed)?,
                 None => {
@@ -81,6 +83,7 @@ impl PublishedDirectory {
                     listed.skipped.push(format!("{name}: the name must have 1 to {most} {wanted}"));
                 }
             }
+
             let count = listed.files.len() + listed.present.len() + listed.skipped.len();
             if count > limits::PUBLISHED_FILES_MAX {
                 let most = limits::PUBLISHED_FILES_MAX;

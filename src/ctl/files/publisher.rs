@@ -127,9 +127,11 @@ impl Publisher {
             .map_err(|error| format!("{error}; its keys stay"))?;
         let prefix = self.entry.prefix.replace("{node}", &status.node);
         self.check_note(&directory, prefix)?;
+
         self.failed.clear();
         let mut skipped = directory.skipped.clone();
         let mut next = self.read_settled(&directory);
+
         if self.note.is_of(status.cluster_id, status.epoch) {
             let known = self.known_keys();
             self.read_keys(&directory, known).await?;
@@ -140,9 +142,13 @@ impl Publisher {
             self.note.enter(status.cluster_id, status.epoch, &self.keys);
             self.save()?;
         }
+
         self.note_obstacles(&directory, &mut skipped);
         let noted = self.note.files.len();
         let (writes, disputed) = self.judge_all(&directory, &mut skipped);
+
+        // The new hashes are saved before the writes, so that the keys are still recognized as
+        // ours after a crash.
         let is_moved = self.note.directory != Some(directory.identity);
         if !writes.is_empty() || is_moved || self.note.files.len() != noted {
             self.note.directory = Some(directory.identity);
@@ -152,6 +158,7 @@ impl Publisher {
             }
             self.save()?;
         }
+
         if !writes.is_empty() {
             let written = self.write_all(&directory, writes).await;
             self.save()?;
@@ -159,6 +166,7 @@ impl Publisher {
                 next = Next::Settle;
             }
         }
+
         self.log_skipped(skipped);
         Ok(if disputed { Next::Dispute } else { next })
     }
@@ -204,10 +212,12 @@ impl Publisher {
         self.known.retain(|name, (stamp, _)| directory.files.get(name) == Some(stamp));
         let seen = take(&mut self.seen);
         let mut next = Next::Change;
+
         for (name, stamp) in &directory.files {
             if self.known.contains_key(name) {
                 continue;
             }
+
             let settled = seen.get(name) == Some(stamp);
             match settled.then(|| directory.read(name, *stamp)).transpose().map(Option::flatten) {
                 Ok(Some(content)) => {
@@ -298,6 +308,7 @@ impl Publisher {
         let prefix = self.note.prefix.clone();
         let options = ListOptions { keys_only: true, ..ListOptions::default() };
         let listed = self.client.list_all_with(&prefix, options).await;
+
         self.keys.clear();
         for record in listed.map_err(|error| error.to_string())? {
             let name =
@@ -306,6 +317,7 @@ impl Publisher {
             else {
                 continue;
             };
+
             let key = match before.remove(name).filter(|it| it.revision == record.mod_revision) {
                 Some(known) => known,
                 None => {
@@ -328,6 +340,7 @@ impl Publisher {
     ) -> (Vec<Write>, bool) {
         let vanished = self.note.files.keys().filter(|name| !directory.has(name));
         let names: BTreeSet<String> = self.known.keys().chain(vanished).cloned().collect();
+
         let mut writes = Vec::new();
         let mut disputed = false;
         for name in names {

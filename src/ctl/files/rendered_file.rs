@@ -87,11 +87,13 @@ impl RenderedFile {
             location.sweep()?;
             self.swept = true;
         }
+
         let position = inputs.position;
         let content = self.render(inputs.clone()).await?;
         let found = location.found()?;
         let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
         let wanted = content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
+
         let there = fingerprint(found.as_ref());
         // Without a note, the program is expected to use the file that is there.
         let mut reloaded = self.note.as_ref().map_or(&there, |note| &note.reloaded).clone();
@@ -102,11 +104,13 @@ impl RenderedFile {
             self.current = (position, there);
             return Ok(None);
         }
+
         if reloaded != there {
             // The program may have loaded the file that is replaced now.
             reloaded.clear();
         }
-        let check = self.entry.check.as_deref().filter(|_| wanted.is_some());
+
+        let check = if wanted.is_some() { self.entry.check.as_deref() } else { None };
         let check = check.map(|argv| CheckKind::of(argv, &self.path()));
         let note = Note { position, reloaded };
         Ok(Some(Plan { check, location, found, wanted, ownership, note }))

@@ -98,6 +98,7 @@ impl Renderer {
     ) -> Self {
         let bell = Arc::new(Notify::new());
         let now = Instant::now();
+
         let slot = |(name, entry): (String, FileOptions)| {
             let note = StateFile::new(state_directory, &name);
             let file = RenderedFile::new(&name, client.clone(), entry.clone(), note);
@@ -117,6 +118,7 @@ impl Renderer {
                 retry: RETRY_PAUSES,
             }
         };
+
         let slots = entries.into_iter().map(slot).collect();
         Self { client, status, slots, bell, batches: JoinSet::new() }
     }
@@ -228,6 +230,7 @@ impl Renderer {
                 Err(error) => Err(error.to_string()),
                 Ok(inputs) => inputs.within_limits().map(Arc::new),
             };
+
             let has_changed = stamp(&inputs) != slot.attempted;
             match (has_changed, &slot.file) {
                 (true, Some(_)) => slot.due = now,
@@ -240,6 +243,8 @@ impl Renderer {
                 pending.push(Pending { slot: at, inputs, revisions: BTreeSet::new() });
             }
         }
+
+        // The revisions show which files have changed together, so a single file needs none.
         if pending.len() > 1 {
             for file in &mut pending {
                 let Ok(inputs) = &file.inputs else { continue };
@@ -261,6 +266,7 @@ impl Renderer {
             if !slots().any(|slot| slot.due <= now || self.joins_retry(slot, now)) {
                 continue;
             }
+
             let free_at = |slot: &Slot| match self.is_busy(slot) {
                 true => now + IDLE_MAX,
                 false => slot.earliest,
@@ -270,6 +276,7 @@ impl Renderer {
                 until => set.iter().for_each(|file| self.slots[file.slot].deferred_until = until),
             }
         }
+
         let batches = linked_sets(ready, |one, other| {
             let are_linked = |one: &Pending, other: &Pending| {
                 let one = &self.slots[one.slot];
@@ -278,6 +285,7 @@ impl Renderer {
             };
             one.iter().any(|one| other.iter().any(|other| are_linked(one, other)))
         });
+
         for sets in batches {
             let update = |Pending { slot, inputs, revisions }| {
                 let slot: &mut Slot = &mut self.slots[slot];

@@ -26,6 +26,7 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     let mut hangup = signal(SignalKind::hangup())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+
     let mut running = Running {
         client,
         status: Status::default(),
@@ -36,6 +37,7 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     let publisher = running.status.listing.publish(&running.client, service_id(path));
     running.set(options).await;
     notify(&[NotifyState::Ready]);
+
     loop {
         tokio::select! {
             _ = terminate.recv() => break,
@@ -53,6 +55,7 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
             },
         }
     }
+
     notify(&[NotifyState::Stopping]);
     publisher.withdraw().await;
     flush_log();
@@ -133,7 +136,9 @@ impl Running {
                 tracing::warn!("cannot watch files, polling them once a minute: {error}");
             })
             .ok();
+
         self.set_rendered(&options).await;
+
         for (name, task) in std::mem::take(&mut self.tasks) {
             if options.entries.get(&name) == Some(&EntryOptions::Publish(task.entry.clone())) {
                 // The former watch may have seen a change that it had not reported yet.
@@ -146,6 +151,7 @@ impl Running {
             let _ = task.handle.await;
             self.status.remove(&name);
         }
+
         for (name, entry) in options.entries {
             if let EntryOptions::Publish(entry) = entry
                 && !self.tasks.contains_key(&name)

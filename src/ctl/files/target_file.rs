@@ -135,10 +135,12 @@ impl Location {
         let path = root.join(beneath);
         let named = beneath.file_name().and_then(|name| name.to_str());
         let name = named.ok_or_else(|| format!("{} is no name of a file", path.display()))?;
+
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let mut directory = open(root, flags, Mode::empty()).map_err(failed("open", root))?;
         let mut at = root.to_owned();
         check_writers(&directory, &at, owner)?;
+
         for part in beneath.parent().unwrap_or(Path::new("")).components() {
             let part = part.as_os_str();
             at.push(part);
@@ -154,6 +156,7 @@ impl Location {
                 })?;
             check_writers(&directory, &at, owner)?;
         }
+
         Ok(Self { directory, path, name: name.to_owned() })
     }
 

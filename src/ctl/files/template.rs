@@ -58,15 +58,18 @@ pub(super) fn reads_services(path: &Path) -> bool {
 /// Renders the template `text`.
 pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String> {
     let mut environment = environment();
+
     let of = Arc::clone(inputs);
     environment.add_function("key", move |name: &str, default: Option<Value>| {
         let found = of.key(name).map_err(refused)?.map(Value::from);
         found.or(default).ok_or_else(|| refused(format!("the key {name:?} does not exist")))
     });
+
     let of = Arc::clone(inputs);
     environment.add_function("exists", move |name: &str| {
         of.key(name).map(|found| found.is_some()).map_err(refused)
     });
+
     let of = Arc::clone(inputs);
     environment.add_function("keys", move |prefix: &str| {
         let found = of.keys(prefix).map_err(refused)?;
@@ -75,10 +78,12 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
         };
         Ok(Value::from(found.into_iter().map(object).collect::<Vec<Value>>()))
     });
+
     let of = Arc::clone(inputs);
     environment.add_function("services", move || {
         serde_json::to_value(&of.services).map(from_json).map_err(|it| refused(it.to_string()))
     });
+
     with_template(&environment, text, |template| {
         let mut output = Bounded(Vec::new());
         template.render_captured_to(context! {}, &mut output)?;

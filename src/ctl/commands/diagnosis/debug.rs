@@ -82,6 +82,7 @@ impl DebugArchive {
             Err(error) => error.clone(),
         };
         let metrics = session.client.metrics().await.unwrap_or_else(|error| error.to_string());
+
         let files = [
             ("problems.txt", problems),
             ("cluster.json", cluster),
@@ -90,10 +91,12 @@ impl DebugArchive {
             ("log.txt", text_of(JOURNAL).await.lines().map(log_line).collect()),
             ("quorumd.yaml", configuration(&self.config.path)),
         ];
+
         let files = files.map(|(name, content)| (format!("quorumd-debug/{name}"), content));
         let now = since_1970(SystemTime::now());
         replace_file(&self.file, 0o600, archive(&files, now.as_secs()))
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
+
         let file = self.file.display().to_string();
         let text = format!(
             "{file} contains names and addresses of hosts; read it before you publish it:\n  \
@@ -157,6 +160,7 @@ fn without_secrets(text: &str) -> String {
     if text.contains("-----BEGIN") {
         return "# the file contains a key or a certificate instead of its path\n".to_owned();
     }
+
     let mut shown = String::new();
     let mut is_known = false;
     for line in text.lines() {
@@ -164,6 +168,7 @@ fn without_secrets(text: &str) -> String {
             Some(at) if line[..at].chars().all(char::is_whitespace) => "",
             _ => line.split(" #").next().unwrap_or_default().trim_end(),
         };
+
         if line.starts_with(|first: char| !first.is_whitespace()) {
             let section = line.split(':').next().unwrap_or_default();
             is_known = SECTIONS.contains(&section);
@@ -171,6 +176,7 @@ fn without_secrets(text: &str) -> String {
                 shown.push_str("# a section was removed here\n");
             }
         }
+
         // The daemon refuses a token in this file, but somebody may have written one.
         if is_known && !line.is_empty() && !line.contains("token:") {
             shown.push_str(line);

@@ -103,6 +103,7 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
         },
         Err(error) => Err(error),
     };
+
     let cluster = match response {
         Ok(cluster) => Ok(cluster),
         Err(Error::Connect { socket, source })
@@ -113,6 +114,7 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
         Err(error @ (Error::Broken { .. } | Error::TimedOut { .. })) => Err(error.to_string()),
         Err(error) => return Err(error.into()),
     };
+
     let check = if cluster.is_err() { Some(check(&config.path).await) } else { None };
     // A daemon that starts, or is of an older version, has no list.
     let services = match &cluster {
@@ -146,17 +148,20 @@ async fn check(config: &Path) -> Check {
         let command = "quorumd join --help".to_owned();
         return Check { command, can_start: false, lines: vec![line] };
     }
+
     // The program is beside this one, which need not be in `PATH`.
     let own = std::env::current_exe().ok();
     let daemon = own.map(|own| own.with_file_name("quorumd")).filter(|path| path.exists());
     let daemon = daemon.unwrap_or_else(|| "quorumd".into());
     let words = [daemon.as_os_str(), "check".as_ref(), "--config".as_ref(), config.as_os_str()];
     let command = words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+
     let (can_start, text) = match output_of(&words).await {
         Ok(output) if output.status.success() => (true, output.stdout),
         Ok(output) => (false, output.stderr),
         Err(error) => (false, format!("cannot run `{command}`: {error}").into_bytes()),
     };
+
     let text = String::from_utf8_lossy(&text);
     let lines = text.lines().filter_map(|line| match can_start {
         // The last line, which is no warning, says that the node can start.

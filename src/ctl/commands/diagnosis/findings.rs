@@ -246,6 +246,7 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         (voters + 1, alive + usize::from(member.status.is_some()))
     });
     let majority = voters / 2 + 1;
+
     let finding = |member: &ClusterMemberView| {
         let error = member.error.as_ref()?;
         let why = match member.role {
@@ -262,6 +263,7 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
             hosts: vec![member.name.clone()],
         })
     };
+
     cluster.members.iter().filter_map(finding).collect()
 }
 
@@ -279,8 +281,11 @@ fn services(facts: &Facts) -> Vec<Finding> {
             }
             _ => "its work is not being done",
         };
+
+        // The suggested command must be safe to paste into a shell.
         let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));
         let word = if is_plain { id.clone() } else { format!("'{}'", id.replace('\'', r"'\''")) };
+
         Some(Finding {
             what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
             why: match problem.code {
@@ -295,6 +300,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
             hosts: Vec::new(),
         })
     };
+
     facts.services.iter().filter_map(finding).collect()
 }
 
@@ -327,6 +333,7 @@ fn links(facts: &Facts) -> Vec<Finding> {
     let answered: BTreeMap<&str, &str> =
         members.iter().map(|(member, _)| (&*member.name, &*member.address)).collect();
     members.sort_by_key(|(_, status)| Reverse(status.links.len()));
+
     let mut reported = BTreeSet::new();
     let mut findings = Vec::new();
     for (member, status) in members {
@@ -341,6 +348,7 @@ fn links(facts: &Facts) -> Vec<Finding> {
                 first.get_or_insert((link.last_error.as_deref(), address));
             }
         }
+
         let Some((error, address)) = first else { continue };
         let error = escaped(error.unwrap_or("not connected yet").as_bytes());
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));

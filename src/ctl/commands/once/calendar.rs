@@ -136,6 +136,7 @@ impl Calendar {
             }
             _ => {}
         }
+
         let mut words = words.into_iter().peekable();
         let weekdays = weekdays(words.next_if(|word| is_name(word)).unwrap_or("Mon..Sun"))?;
         let date = words.next_if(|word| !word.contains(':')).unwrap_or("*-*");
@@ -145,9 +146,11 @@ impl Calendar {
             (&[hours, minutes, seconds], None) => (hours, minutes, seconds),
             _ => return Err(FORM.to_owned()),
         };
+
         let (months, days) = date.rsplit_once(['-', '~']).ok_or(FORM)?;
         let (years, months) = months.split_once('-').unwrap_or(("*", months));
         let day = if date.contains('~') && days != "*" { Part::DayFromEnd } else { Part::Day };
+
         Ok(Self {
             weekdays,
             years: Part::Year.values(years)?,
@@ -260,5 +263,6 @@ impl Part {
 }
 
 pub(super) fn number(text: &str) -> Option<i16> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    // `parse` alone would also accept a sign.
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }

@@ -91,11 +91,13 @@ impl Once {
         if self.name.is_empty() {
             return Err(Failure::new(USAGE, "the name of the job is empty"));
         }
+
         let name = [JOB_KEY_PREFIX.as_bytes(), self.name.as_bytes()].concat().into();
         let key = JsonKey { client: &session.client, name };
         if self.history {
             return show_history(session, &key).await.map_err(Failure::into_read_failure);
         }
+
         let schedule = match (self.every, &self.timer) {
             (Some(interval), _) if interval.as_nanos().is_multiple_of(AVERAGE_MONTH.as_nanos()) => {
                 let message = "months and years differ in length: use `--calendar monthly`, \
@@ -106,6 +108,7 @@ impl Once {
             (None, Some(timer)) => Schedule::Calendars(calendars_of(timer).await?),
             (None, None) => Schedule::Calendars(self.calendar),
         };
+
         let guarantee = match self.at_most_once {
             true => Guarantee::AtMostOnce,
             false => Guarantee::AtLeastOnce { retries: self.retries },
@@ -115,6 +118,7 @@ impl Once {
             None if self.skip => None,
             None => Some(Program::Command(self.command)),
         };
+
         let Self { time_zone, ttl, retry_for, .. } = self;
         Job { session, key, schedule, time_zone, guarantee, program, ttl, retry_for }.run().await
     }

@@ -19,6 +19,7 @@ pub(super) fn values(
         let named = (least..).zip(names).find(|(_, name)| name.eq_ignore_ascii_case(text));
         named.map(|(value, _)| value).or(number(text)).filter(|value| allowed.contains(value))
     };
+
     let parse = |item: &str| {
         let (range, step) = item.split_once('/').map_or((item, None), |(a, b)| (a, Some(b)));
         let (first, last) = match range.split_once('-') {
@@ -31,10 +32,12 @@ pub(super) fn values(
             None if step.is_some() => (value(range)?, most),
             None => (value(range)?, value(range)?),
         };
+
         // Whoever writes a step that never fits, as in `*/90`, means something else.
         let step = number(step.unwrap_or("1")).filter(|step| (1..=most + 1).contains(step))?;
         (first <= last).then(|| (first..=last).step_by(step.unsigned_abs().into()))
     };
+
     let mut values = Values::new();
     for item in list.split(',') {
         values.extend(parse(item).ok_or_else(|| {

@@ -130,6 +130,7 @@ impl Begin {
         let had_slot = retry_unavailable(wait.left(), async || slots::held(client, None).await)
             .await?
             .is_some();
+
         let departure = Mutex::new(Departure::within(wait.left()));
         let ask = async || {
             let decision =
@@ -141,6 +142,7 @@ impl Begin {
         };
         let taken = unless_signalled(&mut Signals::listen()?, wait.until(ask)).await;
         let result = taken.and_then(|()| self.reboot(session));
+
         if result.is_err()
             && !had_slot
             && let Ok(status) = client.status().await
@@ -174,15 +176,18 @@ impl Finish {
                 .output
                 .print(&json!({ "released": false }), "this host has no slot")?);
         };
+
         if slot.boot == boot_id()? && !self.same_boot {
             let message = "this host has not rebooted since it got its slot: add --same-boot to \
                 release the slot anyway";
             return Err(Failure::new(CONDITION_FAILED, message));
         }
+
         wait.until(async || Ok(self.check.run().await)).await?;
         // If the host has begun another reboot meanwhile, its entry differs and stays.
         let release = async || slots::release(client, |host| *host == slot).await;
         let released = retry_unavailable(wait.left(), release).await?;
+
         let text = match released {
             true => "this host is healthy, and has released its slot",
             false => "the slot was released or acquired again in the meantime",

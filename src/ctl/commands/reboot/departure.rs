@@ -84,6 +84,7 @@ impl Departure {
                 "a program inhibits the shutdown: see `systemd-inhibit --list`".into(),
             ));
         }
+
         let node = client.status().await?.node;
         let services = match client.services(&ReadOptions::default()).await {
             // The user may only have the right to take a slot, or the daemon is an older one.
@@ -93,9 +94,11 @@ impl Departure {
             }
             all => all?.services,
         };
+
         if let Some(obstacle) = obstacle_on(client, &services, &node).await? {
             return Ok(Step::Wait(obstacle));
         }
+
         for view in services.iter().filter(|it| it.kind.fails_over() && it.hosts == [node.clone()])
         {
             match self.hand_over(client, view, &node).await? {
@@ -104,9 +107,12 @@ impl Departure {
                 Step::Wait(reason) => return Ok(Step::Wait(format!("{} {reason}", view.id()))),
             }
         }
+
         if let Some(reason) = self.interrupted_service(&services) {
             return Ok(Step::Wait(reason));
         }
+
+        // New jobs are blocked first, or one could start right after the check.
         key(client).update(|reboots| close_for_jobs(reboots, &node)).await?;
         match running_job(client, &node).await {
             Err(error) if error.code() == Some(Code::Forbidden) => Ok(Step::Done),
@@ -152,11 +158,13 @@ impl Departure {
         {
             return Ok(Step::Wait(failed.reason.clone()));
         }
+
         // Of two hosts with slots, the earlier one may move its services to the later one.
         let Reboots { rebooting, .. } = key(client).read().await?;
         let earlier: Vec<_> = rebooting.iter().take_while(|it| it.node != node).collect();
         let targets =
             view.standbys.iter().filter(|host| earlier.iter().all(|it| it.node != **host));
+
         let mut pauses = self.failed.get(&view.id()).map_or(PAUSES, |it| it.pauses.clone());
         let pause = pauses.pause();
         let mut reasons = Vec::new();
@@ -165,6 +173,7 @@ impl Departure {
             retry_at: Instant::now() + pause,
             pauses: pauses.clone(),
         };
+
         for host in targets {
             print_note(&escaped(format!("moving {} to {host}", view.id()).as_bytes()));
             // This entry stays if a FleetLock client gives up, which drops this future.
@@ -184,6 +193,7 @@ impl Departure {
                 Err(failure) => reasons.push(failure.message),
             }
         }
+
         if reasons.is_empty() {
             return Ok(Step::Wait(
                 "has no standby at the moment: see `quorumctl services`".to_owned(),

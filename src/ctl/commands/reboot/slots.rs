@@ -29,6 +29,7 @@ pub(super) async fn ask(
     if !status.ready {
         return Err(Failure::new(UNAVAILABLE, "this node is not ready: see `quorumctl status`"));
     }
+
     let hanging = hanging_members(client, &status).await?;
     let voter = |member: &MemberView| Voter {
         name: member.name.clone(),
@@ -37,6 +38,7 @@ pub(super) async fn ask(
     };
     let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
     let voters: Vec<Voter> = voters.map(voter).collect();
+
     let host = Reboot {
         id: id.unwrap_or(&status.node).to_owned(),
         node: status.node.clone(),
@@ -46,6 +48,7 @@ pub(super) async fn ask(
         within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
         no_jobs_until_ms: None,
     };
+
     let change = |reboots: &mut Reboots| {
         reboots.forget_removed(|name| status.members.iter().any(|member| member.name == name));
         rules::ask(reboots, &host, &voters)

@@ -47,6 +47,7 @@ impl Upgrade {
             }
             return Ok(());
         }
+
         let node = client.status().await?.node;
         match self.take_turn(client).await {
             // The key is reserved for other nodes.
@@ -58,6 +59,8 @@ impl Upgrade {
             }
             Ok(()) => {}
         }
+
+        // After a failed restart this host keeps its slot, which stops all other upgrades.
         let restarted = match self.restart() {
             Ok(()) => until_ready(client, self.wait).await,
             failed => failed,
@@ -69,6 +72,7 @@ impl Upgrade {
             );
             return Err(Failure::new(FAILED, message));
         }
+
         self.release(client).await
     }
 
@@ -94,6 +98,7 @@ impl Upgrade {
             } else if since.elapsed() >= self.wait {
                 return Err(Failure::new(CONDITION_FAILED, obstacle.to_string()));
             }
+
             if printed.as_ref() != Some(&obstacle) {
                 print_note(&format!("waiting to restart the daemon: {}", printed.insert(obstacle)));
             }

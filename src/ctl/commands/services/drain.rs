@@ -60,6 +60,8 @@ impl Drain {
             let message = format!("{host} was not drained, because {obstacle}");
             return Err(Failure::new(CONDITION_FAILED, message));
         }
+
+        // The check is part of the update, so that it sees a concurrent drain of another host.
         let now_ms = millis_since_1970(SystemTime::now());
         let change = |drained: &mut Drained| {
             let stranded = all.iter().filter(|view| is_stranded(view, host, drained));
@@ -78,6 +80,7 @@ impl Drain {
             );
             return Err(Failure::new(CONDITION_FAILED, message));
         }
+
         let mut moved = Vec::new();
         let mut printed = String::new();
         note_services_on(host, &all, &mut moved);
@@ -88,6 +91,7 @@ impl Drain {
                 Err(failure) if failure.is_transient() => failure.message,
                 Err(failure) => return Err(failure),
             };
+
             if begun.elapsed() >= self.wait {
                 let message = format!("{host} stays drained, but {reason}");
                 return Err(Failure::new(CONDITION_FAILED, message));
@@ -98,6 +102,7 @@ impl Drain {
             }
             sleep(LOOK_EVERY).await;
         }
+
         warn_of_other_holders(client, host).await?;
         let line = format!("{host} is drained, until `quorumctl undrain {host}`");
         session.output.print(&json!({ "host": host, "drained": true }), line)?;
@@ -134,6 +139,7 @@ async fn obstacle(
     if !all.drained.iter().any(|it| it == host) {
         return Err(Failure::new(CONDITION_FAILED, format!("somebody has undrained {host}")));
     }
+
     note_services_on(host, &all.services, moved);
     for view in all.services.iter().filter(|view| moved.contains(&view.id())) {
         let name = shown(&view.id());
@@ -143,7 +149,7 @@ async fn obstacle(
             return Ok(Some(format!("{name} {state}")));
         }
         if !matches!(view.state, ServiceState::Running | ServiceState::Paused) {
-            let failure = view.last_failure().filter(|_| view.problem.is_some());
+            let failure = if view.problem.is_some() { view.last_failure() } else { None };
             let failure = failure.map(|(on, it)| format!(" (last on {on}: {})", it.detail));
             let failure = escaped(failure.unwrap_or_default().as_bytes());
             let mut reason = format!("{name} does not run elsewhere yet{failure}");
@@ -153,9 +159,11 @@ async fn obstacle(
             return Ok(Some(reason));
         }
     }
+
     if let Some(job) = running_job(client, host).await? {
         return Ok(Some(job));
     }
+
     let status = client.status().await?;
     if status.leader.as_deref() == Some(host) {
         let voters = status.members.iter().filter(|it| it.role == MemberRole::Voter);

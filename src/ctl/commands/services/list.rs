@@ -73,7 +73,12 @@ impl ServiceRow {
         let failure = view.last_failure();
         let failure =
             failure.map(|(host, it)| format!("{} on {host}: {}", time(it.at_ms), it.detail));
-        let ends = view.history.iter().filter(|_| view.kind.fails_over());
+        let failovers = if view.kind.fails_over() {
+            let ends = view.history.iter();
+            ends.map(|it| [time(it.until_ms), host_of(it).into(), reason(it)]).collect()
+        } else {
+            Vec::new()
+        };
         Self {
             name: text(&view.name),
             kind: view.kind.to_string(),
@@ -83,7 +88,7 @@ impl ServiceRow {
             standbys: hosts(&view.standbys),
             has_problem: problem.is_some(),
             remark: text(&problem.or(note).or(failure).unwrap_or_default()),
-            failovers: ends.map(|it| [time(it.until_ms), host_of(it).into(), reason(it)]).collect(),
+            failovers,
         }
     }
 
@@ -156,6 +161,7 @@ fn details(view: &ServiceView) -> String {
         page += &format!("\nproblem: {}", row.remark);
     }
     page.extend(view.note.iter().map(|note| format!("\nnote: {}", text(note))));
+
     let mut hosts = vec![["HOST", "STATE", "LAST FAILURE"].map(str::to_owned).to_vec()];
     hosts.extend(view.candidates.iter().map(|it| {
         let is_new =
@@ -171,6 +177,7 @@ fn details(view: &ServiceView) -> String {
         vec![text(&it.host), text(&state), text(&failure.unwrap_or_default())]
     }));
     page += &format!("\n\n{}", table(&hosts));
+
     if !row.failovers.is_empty() {
         let head = ["UNTIL", "RAN ON", "CAUSE"].map(str::to_owned);
         let rows: Vec<_> = [head].into_iter().chain(row.failovers).map(Vec::from).collect();

@@ -78,6 +78,7 @@ pub(crate) async fn move_to(
     let info = Some("quorumctl move".to_owned());
     let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
+
     let moved = async {
         order(client, &view.id(), to, lease).await?;
         let arrived = timeout(wait, until_arrived(client, view, to)).await;
@@ -92,6 +93,7 @@ pub(crate) async fn move_to(
         interrupted = interrupted => interrupted,
         () = keep_alive(client, lease) => Err(cannot_move(view, "this host was offline too long")),
     };
+
     // If this fails, the lease expires.
     let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
     until_standbys_return(client, |it, _| it.id() == view.id()).await;
@@ -184,6 +186,7 @@ async fn until_arrived(
     let on_target = |view: &ServiceView| view.candidates.iter().find(|it| it.host == to).cloned();
     let old_failure = on_target(before).and_then(|it| it.failure);
     let mut seen_at = Instant::now();
+
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(all) = read(client).await else { continue };
@@ -191,9 +194,14 @@ async fn until_arrived(
         let Some((target, view)) = view.and_then(|view| Some((on_target(&view)?, view))) else {
             return Err(format!("its supervisor on {to} was stopped"));
         };
-        if let Some(failure) = target.failure.as_ref().filter(|_| target.failure != old_failure) {
+
+        // A failure from before the move says nothing about this attempt.
+        if let Some(failure) = &target.failure
+            && target.failure != old_failure
+        {
             return Err(format!("it has failed on {to}: {}", failure.detail));
         }
+
         match target.state {
             CandidateState::Running => return Ok(view),
             CandidateState::Standby | CandidateState::Starting if !view.hosts.is_empty() => {

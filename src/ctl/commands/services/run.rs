@@ -121,6 +121,7 @@ fn summary(options: &ServiceOptions) -> String {
     let parts: Vec<String> = addresses.chain(options.units.iter().cloned()).collect();
     let parts =
         if parts.is_empty() { "only the election".to_owned() } else { parts.join(", then ") };
+
     let host = match &options.follows {
         None => "any one host".to_owned(),
         Some(Followed::Election(name)) => format!("the host that leads {name:?}"),
@@ -130,6 +131,7 @@ fn summary(options: &ServiceOptions) -> String {
             format!("this host while the key {key:?} says {value:?}")
         }
     };
+
     let time = |duration: Duration| DurationText(duration).to_string();
     let ttl = options.ttl.map_or("auto".to_owned(), time);
     let priority = options.priority;

@@ -25,6 +25,7 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
         check_quota(changes, &metrics)
             .map_err(|error| Failure::new(FAILED, format!("nothing was changed: {error}")))?;
     }
+
     let mut revisions = Vec::new();
     let mut done = 0;
     for batch in batches {
@@ -37,6 +38,7 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
             Ok(None) => Failure::new(CONDITION_FAILED, "another client changed one of the keys"),
             Err(error) => Failure::from(error),
         };
+
         if done > 0 {
             // The status and the field `applied` must not say that nothing was changed.
             let status = if failure.status == UNAVAILABLE { FAILED } else { failure.status };
@@ -59,6 +61,7 @@ async fn rehearse<'a>(
     let mut accepted = Vec::new();
     let mut pending = batches(changes);
     pending.reverse();
+
     while let Some(batch) = pending.pop() {
         match send(client, batch, |_| NEVER).await {
             Ok(_) => accepted.push(batch),

@@ -46,6 +46,7 @@ impl Export {
         let prefix = Prefix::new(self.prefix.as_bytes()).map_err(|it| Failure::new(USAGE, it))?;
         let destination = destination(path, session.output)?;
         let values = read(session, &prefix).await.map_err(Failure::into_read_failure)?;
+
         let refused = |error| Failure::new(FAILED, format!("nothing was exported: {error}"));
         match destination {
             Destination::Directory => {
@@ -64,6 +65,7 @@ impl Export {
                 return Ok(SUCCESS);
             }
         }
+
         let count = values.len();
         session.output.print(&json!({"exported": count}), format!("exported {count}"))?;
         Ok(SUCCESS)

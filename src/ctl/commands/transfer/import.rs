@@ -72,6 +72,7 @@ impl Import {
         let prefix = Prefix::new(self.prefix.as_bytes())?;
         let is_stdin = self.source.as_os_str() == "-";
         let name = if is_stdin { Path::new("standard input") } else { &self.source }.display();
+
         let source = if !is_stdin && self.source.is_dir() {
             if self.document.is_some() {
                 return Err(format!("{name} is a directory, and --document needs a file"));
@@ -85,18 +86,21 @@ impl Import {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));
             }
+
             if self.source.extension().is_some_and(|it| it == "properties" || it == "toml") {
                 print_note(&format!("warning: {name} is read as JSON or YAML, despite its name"));
             }
             document::read(&bytes, Syntax::of_path(&self.source), self.document, &prefix)
                 .map_err(|error| format!("{name}: {error}"))?
         };
+
         if source.values.is_empty() && self.prune {
             return Err(format!(
                 "{name} has no keys to import, so --prune would delete everything: if you mean \
                  that, use `quorumctl delete --prefix`"
             ));
         }
+
         if source.values.is_empty() {
             print_note(&format!("warning: {name} has no keys to import"));
         }

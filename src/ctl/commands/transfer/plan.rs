@@ -54,6 +54,7 @@ impl Plan {
                 record => plan.changes.push(Change::new(key, record, Some(value))),
             }
         }
+
         if extra == Extra::Keep {
             return Ok(plan);
         }
@@ -63,6 +64,7 @@ impl Plan {
                 None => plan.changes.push(Change::new(&record.key, Some(record), None)),
             }
         }
+
         // This is what `import "$UNSET" config/ --prune` looks like.
         let is_unrelated = !source.values.keys().any(|key| stored.contains_key(key));
         let deletes = plan.changes.iter().any(|change| change.new.is_none());

@@ -53,7 +53,9 @@ impl Report {
             Outcome::DryRun => (true, Vec::new()),
             Outcome::Applied(revisions) => (false, revisions.clone()),
         };
-        let value = |value: &Option<Bytes>| value.as_deref().filter(|_| dry_run).map(json_value);
+        let value = |value: &Option<Bytes>| {
+            if dry_run { value.as_deref().map(json_value) } else { None }
+        };
         let changes = plan.changes.iter().map(|change| ChangeView {
             action: action(change),
             key: KeyName(change.key.clone()),
@@ -77,6 +79,7 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
     for (key, skip) in &plan.skipped {
         lines.push(format!("skip {} ({})", escaped(key), skip.reason()));
     }
+
     let [created, updated, deleted] = ["create", "update", "delete"]
         .map(|name| plan.changes.iter().filter(|change| action(change) == name).count());
     let unchanged = plan.unchanged;

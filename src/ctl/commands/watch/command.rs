@@ -66,6 +66,7 @@ impl Watch {
         if let Target::Key(key) = &target {
             hint_at_prefix(key);
         }
+
         let options = WatchOptions {
             from: self.from,
             initial: self.initial == Some(Initial::Run),
@@ -75,6 +76,7 @@ impl Watch {
         if !self.exec_options.command.is_empty() {
             return watch_and_run(session, target, options, self.exec_options).await;
         }
+
         let mut watch = session.client.watch(target, options);
         loop {
             match watch.step().await? {

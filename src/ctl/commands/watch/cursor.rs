@@ -39,6 +39,7 @@ impl CursorFile {
         let fails = |what: &str, error: &dyn std::fmt::Display| {
             Failure::new(FAILED, format!("{what} {}: {error}", path.display()))
         };
+
         let lock = File::create(sibling_path(path, ".lock"))
             .map_err(|error| fails("cannot lock the state file", &error))?;
         let lock = FileLock::try_new(lock).map_err(|error| match error {
@@ -46,6 +47,7 @@ impl CursorFile {
             fs::TryLockError::Error(error) => fails("cannot lock the state file", &error),
         })?;
         let file = Self { path: path.to_owned(), watch: watch.to_owned(), _lock: lock };
+
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((file, None)),
@@ -53,6 +55,7 @@ impl CursorFile {
         };
         let cursor: Cursor = serde_json::from_slice(&text)
             .map_err(|error| fails("not a state file; remove it to start again:", &error))?;
+
         // Version 0.1.0 did not escape invisible characters.
         if for_terminal(cursor.watch.as_bytes()) != watch {
             let message = format!(

@@ -66,6 +66,7 @@ impl Event {
             *self = later;
             return;
         };
+
         match self {
             Self::Changes { revision, revisions, events, .. } => {
                 (*revision, *revisions) = (newer, *revisions + more);

@@ -104,11 +104,13 @@ pub async fn watch_and_run(
     let mut handler = Handler::new(session, target, exec_options, &mut options)?;
     let mut watch = session.client.watch(handler.target.clone(), options);
     let mut signals = Signals::listen()?;
+
     loop {
         handler.start_next()?;
         if handler.is_ending && !handler.is_running {
             return Ok(SUCCESS);
         }
+
         let reads = handler.wants_more();
         let runs = handler.is_running;
         let retry_at = handler.retry_at;
@@ -188,6 +190,7 @@ impl<'a> Handler<'a> {
                 recorded = Some((found.revision, Instant::now()));
             }
         }
+
         let is_fresh = options.initial && options.from.is_none();
         Ok(Self {
             session,
@@ -301,6 +304,7 @@ impl<'a> Handler<'a> {
         let event = self.current.as_ref().expect("a running command handles an event");
         let revision = event.revision();
         let epoch = event.epoch();
+
         let failed = |next: &str| {
             format!("the command failed with status {status} for revision {revision}: {next}")
         };
@@ -319,6 +323,7 @@ impl<'a> Handler<'a> {
                 return Ok(Some(status));
             }
         }
+
         self.pauses = PAUSES;
         self.current = None;
         self.record_progress(revision, epoch)?;
