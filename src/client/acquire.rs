@@ -289,6 +289,7 @@ impl Acquiring {
                 Call::new(Method::POST, "/v1/locks/").name(&self.name).json(&request)?
             }
         };
+
         let lines = self.client.stream(&call).await?;
         (self.place, self.refusal) = (Some((call, lines)), None);
         Ok(())

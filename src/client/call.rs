@@ -307,6 +307,7 @@ impl Client {
     pub(super) async fn response(&self, call: &Call) -> Result<RawResponse, Error> {
         let Some(retry_for) = call.retry_for else { return self.once(call).await };
         assert!(call.has_idempotency_key, "a write without an idempotency key cannot be retried");
+
         let mut sent = BootInstant::now();
         let mut retries = Retries::new(sent + retry_for, call.repeat_within);
         let mut longest = call.timeout;
@@ -316,12 +317,14 @@ impl Client {
                 Err(error) if error.is_transient() => error,
                 response => return response,
             };
+
             let pause = retries.failed(&error, sent, BootInstant::now());
             let error = match (error.applied(), perhaps_applied.take()) {
                 // The last attempt was not applied, but an earlier one may have been.
                 (Applied::No, Some(earlier)) => earlier,
                 _ => error,
             };
+
             let Some(pause) = pause else { return Err(error) };
             tokio::time::sleep(pause).await;
             // The pause can have taken any time if this process was stopped.

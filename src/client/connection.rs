@@ -151,6 +151,7 @@ impl Connections {
                 }
                 return Err(self.not_sent(io::Error::other(error)));
             }
+
             match connection.sender.try_send_request(request).await {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut failed) => match failed.take_message() {

@@ -293,6 +293,7 @@ impl Follower {
             if let Some(loss) = self.read(&mut lines).await {
                 return loss;
             }
+
             let resuming = self.client.resume(&call);
             tokio::pin!(resuming);
             let resumed = tokio::select! {
@@ -308,6 +309,7 @@ impl Follower {
                 Ok(lines) => lines,
                 Err(error) => return Loss::Reported { reason: error.to_string() },
             };
+
             // A restarted daemon confirms the lease from now on. Its messages must not wait for a
             // slow response, and `follow_lease` sends its own requests.
             if let Ok(result) = timeout(self.lease.confirm_every(), self.lease.confirm()).await {

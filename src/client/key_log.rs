@@ -72,11 +72,13 @@ impl Client {
             let Some(former) = self.change_at(key, Some(to)).await? else { return Ok(None) };
             Some(former)
         };
+
+        // The write is conditional, so that it cannot overwrite a change made since the read.
         let current = if last.value.is_some() { last.revision } else { 0 };
         let write = options.write.clone();
         Ok(Some(match former {
             Some(KeyChange { value: Some(value), lease, revision, .. }) => {
-                let lease = lease.filter(|_| !options.no_lease);
+                let lease = if options.no_lease { None } else { lease };
                 let put = PutOptions { condition: PutCondition::Revision(current), lease, write };
                 let response = self.put_with(key, value, &put).await?;
                 Undone { revision: response.revision, value_of: Some(revision) }

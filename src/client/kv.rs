@@ -89,6 +89,7 @@ impl Client {
             Err(error) if error.code() == Some(Code::KeyNotFound) => return Ok(None),
             Err(error) => return Err(error),
         };
+
         let headers = &response.head.headers;
         Ok(Some(Record {
             key: Bytes::copy_from_slice(key.as_ref()),

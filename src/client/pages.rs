@@ -28,7 +28,7 @@ impl Client {
         let mut call = Call::new(Method::GET, path);
         loop {
             let page: Page<T> = self.json(&call).await?;
-            let last = page.items.last().filter(|_| page.more).map(name);
+            let last = if page.more { page.items.last().map(name) } else { None };
             all.extend(page.items);
             let Some(last) = last else { return Ok((all, page.revision)) };
             call = Call::new(Method::GET, path).query("start_after", last);

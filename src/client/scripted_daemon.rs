@@ -138,12 +138,14 @@ async fn serve(mut stream: UnixStream, connection: usize, script: &Script, log: 
             let _ = stream.write_all(b"HTTP/1.1 404 X\r\ncontent-length: 0\r\n\r\n").await;
             return;
         }
+
         let mut reply = script(&seen);
         log.lock().unwrap().push(seen);
         while let Reply::Late(delay, later) = reply {
             tokio::time::sleep(delay).await;
             reply = *later;
         }
+
         match reply {
             Reply::Drop => return,
             Reply::Full(status, headers, body) => {
@@ -170,6 +172,7 @@ async fn until_closed(stream: &mut UnixStream) {
 async fn send_lines(stream: &mut UnixStream, mut lines: mpsc::UnboundedReceiver<String>) {
     let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
+
     let mut ignored = [0; 64];
     loop {
         tokio::select! {
@@ -208,6 +211,7 @@ async fn read_request(
             return None;
         }
     };
+
     let head = String::from_utf8(buffer.drain(..head_end + 4).collect()).unwrap();
     let mut lines = head.lines();
     let mut first = lines.next()?.split(' ');
@@ -222,6 +226,7 @@ async fn read_request(
             seen.headers.push((name.to_lowercase(), value.to_owned()));
         }
     }
+
     let length = seen.header("content-length").map_or(0, |length| length.parse().unwrap());
     while buffer.len() < length {
         if stream.read_buf(buffer).await.ok()? == 0 {

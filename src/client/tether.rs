@@ -88,6 +88,7 @@ impl Connector {
     async fn request(&mut self, query: &str) -> io::Result<Vec<u8>> {
         let stream = Arc::new(UnixStream::connect(&self.socket).await?);
         *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(stream.clone());
+
         let request = format!(
             "POST /v1/leases/{}/tether{query} HTTP/1.1\r\nhost: quorumd\r\n\
              connection: close\r\n\r\n",
@@ -98,6 +99,8 @@ impl Connector {
             stream.writable().await?;
             unsent = &unsent[unless_blocked(stream.try_write(unsent))?.unwrap_or(0)..];
         }
+
+        // Only the status is kept. Reading continues in order to notice the end of the connection.
         let mut start = Vec::new();
         let mut buffer = [0; 512];
         loop {

@@ -118,6 +118,7 @@ impl Watch {
                     return Ok(WatchStep::Message(resync));
                 }
             }
+
             let Some(lines) = &mut self.lines else { continue };
             let failure = match tokio::time::timeout(self.silence_max, lines.next()).await {
                 Ok(Ok(Some(line))) => match message(&line)? {
@@ -141,6 +142,7 @@ impl Watch {
                 }
                 Err(_) => Error::TimedOut { waited: self.silence_max },
             };
+
             self.lines = None;
             return self.handle_failure(failure);
         }

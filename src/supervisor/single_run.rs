@@ -113,12 +113,14 @@ impl<'a> SingleRun<'a> {
                 ended
             }
         };
+
         let status = match outcome.signal {
             _ if outcome.is_lost => HOLD_LOST,
             // Many programs exit with 0 when they are asked to stop.
             Some(signal) if asks_to_end(signal) => status_of(Signal::TERM),
             _ => outcome.status,
         };
+
         // At shutdown, the program may get its SIGTERM before this process does.
         let is_signalled = [Signal::INT, Signal::TERM].map(status_of).contains(&status);
         let end =

@@ -48,9 +48,11 @@ pub(super) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
     let payload: AccessCheckRequest = body::json(request.body, max).await?;
     let wanted = wanted(&payload)?;
     let described = described(&payload)?;
+
     if described.is_some() {
         context.permit(&request.subject, vec![RequiredRight::Admin])?;
     }
+
     let subject = described.as_ref().unwrap_or(&request.subject);
     let decision = context.services.host.access().decide(subject, &wanted);
     let facts = subject.facts();

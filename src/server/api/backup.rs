@@ -48,10 +48,12 @@ pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResu
     let params = request.params(&["consistency", "min_revision"])?;
     let permit = context.permit(&request.subject, vec![RequiredRight::Admin])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
     let slot = context.stream_slot(request.caller.uid)?;
     let account = request.account();
     let room = reserve(context, &account).await?;
     let (header, pages, store_version) = collect(context).await?;
+
     let context = context.clone();
     let body = Body::stream(|sender| async move {
         let _reserved = (slot, room);
@@ -66,6 +68,7 @@ pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResu
             () = context.must_end(&permit) => {}
         }
     });
+
     let mut response = Response::new(body);
     let media_type = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(CONTENT_TYPE, media_type);
@@ -91,12 +94,14 @@ pub(super) async fn collect(
         at: None,
         content: RangeContent::Records,
     };
+
     let mut pages = Vec::new();
     loop {
         let (page, mut store_version) = read_page(context, &query).await?;
         query.start_after = page.records.last().map(|last| last.key.clone());
         query.at = Some(page.revision);
         pages.push(page.records);
+
         if !page.more {
             store_version.revision = page.revision;
             let header = BackupHeader {

@@ -36,6 +36,7 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let time_limit = request.params(&[])?.timeout()?.as_duration();
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
+
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
     let mut requests = JoinSet::new();
     for member in member_views(&status) {
@@ -44,6 +45,7 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
             requests.spawn(async { view(member, Ok((own, 0))) });
             continue;
         }
+
         let enrolment = Arc::clone(enrolment);
         let permits = Arc::clone(&permits);
         requests.spawn(async move {
@@ -56,12 +58,15 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
                 )
                 .await
             };
+
             let late = || "it did not answer in time".to_owned();
             let response = timeout(time_limit, request).await;
             let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
             view(member, response)
         });
     }
+
+    // The responses are in the order in which they arrived.
     let mut members = requests.join_all().await;
     members.sort_by(|one, other| one.name.cmp(&other.name));
     let response = ClusterAnswer { node: status.name.clone(), members };

@@ -152,10 +152,12 @@ fn stream(
         last_leader: None,
         revision: store_version.revision,
     };
+
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         leaders.run(&sender, &permit, &account).await;
     });
+
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), store_version);
     Ok(response)
@@ -194,6 +196,7 @@ impl LeaderStream {
         let stopped = context.must_end(permit);
         let outdated = context.outdated();
         tokio::pin!(stopped, outdated);
+
         loop {
             let alive = Instant::now() + silence;
             let message = tokio::select! {
@@ -206,6 +209,7 @@ impl LeaderStream {
                     Ok(Some(ElectionMessage::Progress { revision: revision.get() }))
                 }
             };
+
             match message {
                 Ok(None) => {}
                 Ok(Some(message)) => {

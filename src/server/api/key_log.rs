@@ -25,8 +25,10 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     context.check_key(&key)?;
     let limit = limit(&params)?;
     let last = params.revision("revision")?;
+
     context.permit(&request.subject, vec![read_key(&key)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
     let encode = || {
         context.render(|view, status| {
             let revision = view.machine.revision();
@@ -99,6 +101,7 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
     node.barrier(Consistency::Linearizable, timeout).await?;
     let matched = Some(node.view().machine.remembers(&selection));
     let revision = last_change(context, &selection);
+
     let (sender, result) = oneshot::channel();
     let node = node.clone();
     // A compaction goes on after its caller has left or timed out. If the work ended there, the
@@ -114,6 +117,7 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
             tracing::warn!(%error, "old values may remain: run `quorumctl forget` again");
         }
     });
+
     context.accepted_outcome(result.await.unwrap_or(Err(RequestError::OutcomeUnknown))?)?;
     Ok(context.render(|view, _| ForgetAnswer {
         matched,

@@ -122,6 +122,7 @@ async fn changed_after(
         Some(_) => after.max(store_version.revision),
         None => after,
     };
+
     let request = WatchRequest {
         filter: Filter::Key(key.clone()),
         from: Some(Revision(from.get().saturating_add(1))),
@@ -132,6 +133,7 @@ async fn changed_after(
     };
     // The history no longer reaches back so far. The caller gets the current value instead.
     let Ok(mut watcher) = context.node.watch(request) else { return true };
+
     let change = async {
         loop {
             match watcher.next(limits::PAGE_BYTES_MAX).await {

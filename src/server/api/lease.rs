@@ -38,6 +38,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let idempotency = request.idempotency()?;
     let framing = Framing::of(&request.parts.headers);
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
+
     let payload: GrantLeaseRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let bind = bind(payload.bind.unwrap_or(BindView::None), payload.pid)?;
@@ -45,10 +46,12 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let ttl = payload.ttl.map(params::span);
     let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
     let ttl = lease.ttl;
+
     let operation = Operation::GrantLease(lease);
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let _claims = context.claim_quotas(&requester, &operation).await?;
+
     if bind == Bind::None {
         let outcome = context.node.submit(operation, idempotency, timeout).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
@@ -61,6 +64,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         };
         return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
+
     if let Some(process) = target {
         let (outcome, guard) = context.bound.submit(operation, idempotency, timeout).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
@@ -74,10 +78,13 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         };
         return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
+
+    // The lease is bound to the connection, so the response is a stream that stays open.
     let slot = context.stream_slot(request.caller.uid)?;
     let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
     let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
     guard.report_to(&request.connection);
+
     let first = LeaseMessage {
         ttl_ms: Some(ttl.as_millis()),
         bind: Some(BindView::Connection),
@@ -91,6 +98,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         stream.run(&sender).await;
         guard.end(RequestEnd::ByDaemon);
     });
+
     let mut response = framing.response(StatusCode::CREATED, body);
     stamp(response.headers_mut(), context.stamp(revision));
     Ok(response)
@@ -200,9 +208,11 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let limit = limit(&params)?;
     let after = params.lease("start_after")?;
+
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let all = context.may_use_all_leases(&request.subject);
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
     let account = request.account();
     let caller_uid = request.caller.uid;
     let encode = || {
@@ -217,6 +227,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
             let leases = later.take(limit + 1).map(render);
             (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
         };
+
         let more = leases.len() > limit;
         leases.truncate(limit);
         let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
@@ -325,6 +336,7 @@ async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClo
     let framing = Framing::of(&request.parts.headers);
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
     let slot = context.stream_slot(request.caller.uid)?;
     let (owner, store_version) = {
         let view = context.node.view();
@@ -332,20 +344,25 @@ async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClo
         (found.uid, StoreVersion::of(&view))
     };
     let permit = context.permit_lease(&request.subject, owner)?;
+
     let tether = (close == OnClose::EndLease).then(|| Tether::new(context, &request, lease));
     let mut tether = tether.transpose()?;
     let renewed_by = match context.node.promise(lease) {
         Some(_) => RenewedBy::ThisNode,
         None => RenewedBy::OtherNode,
     };
+
     let stream = LeaseStates::new(context, lease, framing, None, renewed_by, permit);
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         stream.run(&sender).await;
+
+        // The daemon has ended the stream, not the process, so the tether must not end the lease.
         if let Some(tether) = &mut tether {
             tether.lease = None;
         }
     });
+
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), store_version);
     Ok(response)
@@ -402,6 +419,7 @@ impl LeaseStates {
             if lease_report.state == LeaseState::Lost {
                 self.context.node.abandon_lease(self.lease);
             }
+
             let (due, next) = report_due(reported, lease_report.state, lease_report.valid_for, now);
             if due {
                 let mut message = lease_report.message(self.lease);
@@ -418,6 +436,7 @@ impl LeaseStates {
             if lease_report.state == LeaseState::Lost {
                 return;
             }
+
             if let Err(ending) = self.changes.next(next).await {
                 let message = message(self.lease, LeaseState::Error, None, Some(ending.reason));
                 sender.send(self.framing.encode(None, &message)).await;

@@ -64,6 +64,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let wants_json = accepts(&request.parts.headers, "application/json");
     let payload: MembersRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
+
     let (status, base) = leader_members(context, timeout).await?;
     // An index that this node has shown for the current members stands for the leader's.
     let outdated =
@@ -71,13 +72,16 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let wanted = resolve(context, &status, outdated.unwrap_or(base), &payload).await?;
     let goal = wanted.goal();
     let warnings = warnings(&wanted, &context.services.enrolment.ca().signers);
+
     let report = request_change(context, &status, wanted, timeout).await?;
     let change = Change { context: context.clone(), goal, index: report.index, warnings };
+
     if wants_json {
         let done = timeout_at(deadline, change.until_done(None)).await;
         let done = done.map_err(|_| change.outcome_unknown())??;
         return Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())));
     }
+
     let slot = context.stream_slot(request.caller.uid)?;
     let body = Body::stream(|sender| async move {
         let _slot = slot;
@@ -107,9 +111,11 @@ pub(super) async fn edit_members(
     if !edit(&mut wanted) {
         return Ok(false);
     }
+
     let goal = wanted.goal();
     let index = request_change(context, &status, wanted, timeout).await?.index;
     let change = Change { context: context.clone(), goal, index, warnings: Vec::new() };
+
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     done.map_err(|_| change.outcome_unknown())??;
     Ok(true)
@@ -268,9 +274,11 @@ async fn resolve(
         supersede: request.supersede,
         ..WantedMembers::default()
     };
+
     if request.voters.len() + request.learners.len() > limits::MEMBERS_MAX {
         return Err(ApiError::precondition_unmet(MembersRefusal::TooManyMembers.to_string()));
     }
+
     for (voter, member) in request
         .voters
         .iter()
@@ -283,6 +291,7 @@ async fn resolve(
         if !seen.insert(name.as_str()) {
             return Err(ApiError::invalid(format!("{name} is named twice")));
         }
+
         let (node, record) = match member {
             WantedMember::Known(name) => find_member(membership, name)?,
             WantedMember::At(at) => identify_node(context, status, at).await?,
@@ -408,6 +417,7 @@ impl Change {
         tokio::pin!(stopped);
         let mut last_message = None;
         let mut last_sent_at = Instant::now();
+
         loop {
             let status = self.context.node.status();
             let message = match self.step(&status)? {
@@ -421,6 +431,7 @@ impl Change {
                 }),
                 ChangeProgress::NotReceived => None,
             };
+
             let is_due = last_sent_at.elapsed() >= limits::PROGRESS_INTERVAL.as_duration();
             if let (Some(message), Some((framing, sender))) = (message, output)
                 && (is_due || last_message.as_ref() != Some(&message))
@@ -428,6 +439,7 @@ impl Change {
                 sender.send(framing.encode(None, &message)).await;
                 (last_message, last_sent_at) = (Some(message), Instant::now());
             }
+
             tokio::select! {
                 () = &mut stopped => return Err(self.outcome_unknown()),
                 () = follower.changed() => {}
@@ -445,10 +457,12 @@ impl Change {
         if !knows_members_at(status, self.index) {
             return Ok(ChangeProgress::NotReceived);
         }
+
         let members = &replica.membership;
         if members.goal() == Some(&self.goal) {
             return Ok(ChangeProgress::CatchingUp);
         }
+
         let is_wanted = members.goal().is_none()
             && *members.voters() == self.goal.voters
             && *members.learners() == self.goal.learners;
@@ -456,6 +470,7 @@ impl Change {
             let sentence = "another membership change has replaced this one";
             return Err(ApiError::conflict(sentence));
         }
+
         let is_complete = replica.membership_committed && !members.is_joint();
         Ok(if is_complete {
             ChangeProgress::Done(self.done(status))

@@ -19,6 +19,7 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let node = &context.node;
     let mut status = NodeStatus::clone(&node.status());
     status.replica.ready &= split_block(node).is_none();
+
     let body = render(&status, node.timings(), |registry| {
         context.metrics.register(registry);
         RebootReport::of(node).register(registry);

@@ -46,6 +46,7 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let Services { host, enrolment, reload_refused, .. } = services;
     let mut view = status_view(&host.node().current_status());
+
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
     view.health.extend(enrolment.health().into_iter().map(note));
     view.notes.extend(enrolment.notes().map(note));
@@ -55,6 +56,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
         view.health.extend(headroom::health(services));
     }
     view.bound_processes = host.bindings().processes() as u64;
+
     view.health.extend(
         host.access().empty_section().map(|warning| HealthNote {
             code: "access_empty".to_owned(),
@@ -64,6 +66,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let rules = host.access();
     let unknown = rules.list().filter_map(|rule| rule.unknown.clone());
     view.health.extend(unknown.map(|detail| note(("access_unknown", detail))));
+
     view.health.extend(split_block(host.node()).map(|detail| note(("split_cluster", detail))));
     view.health.extend(reload_refused.borrow().as_ref().map(|reasons| HealthNote {
         code: "reload_failed".to_owned(),
@@ -257,6 +260,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     let mut note = |code: &str, detail: String| {
         notes.push(HealthNote { code: code.to_owned(), detail });
     };
+
     let storage = &status.storage;
     if status.draining {
         note("draining", "this daemon is stopping and accepts no new requests".to_owned());
@@ -265,6 +269,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         note("removed", removal.to_string());
         return notes;
     }
+
     for snapshot in &status.replica.snapshots {
         let Some(refusal) = snapshot.refusal else { continue };
         let member = node_name(status, snapshot.member);
@@ -272,6 +277,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         let way = if snapshot.outgoing { "to" } else { "from" };
         note("snapshot_refused", format!("a snapshot {way} {member} was refused: {refusal}"));
     }
+
     if status.replica.leader.is_none() {
         let detail = "no leader is known: writes and linearizable reads wait, local reads work";
         note("no_leader", detail.to_owned());
@@ -285,6 +291,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
     if let Some(waits) = change_waits(status) {
         note("change_waits", waits);
     }
+
     if status.replica.disk_full {
         let consequence = full_disk_consequence(status);
         let detail = format!(
@@ -301,6 +308,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
         let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
         note("voter_cannot_write", detail);
     }
+
     for certificate in &status.certificates {
         let code =
             if certificate.kind == ExpiryKind::Own { "certificate_expires" } else { "ca_expires" };
@@ -308,6 +316,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
             note(code, certificate.to_string());
         }
     }
+
     for link in links(status).filter(|link| link.connected.is_none()) {
         let reason = link.last_error.map_or("not connected yet".to_owned(), |it| it.to_string());
         note("peer_unreachable", format!("{}: {reason}", link.name));

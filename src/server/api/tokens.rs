@@ -29,6 +29,7 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
         return Err(ApiError::invalid(sentence));
     }
+
     let payload: TokenRequest = body::json(request.body, context.options.request_bytes_max).await?;
     let life = |DurationText(ttl): DurationText| Span::from_duration(ttl);
     let order = NewToken {
@@ -45,6 +46,7 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         hosts: hosts.try_into().unwrap_or(usize::MAX),
         uid: request.caller.uid,
     };
+
     super::shared::split::check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;
     let response = TokenAnswer { token, seen: view(seen) };

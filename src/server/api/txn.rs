@@ -31,16 +31,19 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let payload: TxnRequest = body::json(request.body, context.options.request_bytes_max).await?;
     let txn = read(context, payload)?;
+
     let (wanted, leases) = required_access(&txn);
     context.permit(&request.subject, wanted)?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     context.check_lease_owners(&requester, leases).await?;
+
     account.reserve_records(count_reads(context, &txn).await).await?;
     let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
     let outcome = run_txn(context, &requester, txn).await?;
+
     match context.accepted_outcome(outcome)? {
         Outcome::Txn { results, .. }
             if reads.as_ref().is_some_and(|it| !has_read_only(&results, it)) =>
@@ -55,6 +58,7 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
             let results =
                 results.ok_or_else(|| idempotency_conflict(&Outcome::Done { revision }))?;
             let response = TxnAnswer { succeeded, revision: revision.get(), results };
+
             let store_version = context.stamp(revision);
             account.release_body();
             match fit(&account, estimate, || json(StatusCode::OK, &response, store_version)).await {
@@ -206,6 +210,7 @@ fn read_compare(context: &Context, compare: CompareView) -> Result<Compare, ApiE
             ));
         }
     };
+
     let op = match compare.op {
         CompareOpView::Equal => CompareOp::Equal,
         CompareOpView::Greater => CompareOp::Greater,

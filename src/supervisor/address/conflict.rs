@@ -60,5 +60,5 @@ fn claimant(ip: IpAddr, packet: &[u8]) -> Option<Mac> {
             (*packet.get(8..24)? == ip.octets() && packet[0] == ADVERTISEMENT, packet.get(26..32)?)
         }
     };
-    mac.try_into().ok().filter(|_| claimed)
+    if claimed { mac.try_into().ok() } else { None }
 }

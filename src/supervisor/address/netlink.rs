@@ -63,6 +63,8 @@ impl Assignment {
             IpAddr::V6(ip) => (AddressFamily::INET6, ip.octets().to_vec()),
         };
         let family = u8::try_from(family.as_raw()).expect("the families of addresses are small");
+
+        // An IPv4 address must not become the primary one, so a route stands in for its prefix.
         let length = if address.ip.is_ipv4() { 32 } else { address.prefix_length };
         let route = match address.ip {
             IpAddr::V4(ip) if address.prefix_length < 32 => {
@@ -80,6 +82,7 @@ impl Assignment {
             }
             _ => None,
         };
+
         let mut subject = vec![family, length, 0, 0];
         subject.extend(interface_index.to_ne_bytes());
         subject.extend(attribute(IFA_LOCAL, &octets));

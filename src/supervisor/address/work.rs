@@ -105,11 +105,13 @@ impl<'a> AddressTask<'a> {
             let remedy = "run this as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
             Failure::new(FAILED, format!("cannot announce addresses: {error}; {remedy}"))
         })?;
+
         let label = match addresses {
             [] => format!("the service {name}"),
             [one] => one.to_string(),
             [first, rest @ ..] => format!("{first} with {} more", rest.len()),
         };
+
         let note = notes.map(|directory| directory.join(NOTE));
         let reporter = runner.reporter;
         let listing = runner.listing.clone();
@@ -155,6 +157,7 @@ impl<'a> AddressTask<'a> {
         let label = self.label.clone();
         let interface = self.interface;
         let Some(held) = &mut self.held else { return Ok(()) };
+
         let now = BootInstant::now();
         let Some(renewal) = Renewal::within(held.valid_until.since(now)) else {
             held.renew_at = None;
@@ -162,6 +165,7 @@ impl<'a> AddressTask<'a> {
             return Ok(());
         };
         held.assignments.iter_mut().try_for_each(|it| it.renew(renewal.seconds))?;
+
         // The interface is looked up each time, because a bond may change its hardware address.
         let is_due = now >= held.announce_at;
         if is_due {
@@ -179,8 +183,10 @@ impl<'a> AddressTask<'a> {
                 }
             }
         }
+
         held.renew_at =
             Some((now + renewal.again_after).min(held.announce_at.max(now + RESTORE_AFTER)));
+
         let on =
             if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
         self.set_status(format!("{label} is on this host{on}"));
@@ -265,12 +271,15 @@ impl Work for AddressTask<'_> {
                 () = renew_at.reached() => true,
                 () = disturbed => false,
             };
+
+            // The interface may have lost an address, so renew early and restart the announcements.
             if !is_due {
                 let now = BootInstant::now();
                 (held.since, held.announce_at) = (now, now);
                 held.renew_at = Some(renew_at.min(now + RESTORE_AFTER).max(held.not_before));
                 continue;
             }
+
             if let Err(error) = self.renew() {
                 self.refusal = Some(format!("the kernel refuses {}: {error}", self.label));
                 self.remove(&format!("the kernel refuses it: {error}"))?;
@@ -317,6 +326,7 @@ impl Task for AddressTask<'_> {
             assignments = self.assignments(index)?;
             probes.spawn(probe(self.addresses.to_vec(), name, self.listing.clone()));
         }
+
         let since = BootInstant::now();
         self.held = Some(Held {
             assignments,

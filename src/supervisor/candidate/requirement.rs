@@ -142,6 +142,7 @@ impl Requirement {
             };
             Ok(Some(unmet).filter(|it| it.as_deref() != known))
         };
+
         let keys = match self {
             // Once it was absent, the address is this process's own.
             Self::AddressAbsent(_) if known.is_none() => return std::future::pending().await,
@@ -167,6 +168,7 @@ impl Requirement {
             Self::KeyIs { key, .. } => Target::Key(key.clone()),
             Self::NotPaused(name) => Target::Key(pause_key(name)),
         };
+
         watch_until(client, keys, check).await
     }
 }

@@ -34,6 +34,7 @@ use crate::support::terminal::print_note;
 pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     leave_terminal();
+
     let mut channel = GuardReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
     let begin = channel.begin().await;
     let (lease, socket) = channel.lease.take().unzip();
@@ -44,9 +45,12 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
         }
         return Ok(CANNOT_RUN);
     };
+
     let reporter = &Reporter::start();
     let runner = Runner::new(client, reporter)?;
     let children = signal(SignalKind::child())?;
+
+    // If `quorumctl` has failed already, the command must not start at all.
     let mut supervisor = Supervisor::guard();
     channel.report_to(&mut supervisor);
     let command = if supervisor.must_take_over(BootInstant::now()) {
@@ -54,6 +58,7 @@ pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, 
     } else {
         CommandState::Running(Pid::from_child(&start(own, command, begin)?))
     };
+
     let mut guarded = Guarded {
         command,
         children,
@@ -120,6 +125,7 @@ impl Guarded<'_> {
                     supervisor.handle(now, Event::SupervisorStopped);
                 }
             }
+
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
                     Action::Forward(signal) => self.forward(signal)?,
@@ -128,6 +134,7 @@ impl Guarded<'_> {
                     other => unreachable!("{other:?} before the takeover"),
                 }
             }
+
             tokio::select! {
                 _ = self.children.recv() => {}
                 signal = runner.signals.next() => supervisor.handle(now, Event::Signal(signal)),
@@ -135,10 +142,12 @@ impl Guarded<'_> {
                 () = reached(supervisor.next_deadline(now)) => {}
             }
         }
+
         let Some(note) = channel.hold.take() else {
             self.kill()?;
             return self.ended().await;
         };
+
         self.has_got_sigterm = channel.is_terminating;
         let outcome = runner
             .adopt(supervisor, runner.client.adopt_hold(note), self, channel.closed())

@@ -103,12 +103,14 @@ impl Setup<'_> {
         let (stream, reply) = StreamHandle::new();
         stream.line(r#"{"state":"waiting","position":1,"holders":[]}"#);
         stream.line(self.held);
+
         let next = Arc::new(Mutex::new(Some(reply)));
         let response = next.clone();
         let promise = Arc::new(Mutex::new(self.promise));
         let promised_until = Arc::new(Mutex::new(BootInstant::default()));
         let given = promise.clone();
         let until = promised_until.clone();
+
         let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
             _ if seen.target.ends_with("/keepalive") => match *given.lock().unwrap() {
                 Promise::Given(ttl, valid) => {
@@ -132,9 +134,11 @@ impl Setup<'_> {
             _ if seen.target == "/v1/leases" => lease_granted(),
             _ => response.lock().unwrap().take().unwrap_or(Reply::Drop),
         });
+
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         fs::write(path("stdin"), self.input).unwrap();
+
         let mut quorumctl = Command::from(quorumctl(&self.prefix, &daemon.socket));
         quorumctl.args(&self.line).arg("--").args(command);
         quorumctl.env("DIR", directory.path()).kill_on_drop(true).envs(self.environment);

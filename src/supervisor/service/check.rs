@@ -146,12 +146,15 @@ impl Check {
                     () = sender.closed() => return,
                     next = self.next(&mut health, &mut due) => next,
                 };
+
                 let unmet = match next {
                     (Verdict::Healthy, _) => None,
                     (_, Err(reason)) => Some(reason),
                     // It recovers, and the last failure stays the reason meanwhile.
                     (_, Ok(())) => continue,
                 };
+
+                // Each report is a write, so repeated failures are throttled. A recovery is not.
                 if unmet.is_none() || sent_at.is_none_or(|at| at.elapsed() >= NEW_OUTPUT_EVERY) {
                     sent_at = unmet.as_ref().map(|_| Instant::now());
                     sender.send_if_modified(|known| std::mem::replace(known, unmet) != *known);

@@ -107,13 +107,16 @@ fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
         preempts: preempts.clone().or(false),
         ..ServiceOptions::default()
     };
+
     if kind == ServiceKind::Service {
         read_service(&mut top, root.at, &mut options, report);
     }
     top.close(report);
+
     if let (Setting::Given(at, true), 0, []) = (&preempts, priority, &report.errors[..]) {
         report.errors.push((*at, "`preempt` needs a `priority` above 0".to_owned()));
     }
+
     let mut missing = |line| report.errors.push((root.at, format!("add a line like `{line}`")));
     if kind == ServiceKind::Address && single == Setting::Absent {
         missing("address: 10.0.0.100");
@@ -123,6 +126,7 @@ fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
     {
         missing("interface: eth0");
     }
+
     if options.units.is_empty() {
         options.ttl.get_or_insert(TTL_MIN.as_duration());
     }
@@ -142,6 +146,7 @@ fn read_service(
     options.addresses.extend(list(top, "addresses", report, address));
     options.replaces = list(top, "replaces", report, replaced_queue);
     options.check = top.take("check").and_then(|node| check(node, &options.units, report));
+
     let fence = top.text("fence", report, |text| {
         Fence::named(text).ok_or_else(|| "watchdog, reboot or none".to_owned())
     });
@@ -169,6 +174,7 @@ fn read_service(
         _ => {}
     }
     options.fence = fence.or(Fence::None);
+
     let ips = options.addresses.iter().map(|address| address.ip.to_string());
     let parts: Vec<String> = options.units.iter().cloned().chain(ips).collect();
     for (_, part) in parts.iter().enumerate().filter(|(at, part)| parts[..*at].contains(part)) {
@@ -197,11 +203,13 @@ fn check(node: &Node, units: &[String], report: &mut Report) -> Option<CheckOpti
     if units.is_empty() {
         section.refuse("grace", "is the time that `units` get to start", report);
     }
+
     let word = |text: &str| match text.contains('\0') {
         true => Err("text without a null character".to_owned()),
         false => Ok(text.to_owned()),
     };
     let command = list(&mut section, "command", report, word);
+
     let mut time = |key, least_ms, default_s| {
         let found = section.duration(key, report, (least_ms, HOUR_MS));
         found.or(Span::from_secs(default_s)).as_duration()
@@ -212,10 +220,12 @@ fn check(node: &Node, units: &[String], report: &mut Report) -> Option<CheckOpti
     let failures = section.number("failures", report, (1, 1_000)).or(3);
     let user = given(section.text("user", report, word));
     section.close(report);
+
     if command.is_empty() && report.errors.len() == errors_before {
         let text = "`check` needs a line like `command: [curl, -fsS, http://localhost/]`";
         report.errors.push((node.at, text.to_owned()));
     }
+
     (!command.is_empty()).then_some(CheckOptions {
         command,
         user,

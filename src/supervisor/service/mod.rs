@@ -156,16 +156,19 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     // `quorumctl address --list` shows this value.
     let address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
     let info = id.supervisor_info();
+    let listed_address = if info.is_none() { address.clone() } else { None };
     let request = HoldRequest::Election(CampaignOptions {
-        value: address.clone().filter(|_| info.is_none()).unwrap_or(host.clone()).into(),
+        value: listed_address.unwrap_or(host.clone()).into(),
         ttl: options.ttl,
         info: info.clone(),
         ..CampaignOptions::default()
     });
+
     let mut candidate = Candidate::new(request, id.to_string().as_bytes());
     candidate.id = Some(id.clone());
     *candidate.make_service() =
         Preference { priority: options.priority, preempts: options.preempts };
+
     let requirements = &mut candidate.requirements;
     requirements.extend(options.interface.clone().map(Requirement::Carrier));
     requirements.extend(options.addresses.iter().map(|it| Requirement::AddressAbsent(it.ip)));
@@ -174,6 +177,7 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
         Followed::Key { key, value } => Requirement::KeyIs { key: key.into(), value },
         Followed::Lock(name) => Requirement::HeldHere(Queue::Lock(name.into())),
     });
+
     if let Some(info) = info {
         let value = |queue: &Queue| match (queue, &address) {
             (Queue::Lock(_), _) => info.clone(),
@@ -190,6 +194,7 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
             .extend(claims.keys().map(|it| Requirement::OnlyHeldBy(it.clone(), info.clone())));
         candidate.claims = claims.into_iter().collect();
     }
+
     candidate.requirements.extend(follows);
     candidate
 }

@@ -96,10 +96,12 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEn
     if let Some(line) = units.stop_strays().await {
         reporter.print_note(&line);
     }
+
     let name = units.name();
     let show = async || systemctl::show(std::slice::from_ref(&name)).await?.pop();
     let mut changes = UnitChanges::new();
     let before = show().await.unwrap_or_default();
+
     // The start of a oneshot service fails with its first attempt, but `Restart=` may add more.
     let mut has_started = systemctl::start(&name).await?;
     let state = loop {
@@ -111,6 +113,7 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEn
         changes.next().await;
     };
     units.stop().await;
+
     if systemctl::is_shutting_down().await {
         return Ok(UnitEnd::Status(status_of(Signal::TERM)));
     }
@@ -121,6 +124,7 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEn
         ));
         return Ok(UnitEnd::Skipped);
     }
+
     has_started |= state.has_started_since(&before);
     if has_started && !state.has_failed() {
         return Ok(UnitEnd::Status(SUCCESS));

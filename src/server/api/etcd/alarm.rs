@@ -27,6 +27,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     let named = AlarmMember { memberID: request.memberID, alarm: request.alarm };
     let key = Bytes::from(format!("{PREFIX}{}/{:x}", named.alarm, named.memberID));
     let response = |alarms| Ok(AlarmResponse { header: Some(call.current()), alarms });
+
     let condition = Condition::None;
     let operation = match (request.action, named.alarm) {
         (GET, wanted) => {
@@ -43,6 +44,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         }
         _ => return response(Vec::new()),
     };
+
     call.permit(vec![RequiredRight::Admin])?;
     match call.submit(operation).await? {
         Outcome::Deleted { deleted: 0, .. } => response(Vec::new()),

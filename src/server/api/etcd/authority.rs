@@ -63,6 +63,7 @@ impl Frames {
             self.preface_read += 1;
             return 1;
         }
+
         let mut passed = 1;
         let [_, _, _, kind, flags, ..] = self.head;
         let has = |flag| usize::from(kind == HEADERS && flags & flag != 0);
@@ -76,6 +77,7 @@ impl Frames {
             Some(at) if at + self.padding >= self.length() => {}
             Some(_) => self.field = self.field.after(&mut bytes[0]),
         }
+
         self.read += passed;
         if self.read == FRAME_HEAD_BYTES + self.length() {
             (self.read, self.padding) = (0, 0);

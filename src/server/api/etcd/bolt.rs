@@ -93,12 +93,16 @@ fn tree<M: Message>(
             }
             end += 1;
         }
+
         leaves.push((next_page, start..end));
         next_page += bytes.div_ceil(BOLT_PAGE_BYTES) as u64;
     }
+
     let branches = branches(level, next_page);
     let end_page = next_page + branches.len() as u64;
     let root = if branches.is_empty() { first_page } else { end_page - 1 };
+
+    // Each leaf is encoded only when it is read, so the leaves are never all in memory.
     let leaves = leaves.into_iter().map(move |(page, range)| {
         let items = range.map(&entry).map(|(key, value)| (key, Item::Value(value.encode_to_vec())));
         node(page, LEAF, &items.collect::<Items>())

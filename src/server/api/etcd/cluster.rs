@@ -104,10 +104,12 @@ pub(super) async fn update(
 ) -> Result<MembersResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
     call.barrier(Consistency::Linearizable).await?;
+
     let status = call.context.node.status();
     let node = NodeId(request.ID);
     let address = free_address(&status, &request.peerURLs, Some(node))?;
     let name = status.replica.membership.members().get(&node).ok_or(MEMBER_NOT_FOUND)?.name.clone();
+
     // `identify_node` takes any address for this node.
     if node == status.replica.node
         && let Err(reason) = call.context.services.enrolment.member_status(&name, &address).await
@@ -116,6 +118,7 @@ pub(super) async fn update(
             "etcdserver: {name} does not respond at {address}: {reason}; nothing was changed"
         )));
     }
+
     let (there, moved) =
         identify_node(&call.context, &status, &MemberAddress { name, address }).await?;
     if there != node {
@@ -125,6 +128,7 @@ pub(super) async fn update(
             moved.address, moved.name
         )));
     }
+
     let is_found = edit_members(&call.context, call.timeout, |wanted| {
         let member = wanted.voters.get_mut(&node).or(wanted.learners.get_mut(&node));
         member.map(|member| *member = moved).is_some()

@@ -55,11 +55,13 @@ pub(super) async fn delete(
             return Ok(DeleteRangeResponse { header, ..deleted.unwrap_or_default() });
         }
     }
+
     let selection = read_delete(&call, &request)?;
     call.permit(vec![RequiredRight::Write(selection.key_range())])?;
     if request.prev_kv {
         return delete_by_name(&call, request).await;
     }
+
     match call.submit(Operation::Delete { selection, condition: Condition::None }).await? {
         Outcome::Deleted { deleted, revision } => {
             let header = Some(call.header(revision));

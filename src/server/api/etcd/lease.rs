@@ -53,8 +53,10 @@ pub(super) async fn grant_lease(
         return Err(LEASE_TOO_LONG);
     }
     alarm::check_growth(call)?;
+
     // Clients make their locks from leases and transactions.
     check_not_split(&call.context).await.map_err(|_| super::fault::SPLIT_CLUSTER)?;
+
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
     let operation = match (chosen, is_upgraded) {
         (Some(id), true) => Operation::GrantChosenLease { id, lease },
@@ -65,6 +67,7 @@ pub(super) async fn grant_lease(
             return Err(Fault::unsupported("do not send an ID until all members are upgraded"));
         }
     };
+
     match call.outcome_of(operation).await? {
         Outcome::Granted { lease, .. } => Ok(lease),
         Outcome::Refused(Refusal::PreconditionFailed { .. }) => Err(LEASE_EXISTS),
@@ -116,10 +119,12 @@ pub(super) async fn keep_alive(
     let must_end = call.context.must_end(&permit);
     let leader_lost = call.leader_lost();
     tokio::pin!(must_end, leader_lost);
+
     let mut renewals = JoinSet::new();
     // The number of requests for each lease that is being renewed.
     let mut pending: BTreeMap<i64, usize> = BTreeMap::new();
     let mut has_requests = true;
+
     while has_requests || !renewals.is_empty() {
         tokio::select! {
             request = requests.next(), if has_requests && pending.len() < RENEWALS_MAX => {
@@ -165,7 +170,7 @@ async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
     let promise = promise.map_err(|error| Fault::from(error).of_read())?;
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
     let ttl = call.context.node.view().machine.lease(lease).map(|lease| lease.ttl);
-    Ok(ttl.filter(|_| is_alive).map_or(0, seconds))
+    Ok(if is_alive { ttl.map_or(0, seconds) } else { 0 })
 }
 
 fn seconds(span: Span) -> i64 {
@@ -178,6 +183,7 @@ pub(super) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, Fault> {
     let node = &call.context.node;
     call.barrier(Consistency::Linearizable).await?;
+
     let mut response = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..Default::default() };
     match own_lease(&call, request.ID).await {
         Ok(id) => {
@@ -198,6 +204,7 @@ pub(super) async fn time_to_live(
         Err(fault) if fault == LEASE_NOT_FOUND => {}
         Err(fault) => return Err(fault),
     }
+
     response.header = Some(call.current());
     Ok(response)
 }

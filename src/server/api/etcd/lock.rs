@@ -45,10 +45,12 @@ async fn acquire(
     let queue = queue_name(kind, name)?;
     let permit = call.permit(vec![use_queue(&queue)])?;
     call.context.check_value(&value)?;
+
     let lease = match lease {
         0 => grant_lease(call, None, OWN_TTL_SECONDS).await?,
         lease => lease_id(lease),
     };
+
     let request = QueueRequest {
         queue: queue.clone(),
         slots: 1,
@@ -67,6 +69,7 @@ async fn acquire(
         connection: call.client.activity.clone(),
         account: call.account.clone(),
     };
+
     let token = hold(&call.context, contender, call.timeout, request, permit).await?;
     Ok(Held { key: queue_key(&queue, lease, Mode::Exclusive), lease, token })
 }
@@ -176,15 +179,19 @@ pub(super) async fn observe(
     let queue = queue_name(QueueKind::Election, request.name)?;
     let permit = call.permit(vec![read_queue(&queue)])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
+
     let mut changes = call.context.node.follow(Topic::Queue(queue.clone()));
     let must_end = call.context.must_end(&permit);
     let outdated = call.outdated();
     tokio::pin!(must_end, outdated);
+
     let mut sent = None;
     loop {
         let record = elected(&call, &queue);
         let changed = record.as_ref().map(|record| record.mod_revision);
-        if let Some(record) = record.filter(|_| changed != sent) {
+        if let Some(record) = record
+            && changed != sent
+        {
             let response =
                 LeaderResponse { header: Some(call.current()), kv: Some(key_value(&record)) };
             if responses.send(response).await.is_err() {
@@ -192,6 +199,7 @@ pub(super) async fn observe(
             }
         }
         sent = changed;
+
         tokio::select! {
             () = changes.changed() => {}
             fault = &mut outdated => return Err(fault),

@@ -71,9 +71,12 @@ pub(super) async fn read<'a>(
         at: Some(at),
         content: RangeContent::Records,
     };
+
+    // A key with an undone change counts with its previous record instead of the stored one.
     found.add(undone.iter().filter_map(|event| event.previous.clone()))?;
     let stays =
         |record: &Record| undone.binary_search_by(|it| it.record.key.cmp(&record.key)).is_err();
+
     while !(may_stop && (request.count_only || found.is_full())) {
         if query.start_after.is_some() {
             query.limit = next_page_keys(call, &found, &query).await?;
@@ -85,6 +88,7 @@ pub(super) async fn read<'a>(
             return Ok(found);
         }
     }
+
     // The count has all keys of the range, whatever the limit and the filters are.
     query.content = RangeContent::Count;
     found.count = read_page(&call.context, &query).await?.0.count;

@@ -134,6 +134,7 @@ pub(crate) async fn serve_connection<S>(
     let activity = &client.activity;
     // Clients keep a connection open without using it, and their requests have their own timeouts.
     activity.enter(Phase::Unused);
+
     let admitted = Arc::new(OnceCell::new());
     let service = service_fn(|request: Request<Incoming>| {
         let call = call_of(contexts.borrow().clone(), client.clone(), &request);
@@ -145,12 +146,14 @@ pub(crate) async fn serve_connection<S>(
             })
         }
     });
+
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
     // A copy of a large response would no longer occupy its room (`shared/memory/`).
     builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     builder.http2().max_send_buf_size(UNSENT_BYTES_MAX);
+
     let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
     let connection = builder.serve_connection(io, service);
     activity.serve(connection).await;
@@ -202,10 +205,12 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
     if call.protocol == Protocol::Json && !is_from_program(request.headers()) {
         return refuse(&call, request, WEB_PAGE);
     }
+
     let path = request.uri().path();
     if *request.method() == HttpMethod::GET {
         return health::information(&call, path);
     }
+
     let Some(method) = find(path, call.protocol) else {
         let fault = match path.contains("Auth/") || path.contains("/auth/") {
             true => AUTH_OFF,
@@ -213,12 +218,14 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
         };
         return refuse(&call, request, fault);
     };
+
     let metrics = Arc::clone(&call.context.metrics);
     let start = Instant::now();
     let response = match call.check_leader().await {
         Ok(()) => (method.run)(call, request).await,
         Err(fault) => refuse(&call, request, fault),
     };
+
     let status = match Status::from_header_map(response.headers()) {
         Some(status) => http_status(status.code()),
         None => response.status(),

@@ -27,6 +27,7 @@ pub(super) async fn snapshot(
     let permit = call.permit(vec![RequiredRight::Admin])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
     let _room = reserve(&call.context, &call.account).await?;
+
     let (header, pages, store_version) = collect(&call.context).await?;
     let header_of_answer = call.header(store_version.revision);
     let node = call.context.node.clone();
@@ -37,6 +38,7 @@ pub(super) async fn snapshot(
         bolt::database(records, leases, header.revision).chain(blocks(header, pages))
     });
     let blocks = laid_out.await.map_err(|_| STOPPED)?;
+
     // Nothing else would end a stalled download, which keeps its room.
     let _unread = UnreadResponse::on(call.client.activity.clone());
     let send_all = async {
@@ -47,6 +49,7 @@ pub(super) async fn snapshot(
             // The size is not known before the end. Clients only show it.
             responses.send(SnapshotResponse { header, remaining_bytes: 0, blob }).await.is_ok()
         };
+
         for block in blocks {
             digest.update(&block);
             length += block.len();
@@ -54,11 +57,14 @@ pub(super) async fn snapshot(
                 return;
             }
         }
+
+        // `etcdctl` rejects a snapshot without this padding and checksum.
         let padding = BytesMut::zeroed(length.next_multiple_of(SNAPSHOT_UNIT) - length).freeze();
         digest.update(&padding);
         let checksum = digest.finish();
         send([&padding[..], checksum.as_ref()].concat().into()).await;
     };
+
     tokio::select! {
         () = send_all => Ok(()),
         () = call.context.must_end(&permit) => Err(call.context.ending(&permit).0.into()),

@@ -40,6 +40,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         wanted.push(RequiredRight::Lease);
     }
     call.permit(wanted)?;
+
     let keeps = any(&request, keeps_something);
     let mut reads = Reads::InEntry;
     for _ in 0..KEPT_TRIES {
@@ -47,10 +48,12 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
             call.barrier(consistency(&request)).await?;
         }
         reserve_records(&call, &request).await?;
+
         let mut translation = Translation { call: &call, reads, kept: BTreeMap::new() };
         let (txn, [then_fails, else_fails]) = translation.outermost(&request)?;
         call.context.check_lease_owners(&call.requester(), required_access(&txn).1).await?;
         let txn = if keeps { unless_changed(txn, translation.kept) } else { txn };
+
         let outcome = match any(&request, writes) {
             true => call.outcome_of(Operation::Txn(txn)).await?,
             false => call.context.node.view().machine.read_txn(&txn),
@@ -73,6 +76,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
             Outcome::Refused(refusal) => return Err(refusal.into()),
             other => return Err(unexpected(&other)),
         };
+
         return match if ran.succeeded { then_fails } else { else_fails } {
             Some(fault) => Err(fault),
             None => respond(&call, &request, reads, ran).await,
@@ -173,6 +177,7 @@ fn rights(request: &TxnRequest) -> Result<Vec<RequiredRight>, Fault> {
     for compare in &request.compare {
         wanted.push(RequiredRight::Read(keys(&compare.key, &compare.range_end)?));
     }
+
     for operation in request.success.iter().chain(&request.failure) {
         let RequestOp { request_range, request_put, request_delete_range, request_txn } = operation;
         let (keys, reads) = match (request_range, request_put, request_delete_range, request_txn) {
@@ -187,6 +192,7 @@ fn rights(request: &TxnRequest) -> Result<Vec<RequiredRight>, Fault> {
             }
             _ => return Err(KEY_EMPTY),
         };
+
         wanted.extend(writes(operation).then(|| RequiredRight::Write(keys.clone())));
         wanted.extend(reads.then_some(RequiredRight::Read(keys)));
     }

@@ -131,6 +131,7 @@ impl Replay<'_> {
         if matches!(result, Some(TxnResult::Put { .. } | TxnResult::Deleted(1..))) {
             self.seen = self.revision;
         }
+
         let mut response = ResponseOp::default();
         let header = Some(inner_header(self.seen));
         match (operation, result) {
@@ -170,6 +171,7 @@ impl Replay<'_> {
         if self.records >= RECORDS_MAX {
             return Err(RESPONSE_TOO_LARGE);
         }
+
         let found = match (result, past_revision(request)) {
             (Some(TxnResult::Got(records)), _) => {
                 let mut found = Found::new(request);
@@ -182,6 +184,7 @@ impl Replay<'_> {
                 range::read(self.call, request, self.revision, &undone).await?
             }
         };
+
         let response = found.into_response(inner_header(self.seen))?;
         self.records += response.kvs.len();
         self.bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();

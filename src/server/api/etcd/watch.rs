@@ -66,6 +66,7 @@ async fn serve(
     responses: ResponseSender<WatchResponse>,
 ) -> Result<(), Fault> {
     call.barrier(Consistency::Local { min_revision: None }).await?;
+
     let mut watchers = Watchers {
         call: call.clone(),
         responses,
@@ -76,6 +77,7 @@ async fn serve(
     let outdated = call.outdated();
     let stopped = call.context.stopped();
     tokio::pin!(outdated, stopped);
+
     let mut has_requests = true;
     while has_requests || !watchers.running.is_empty() {
         tokio::select! {
@@ -167,6 +169,7 @@ impl Watchers {
             let (arrivals, lifts): (Vec<_>, Vec<_>) = self.running.values().map(halt).unzip();
             (at, arrivals, lifts)
         };
+
         for arrival in arrivals {
             let _ = arrival.await;
         }
@@ -174,6 +177,7 @@ impl Watchers {
             // Watchers have ended without a word, and perhaps before that revision.
             return Err(STOPPED);
         }
+
         let header = Some(self.call.header(at));
         self.send(WatchResponse { header, watch_id: NO_WATCHER, ..Default::default() }).await;
         Ok(())
@@ -197,6 +201,7 @@ impl Watchers {
             cancel_reason: reason,
             ..created(NO_WATCHER)
         };
+
         let watch_id = match request.watch_id {
             0 => {
                 let free = (self.next_id..).find(|id| !self.running.contains_key(id));
@@ -206,6 +211,7 @@ impl Watchers {
             }
             id => id,
         };
+
         if self.running.contains_key(&watch_id) {
             let reason = "mvcc: duplicate watch ID provided on the WatchStream";
             return self.send(refused(reason.to_owned())).await;
@@ -213,6 +219,7 @@ impl Watchers {
         if !matches!(&request.range_end[..], b"" | b"\0") && request.range_end <= request.key {
             return self.send(refused("mvcc: watcher range is empty".to_owned())).await;
         }
+
         let request = WatchCreateRequest { watch_id, ..request };
         match Watch::open(self.call.clone(), self.responses.clone(), request, revision) {
             Ok(watch) => {

@@ -68,6 +68,7 @@ impl Watch {
         let range = selection.key_range();
         let permit = call.permit(vec![RequiredRight::Read(range.clone())])?;
         let _slot = call.context.stream_slot(call.client.caller.uid)?;
+
         let from = match request.start_revision {
             0 => now.next(),
             start => Revision(unsigned(start)),
@@ -76,6 +77,7 @@ impl Watch {
         if from < call.context.node.view().machine.compact_revision() {
             return Err(COMPACTED);
         }
+
         let wanted = WatchRequest {
             filter: match range {
                 KeyRange::Key(key) => Filter::Key(key),
@@ -132,6 +134,7 @@ impl Watch {
                     self.watcher.try_next(PART_BYTES)
                 }
             };
+
             let progress = self.watcher.cursor().progress();
             let (sent, changed) = match delivery {
                 Some(Delivery::Ended(_)) => return self.flush().await,
@@ -143,12 +146,14 @@ impl Watch {
                     (progress.unwrap_or(self.from.previous()), None)
                 }
             };
+
             *halt = halt.take().or_else(|| halts.try_recv().ok());
             if let Some(Halt { reached, lifted, .. }) = halt.take_if(|halt| halt.at <= sent) {
                 self.flush().await;
                 drop(reached);
                 let _ = lifted.await;
             }
+
             // This follows the halt, which other watchers may need the same room to reach.
             let mut response = match changed {
                 Some((events, selection)) => self.changes(&events, &selection).await,
@@ -161,6 +166,7 @@ impl Watch {
             if is_due || response.is_some() {
                 progress_at = Instant::now() + PROGRESS_INTERVAL;
             }
+
             if let Some(response) = response {
                 self.queue(response).await;
             }
@@ -243,7 +249,7 @@ impl Watch {
     }
 
     fn event(&self, event: &StoreEvent) -> Event {
-        let previous = event.previous.as_ref().filter(|_| self.request.prev_kv);
+        let previous = if self.request.prev_kv { event.previous.as_ref() } else { None };
         Event {
             r#type: i32::from(event.kind == EventKind::Delete),
             kv: Some(key_value(&event.record)),

@@ -171,7 +171,8 @@ impl Connections {
         let table = self.table();
         let arrival = |number: &u64| {
             let open = &table.open[number];
-            Arrival { pid: open.arrival.pid.filter(|_| open.is_replaceable), ..open.arrival }
+            let pid = if open.is_replaceable { open.arrival.pid } else { None };
+            Arrival { pid, ..open.arrival }
         };
         table.ordinary.0.values().flatten().map(arrival).collect()
     }

@@ -55,9 +55,9 @@ impl<'a> Params<'a> {
         let Some(raw) = self.raw(name) else { return Ok(None) };
         let digits = !raw.is_empty() && raw.iter().all(u8::is_ascii_digit);
         let number = std::str::from_utf8(raw).ok().and_then(|text| text.parse().ok());
-        match number.filter(|_| digits) {
-            Some(number) => Ok(Some(number)),
-            None => Err(ApiError::invalid(format!("{name:?} is not a number from 0 to 2^64 - 1"))),
+        match number {
+            Some(number) if digits => Ok(Some(number)),
+            _ => Err(ApiError::invalid(format!("{name:?} is not a number from 0 to 2^64 - 1"))),
         }
     }
 
@@ -243,7 +243,7 @@ impl IfNoneMatch {
 fn revision_of(tag: &str) -> Option<Revision> {
     let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
     let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|_| plain).map(Revision)
+    if plain { digits.parse().ok().map(Revision) } else { None }
 }
 
 /// Returns a header that may occur only once.

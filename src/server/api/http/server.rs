@@ -218,6 +218,7 @@ async fn accept(
         Some((listener, Entrance::Etcd(address)))
     });
     tokio::pin!(stop);
+
     let make_room = |error: &io::Error| {
         tracing::warn!(%error, "cannot accept a connection to the local API");
         connections.close_most_silent();
@@ -226,6 +227,7 @@ async fn accept(
         Ok(caller) => serve_tcp(contexts, connections, socket, caller, entrance),
         Err(error) => tracing::debug!(%error, "cannot identify a caller"),
     };
+
     loop {
         tokio::select! {
             () = &mut stop => return,

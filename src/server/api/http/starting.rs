@@ -66,10 +66,12 @@ where
     let mut changes = starting.subscribe();
     let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
     let _ = timeout(LOADING_WAIT_MAX, waits_for_others).await;
+
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let warn = |error: &std::io::Error| {
         tracing::warn!(%error, "cannot accept a connection to the local API");
     };
+
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             // The semaphore is never closed.

@@ -66,6 +66,7 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
         }
         RequiredRight::Write(_) => return false,
     };
+
     let status = context.node.status();
     let node = status.replica.node;
     let term = status.replica.term;
@@ -81,9 +82,11 @@ pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
     if value.len() > max {
         return Err(ApiError::too_large("a reservation", max, "bytes"));
     }
+
     let reservation: Reservation = serde_json::from_slice(without_byte_order_mark(value))
         .map_err(|error| ApiError::invalid(format!("the reservation is invalid: {error}")))?;
     let Reservation { nodes, write, lock, campaign, admin } = &reservation;
+
     let mut parsed = Vec::new();
     for (field, list) in
         [("nodes", nodes), ("write", write), ("lock", lock), ("campaign", campaign)]
@@ -99,12 +102,14 @@ pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
             }
         }
     }
+
     if nodes.is_empty() {
         return Err(ApiError::invalid("\"nodes\" is empty: no node could use the names"));
     }
     if write.is_empty() && lock.is_empty() && campaign.is_empty() && !admin {
         return Err(ApiError::invalid("the reservation contains no names to reserve"));
     }
+
     // If administration were reserved for other nodes only, this node could never undo it.
     let own = KeyRange::Key(Bytes::from(context.node.status().name.clone()));
     if *admin && !parsed.iter().any(|pattern| pattern.covers(&own)) {
@@ -113,6 +118,7 @@ pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
              that \"nodes\" contains",
         ));
     }
+
     let text = serde_json::to_vec(&reservation).expect("the types of the API can be serialized");
     Ok(Bytes::from(text))
 }

@@ -109,6 +109,7 @@ pub fn member_views(status: &NodeStatus) -> Vec<MemberView> {
             (false, false) => Some(RoleAfterChange::Removed),
         }
     };
+
     let view = |member: &MemberStatus| MemberView {
         name: member.name.clone(),
         incarnation: Incarnation(member.node.get()),
@@ -119,6 +120,7 @@ pub fn member_views(status: &NodeStatus) -> Vec<MemberView> {
         matched_index: member.progress.map(|progress| progress.matched.get()),
         active: member.progress.map(|progress| progress.recent_active),
     };
+
     let mut members: Vec<MemberView> = status.replica.members.iter().map(view).collect();
     members.sort_by(|one, other| one.name.cmp(&other.name));
     members
