@@ -44,6 +44,7 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
         report.errors.push((node.at, format!("`access` has at most {most} rules")));
         return None;
     }
+
     let mut rules: Vec<AccessRuleOptions> = Vec::new();
     for (key, value) in pairs {
         let name = match &key.value {
@@ -76,6 +77,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
     let before = report.errors.len();
     let path = format!("access.{name}");
     let mut section = Section::open(&path, Some(node), report);
+
     let mut uids = Vec::new();
     let mut unknown = None;
     let mut look_up = |key, report: &mut Report, find: fn(&str) -> Option<u32>| {
@@ -98,11 +100,13 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
     };
     let user = look_up("user", report, |name| Some(User::from_name(name).ok()??.uid.as_raw()));
     let group = look_up("group", report, |name| Some(Group::from_name(name).ok()??.gid.as_raw()));
+
     let uid = section.value("uid", report, id);
     uids.extend([user, uid].into_iter().filter_map(|it| it.given().map(|(_, id)| (*id, *id))));
     uids.extend(section.value("uids", report, range).given().map(|(_, range)| *range));
     let gid = section.value("gid", report, id);
     let gids = [group, gid].into_iter().filter_map(|it| it.given().map(|(_, id)| *id)).collect();
+
     let given = |setting: Setting<String>| setting.given().map(|(_, text)| text.clone());
     let limit = |setting: Setting<u64>| setting.given().map(|(_, max)| *max);
     let rule = AccessRuleOptions {
@@ -121,6 +125,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOption
         unknown,
     };
     section.close(report);
+
     // Do not report a key as missing if it exists and is invalid.
     if report.errors.len() == before {
         check_rule(&path, node, &rule, report);
@@ -166,11 +171,13 @@ fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -
         Value::List(nodes) => nodes.as_slice(),
         _ => std::slice::from_ref(node),
     };
+
     if nodes.len() > limits::ACCESS_PATTERNS_MAX {
         let most = limits::ACCESS_PATTERNS_MAX;
         report.errors.push((node.at, format!("`{path}` has at most {most} patterns")));
         return Vec::new();
     }
+
     let mut patterns = Vec::new();
     for node in nodes {
         let Value::Text(text) = &node.value else {

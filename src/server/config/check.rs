@@ -44,6 +44,7 @@ fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Config> {
 /// Creates the configuration from the settings. Returns `None` if a required setting is missing or
 /// invalid; the report then contains the error.
 fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config> {
+    // All checks run before the first `?`, so that one run reports all errors.
     check_required(&file, report);
     check_members(&file, report);
     let (election_timeout, heartbeat_interval) = check_raft(&file, report);
@@ -52,6 +53,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
     let http = check_http(&file, directory, report);
     let limits = check_limits(&file, report);
     let authority = check_authority(&file, directory, report);
+
     let cluster = file.cluster.given()?.1.clone();
     let name = file.name.given()?.1.clone();
     let mut members = BTreeMap::new();
@@ -64,6 +66,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         Setting::Given(_, listen) => listen,
         Setting::Absent | Setting::Bad => default_listen(own)?,
     };
+
     let path = |setting: Setting<String>, default: &str| directory.join(setting.or(default.into()));
     let data_dir = path(file.data_dir, options::DATA_DIR);
     Some(Config {
@@ -136,7 +139,11 @@ fn check_members(file: &File, report: &mut Report) {
             ));
         }
     }
-    let Some(at) = members.at.filter(|_| members.whole) else { return };
+
+    if !members.whole {
+        return;
+    }
+    let Some(at) = members.at else { return };
     let voters = members.list.iter().filter(|member| member.role == MemberRole::Voter).count();
     if voters == 0 {
         report.errors.push((at, "`members` needs at least one voter; three are usual".into()));
@@ -177,12 +184,14 @@ fn check_raft(file: &File, report: &mut Report) -> (Span, Span) {
     let heartbeat_interval = file.heartbeat_interval.clone().or(defaults.heartbeat_interval);
     let fitting = defaults.election_timeout.max(heartbeat_interval.times(4));
     let election_timeout = file.election_timeout.clone().or(fitting);
+
     let at = file.heartbeat_interval.given().map(|(at, _)| at);
     let at = at.or(file.election_timeout.given().map(|(at, _)| at));
     let both_valid =
         file.heartbeat_interval != Setting::Bad && file.election_timeout != Setting::Bad;
-    if let Some(at) =
-        at.filter(|_| both_valid && heartbeat_interval > election_timeout.divided_by(3))
+    if let Some(at) = at
+        && both_valid
+        && heartbeat_interval > election_timeout.divided_by(3)
     {
         report.errors.push((
             at,
@@ -200,7 +209,9 @@ fn check_raft(file: &File, report: &mut Report) -> (Span, Span) {
 fn check_socket(file: &File, directory: &Path, report: &mut Report) -> Socket {
     let path = directory.join(file.socket_path.clone().or(options::SOCKET_PATH.into()));
     let bytes = path.as_os_str().len();
-    if let Some((at, _)) = file.socket_path.given().filter(|_| bytes > SOCKET_PATH_BYTES_MAX) {
+    if let Some((at, _)) = file.socket_path.given()
+        && bytes > SOCKET_PATH_BYTES_MAX
+    {
         report.errors.push((
             at,
             format!(
@@ -281,8 +292,11 @@ fn check_limits(file: &File, report: &mut Report) -> Limits {
         txn_operations: given(&file.limits.txn_operations, defaults.txn_operations),
         connections: given(&file.limits.connections, defaults.connections),
     };
+
     let either = file.limits.request_bytes.given().or(file.limits.value_bytes.given());
-    if let Some((at, _)) = either.filter(|_| limits.request_bytes < limits.value_bytes) {
+    if let Some((at, _)) = either
+        && limits.request_bytes < limits.value_bytes
+    {
         report.errors.push((
             at,
             format!(

@@ -120,9 +120,11 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let log = top.take("log");
     let members = top.take("members");
     let access = top.take("access");
+
     for key in ["files", "files_directories", "publish"] {
         top.refuse(key, MOVED_TO_FILES, report);
     }
+
     let mut tls = Section::open("tls", tls, report);
     let mut ca_section = Section::open("ca", ca, report);
     let mut socket = Section::open("socket", socket, report);
@@ -132,6 +134,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let mut quota = Section::open("quota", quota, report);
     let mut disk = Section::open("disk", disk, report);
     let mut log = Section::open("log", log, report);
+
     let file = File {
         at: root.at,
         cluster: top.text("cluster", report, values::name),
@@ -172,6 +175,8 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         access: access::read(access, report),
         shutdown_grace: top.duration("shutdown_grace", report, (0, 600_000)),
     };
+
+    // Closing reports every key that was not read as unknown, so it must come last.
     for section in [top, tls, ca_section, socket, http_section, raft, history, quota, disk, log] {
         section.close(report);
     }
@@ -238,12 +243,14 @@ fn read_members(node: Option<&Node>, report: &mut Report) -> Members {
         return members;
     };
     members.at = Some(node.at);
+
     if pairs.len() > limits::MEMBERS_MAX {
         members.whole = false;
         let most = limits::MEMBERS_MAX;
         report.errors.push((node.at, format!("`members` names at most {most} members")));
         return members;
     }
+
     for (key, value) in pairs {
         let before = report.errors.len();
         if let Setting::Given(at, name) = read_text("a member's name", key, report, values::name) {

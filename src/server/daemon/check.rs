@@ -35,6 +35,7 @@ pub(super) struct CheckedFiles {
 
 fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     let (config, warnings) = read(path)?;
+
     // First, because the daemon's user may not even look into a directory of the wrong owner.
     let obstacle = config.tls.renew.then(|| replace_obstacle(&config.tls.cert)).flatten();
     if let Some(obstacle) = &obstacle {
@@ -42,6 +43,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
             "the certificate cannot be renewed (`tls.renew: auto`): {obstacle} (warning)"
         ));
     }
+
     let user = daemon_user::assume(&config, path, user)?;
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
@@ -51,6 +53,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
         Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
         None => Failure { code, error },
     })?;
+
     let CheckedFiles { config, warnings, credentials, .. } = checked_files;
     for warning in &warnings {
         print_line(&format!("{warning} (warning)"));
@@ -58,6 +61,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     for warning in file_warnings(&config, path, &credentials) {
         print_line(&format!("{warning} (warning)"));
     }
+
     // Before the first start there is no data directory.
     let free = free_bytes(&config.data_dir).unwrap_or(u64::MAX);
     if free < config.disk_reserve_bytes {
@@ -68,6 +72,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
              some space (warning)"
         ));
     }
+
     let now = SystemTime::now();
     // The daemon renews this certificate itself, so its expiry matters only if renewal is
     // impossible.
@@ -77,6 +82,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
             print_line(&format!("{expiry} (warning)"));
         }
     }
+
     print_line(&format!(
         "{}: node {} of cluster {} can start",
         path.display(),

@@ -34,11 +34,14 @@ pub(super) fn assume(
     let Some(User { name, uid, gid, .. }) = user.filter(|user| user.uid != geteuid()) else {
         return Ok(None);
     };
+
+    // The groups come first: after `setuid`, the process may no longer change them.
     let c_name = CString::new(name.as_str()).context("the name of the user is invalid")?;
     initgroups(&c_name, gid)
         .and_then(|()| setgid(gid))
         .and_then(|()| setuid(uid))
         .with_context(|| format!("cannot become the user {name}; see --user"))?;
+
     // Any other file may be a draft that only root can read.
     if file == Path::new(PACKAGED_CONFIG) {
         let opened = File::open(file);
@@ -55,5 +58,5 @@ fn usual_user(config: &Config, file: &Path) -> Option<User> {
         || (file == Path::new(PACKAGED_CONFIG)).then(|| User::from_name(USER).ok()?)?;
     owner(&config.data_dir.join("raft.log"))
         .or_else(packaged)
-        .or_else(|| owner(config.tls.cert.parent().filter(|_| config.tls.renew)?))
+        .or_else(|| if config.tls.renew { owner(config.tls.cert.parent()?) } else { None })
 }

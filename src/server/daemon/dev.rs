@@ -73,6 +73,7 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
     let mut signals = StopSignals::new().context("cannot listen for signals")?;
     remove_cluster_file(cluster)?;
     let _ports = reserve_ports(cluster).await?;
+
     print_line(&format!("starting {} nodes", cluster.nodes.len()));
     let mut processes = Processes::start(cluster)?;
     let outcome = tokio::select! {
@@ -88,11 +89,14 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
         Ok(Some(signal)) => Ok(signal),
         Err(error) => Err(error),
     };
+
     if let Ok(signal) = &outcome {
         print_line(&format!("{signal}: stopping; a second signal stops immediately"));
     }
     let clean = processes.stop(&mut signals).await;
     remove_cluster_file(cluster)?;
+
+    // A failed start is reported only now, after the remaining nodes have been stopped.
     outcome?;
     if !clean {
         return Err(anyhow!("some nodes did not stop cleanly: see their logs").into());
@@ -108,6 +112,7 @@ async fn reserve_ports(cluster: &DevCluster) -> anyhow::Result<Vec<TcpSocket>> {
         let both = [Some(node.config.listen), node.config.etcd];
         both.into_iter().flatten().map(move |address| (node, address))
     });
+
     let mut sockets = Vec::new();
     for (node, address) in addresses {
         let socket = loop {
@@ -158,6 +163,7 @@ impl<'a> Processes<'a> {
     async fn ready(&mut self) -> anyhow::Result<()> {
         let mut deadline = Instant::now() + READY_TIMEOUT;
         deadline += READY_TIMEOUT_PER_NODE * u32::try_from(self.running.len())?;
+
         let mut waiting = JoinSet::new();
         for process in &self.running {
             let socket = process.node.config.socket.path.clone();
@@ -167,6 +173,7 @@ impl<'a> Processes<'a> {
                 response.map_err(|last| anyhow!("node {name} is not ready: {last}"))
             });
         }
+
         loop {
             tokio::select! {
                 (index, status) = self.ended() => {
@@ -230,6 +237,7 @@ impl<'a> Processes<'a> {
             let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
             let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
         }
+
         let grace = |process: &Process<'_>| process.node.config.shutdown_grace.as_millis();
         let longest = self.running.iter().map(grace).max().unwrap_or(0);
         let deadline = Instant::now() + Duration::from_millis(longest) + STOP_MARGIN;
@@ -241,6 +249,7 @@ impl<'a> Processes<'a> {
                 () = tokio::time::sleep_until(deadline) => break,
             }
         }
+
         for process in &mut self.running {
             if let Some(mut child) = process.child.take() {
                 clean = false;
@@ -269,6 +278,7 @@ fn start_node(program: &Path, node: &DevNode) -> anyhow::Result<Child> {
         .open(&node.log)
         .with_context(|| format!("cannot open {}", node.log.display()))?;
     let also = log.try_clone()?;
+
     let mut command = Command::new(program);
     command
         .arg("run")
@@ -381,6 +391,7 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
     };
     let first = first.display();
     let last = last.display();
+
     let control = std::env::current_exe()?.with_file_name("quorumctl");
     let control = if control.exists() {
         control.display().to_string()
@@ -391,6 +402,7 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
         0 => String::new(),
         learners => format!(", the last {learners} of them learners"),
     };
+
     Ok(format!(
         "{} nodes are ready in {}{learners}; Ctrl-C stops them\n\n\
          curl --unix-socket {first} -X PUT -d hello http://q/v1/kv/greeting\n\

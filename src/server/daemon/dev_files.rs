@@ -94,11 +94,13 @@ pub(super) fn prepare(
     if learners.is_some_and(|learners| learners > LEARNERS_MAX) {
         return Err(usage(anyhow!("--learners must be between 0 and {LEARNERS_MAX}")));
     }
+
     let directory = std::path::absolute(directory)
         .with_context(|| format!("cannot use the directory {}", directory.display()))?;
     check_socket_length(&directory).map_err(usage)?;
     make_directory(&directory)?;
     let lock = lock(&directory).map_err(|error| Failure::new(ExitCode::DataDirectory, error))?;
+
     let plan = match read_plan(&directory)? {
         Some(plan) => plan,
         None => create_plan(&directory, voters.unwrap_or(VOTERS_DEFAULT), learners.unwrap_or(0))
@@ -114,11 +116,13 @@ pub(super) fn prepare(
             found.1
         )));
     }
+
     let authority = authority(&directory)?;
     let mut prepared = Vec::new();
     for node in &plan.nodes {
         prepared.push(prepare_node(&directory, &plan, &node.name, &authority)?);
     }
+
     // All members are in this directory, so without their data no earlier cluster can be left.
     if !prepared.iter().any(|node| node.config.data_dir.join("raft.log").exists()) {
         for node in &prepared {
@@ -126,6 +130,7 @@ pub(super) fn prepare(
             member_file.write_as_new().map_err(|error| anyhow!("{error}"))?;
         }
     }
+
     Ok(DevCluster { directory, nodes: prepared, learners: found.1, _lock: lock })
 }
 
@@ -170,6 +175,7 @@ pub(super) fn config_text(plan: &Plan, name: &str) -> String {
             format!("  {}: {{address: {address}, role: learner}}\n", node.name)
         };
     }
+
     format!(
         "# Made by `quorumd dev`, which keeps your changes.\n\
          cluster: {CLUSTER}\n\

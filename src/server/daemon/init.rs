@@ -37,6 +37,7 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
         NodeOptions::report_existing(&config);
         return Ok(());
     }
+
     let files = NodeFiles::plan(&options.place)?;
     if files.authority.symlink_metadata().is_ok() {
         return Err(Failure::new(
@@ -48,30 +49,38 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
             ),
         ));
     }
+
     let own = Member { name: files.name.clone(), address: files.advertise.clone() };
     let life = serde_json::Value::from(options.certificate_life.as_str());
     let section = format!("ca: {{dir: ca, certificate_life: {life}}}\n");
     let text = files.config_text(&options.cluster, &[own], Some(&section))?;
     let life = config_life(&files, &text)?;
+
     let authority = Authority::create(&options.cluster).map_err(failure_from)?;
     let issued =
         authority.issue(&files.name, Validity::for_node_certificate(life)).map_err(failure_from)?;
+
     files.make_directory(&files.authority)?;
     authority.save(&files.authority).map_err(failure_from)?;
     for file in ["ca.key", "ca.pem"] {
         files.change_owner(&files.authority.join(file))?;
     }
+
     files.make_directory(&files.tls)?;
     let pair = issued.certificate_pem.clone() + &issued.key_pem;
     replace_file(&files.certificate(), 0o600, &pair).map_err(failure_from)?;
     files.change_owner(&files.certificate())?;
     replace_file(&files.roots(), 0o644, authority.certificate_pem()).map_err(failure_from)?;
     files.change_owner(&files.roots())?;
+
     let member_file = check::enroll_options(&files.parse_config(&text)?, &files.config).member_file;
     files.change_owner(member_file.write_as_new().map_err(failure_from)?)?;
+
+    // The configuration is written last, because `--if-missing` takes it for a complete node.
     replace_file(&files.config, 0o644, &text).map_err(failure_from)?;
     let (config, _) = check::read(&files.config)?;
     check::credentials(&config)?;
+
     print_line(&format!(
         "Created the first node, {name}, of cluster {cluster}. Keep a copy of the certificate \
          authority in a safe place: {ca}\n\

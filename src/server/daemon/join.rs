@@ -76,20 +76,25 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
             );
             return Err(Failure::new(ExitCode::DataDirectory, error));
         }
+
         NodeOptions::report_existing(&config);
         return Ok(());
     }
+
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
     let text = read_token(options).map_err(usage)?;
     let token = JoinToken::parse(&text).map_err(|fault| usage(anyhow!("{fault}")))?;
     let files = NodeFiles::plan(&options.place)?;
+
     // Check the command line before the token is used up.
     let sample_voter =
         Member { name: format!("{}-", files.name), address: "localhost:1".to_owned() };
     files.config_text(&token.cluster, &[sample_voter], None)?;
+
     files.make_directory(&files.tls)?;
     let key_path = files.tls.join("join.key");
     let key = load_or_create_key(&files, &key_path)?;
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -107,10 +112,12 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
         patience: options.patience.0,
     };
     let admission = runtime.block_on(attempt.run())?;
+
     check(&token, &files, &key, &admission)?;
     write_files(&token, &files, &key, &admission)?;
     // The key is in the certificate's file now.
     fs::remove_file(&key_path).with_context(|| format!("cannot remove {}", key_path.display()))?;
+
     let becomes = if admission.voter { "a voter, once it has caught up" } else { "a learner" };
     print_line(&format!(
         "{name} has a certificate for cluster {cluster}. It will be {becomes}.\n\
@@ -189,6 +196,7 @@ impl JoinAttempt<'_> {
                 let _ = writeln!(std::io::stderr(), "{line}");
             }
         };
+
         loop {
             let mut reasons = Vec::new();
             let mut signers = BTreeSet::new();
@@ -210,6 +218,7 @@ impl JoinAttempt<'_> {
                     MemberReply::Later(reason) => reasons.push(format!("{address}: {reason}")),
                 }
             }
+
             if Instant::now() >= give_up {
                 let advice = match Vec::from_iter(signers).join(" and ") {
                     signers if signers.is_empty() => "run the same command again".to_owned(),
@@ -225,6 +234,7 @@ impl JoinAttempt<'_> {
                     reasons.join("\n  ")
                 );
             }
+
             reasons.into_iter().for_each(&mut show_once);
             show_once(format!("Trying again for up to {}", DurationText(self.patience)));
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -245,6 +255,7 @@ impl JoinAttempt<'_> {
             }
             Err(error) => return Ok(MemberReply::Later(error.to_string())),
         };
+
         if call.identity().cluster() != self.token.cluster {
             return Ok(MemberReply::Later(format!(
                 "the node there belongs to cluster {}, but the token is for {}",
@@ -252,6 +263,8 @@ impl JoinAttempt<'_> {
                 self.token.cluster
             )));
         }
+
+        // The proof covers this TLS session, so it cannot be replayed on another connection.
         let proof = self.token.prove(&self.order.signed_bytes(call.exporter()));
         let order = JoinWithToken { proof: Bytes::from(proof), ..self.order.clone() };
         let by = call.identity().name().to_owned();

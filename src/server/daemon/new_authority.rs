@@ -28,6 +28,7 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
     if !config.tls.renew {
         bail!("the certificate of this node is issued manually (`tls.renew`): nothing was changed");
     }
+
     let configured = config.authority.as_ref().map(|it| it.directory.clone());
     let directory = configured.unwrap_or_else(|| path.with_file_name("ca"));
     let key = directory.join("ca.key");
@@ -39,6 +40,7 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
             directory.display()
         );
     }
+
     let roots = read_pem(&config.tls.ca)?;
     let owner = fs::metadata(&config.tls.cert).context("cannot read the owner of `tls.cert`")?;
     if config.authority.is_none() {
@@ -46,11 +48,13 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
             format!("add `{}` to {}, and run this again", SECTION.trim(), path.display())
         })?;
     }
+
     let failed = || format!("cannot write in {}", directory.display());
     create_directories(&directory, 0o700).with_context(failed)?;
     if certificate.exists() {
         fs::remove_file(&certificate).with_context(failed)?;
     }
+
     let authority = Authority::create(&config.cluster)?;
     replace_file(&config.tls.ca, 0o644, &(roots + authority.certificate_pem()))?;
     authority.save(&directory)?;
@@ -58,6 +62,7 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
         lchown(made, Some(owner.uid()), Some(owner.gid())).with_context(failed)?;
         File::open(made).and_then(|made| made.sync_all()).with_context(failed)?;
     }
+
     print_line(&format!(
         "Created a new CA in {directory}. So far only this host trusts it.\n\
          \n\

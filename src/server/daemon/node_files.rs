@@ -107,6 +107,7 @@ impl NodeFiles {
             socket: absolute(&place.socket)?,
             owner: owner(place.user.as_deref()).map_err(usage)?,
         };
+
         for existing in [
             files.config.clone(),
             files.certificate(),
@@ -147,17 +148,20 @@ impl NodeFiles {
     ) -> Result<String, Failure> {
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let shown = |path: &Path| quoted(&path.display().to_string());
+
         let own = (quoted(&self.name), quoted(&self.advertise));
         let mut members = match voters.iter().any(|voter| voter.name == self.name) {
             true => String::new(),
             false => format!("  {}: {{address: {}, role: learner}}\n", own.0, own.1),
         };
+
         // A voter may have moved to the address of one that is down, but the file must not list an
         // address twice. The node learns the whole list from any voter.
         let mut addresses = std::collections::BTreeSet::new();
         for voter in voters.iter().filter(|it| addresses.insert(it.address.clone())) {
             members += &format!("  {}: {}\n", quoted(&voter.name), quoted(&voter.address));
         }
+
         let text = format!(
             "# Made by `quorumd {}`. docs/configuration.md explains each key.\n\
              cluster: {}\n\
@@ -178,6 +182,7 @@ impl NodeFiles {
             shown(&self.data_dir),
             shown(&self.socket),
         );
+
         self.parse_config(&text)?;
         Ok(text)
     }

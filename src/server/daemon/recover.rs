@@ -82,22 +82,27 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
     let config = config(path)?;
     let _lock = lock_data_dir(&config.data_dir)?;
     refuse_diverged(&config.data_dir)?;
+
+    // Read before the stores are opened, which may write to their files.
     let written = last_written(&config);
     let fresh = || Identity {
         node: crate::base::NodeId(0),
         name: String::new(),
         cluster_name: String::new(),
     };
+
     let path = config.data_dir.join("raft.log");
     let (mut store, mut log) = RaftStore::open_path(&path, fresh).map_err(storage)?;
     check_identity(&config, &log)?;
     let log_owner = fs::metadata(&path).context("cannot read the owner of raft.log")?;
+
     let path = config.data_dir.join("state.redb");
     let (state, rows) = StateStore::open_path(&path, &log.identity).map_err(storage)?;
     // Root may have created the file just now. The daemon's user must be able to open it.
     chown(&path, Some(log_owner.uid()), Some(log_owner.gid())).context("cannot set its owner")?;
     finish_install(&mut store, &mut log, &state).map_err(storage)?;
     drop(state);
+
     let last_member = last_member(log, rows)?;
     if last_member.role() == MemberRole::OnlyVoter {
         return Err(anyhow!(
@@ -107,16 +112,19 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
         )
         .into());
     }
+
     print_line(&describe_data(&last_member, written));
     print_line(&warning(&last_member));
     if !is_confirmed {
         confirm(&config.cluster)?;
     }
+
     let address = address(&config, &last_member)?;
     let cluster = ClusterId(random_u64() | 1);
     let start = EpochStart::draw(Clock.now().wall, random_u64());
     let (genesis, batch) = last_member.new_cluster(cluster, start, &address);
     store.start_cluster(&genesis, &batch).map_err(storage)?;
+
     print_line(&describe_result(&config, &last_member, cluster));
     Ok(())
 }
@@ -235,6 +243,7 @@ fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> Strin
         // Writing into a string does not fail.
         let _ = writeln!(text, "{name:<18}{value}");
     };
+
     let incarnation = Incarnation(log.identity.node.get());
     line("node", format!("{} (incarnation {incarnation})", log.identity.name));
     let cluster = last_member.cluster();
@@ -250,6 +259,7 @@ fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> Strin
         "newest command",
         if all.wall.0 == 0 { "none".to_owned() } else { time_text(since_1970(stamp)) },
     );
+
     text.truncate(text.trim_end().len());
     text
 }
@@ -297,6 +307,7 @@ fn warning(last_member: &LastMember) -> String {
          - May be lost: writes that other members acknowledged after term {}, index {}.\n",
         all.term, all.index
     );
+
     if all.index > last_member.committed.index {
         let _ = writeln!(
             text,
@@ -306,6 +317,7 @@ fn warning(last_member: &LastMember) -> String {
             uncommitted(last_member)
         );
     }
+
     text += match last_member.role() {
         MemberRole::Learner => {
             "- This node is a learner: the voters may have committed writes that it never got. \
@@ -317,6 +329,7 @@ fn warning(last_member: &LastMember) -> String {
         }
         MemberRole::Voter | MemberRole::OnlyVoter => "",
     };
+
     text += "- The other members must never run again with their data. If a majority of them\n  \
              still works, do not continue: there would be two clusters, and both would grant\n  \
              the same locks.";
@@ -333,6 +346,7 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
         .filter(|(node, _)| **node != last_member.log().identity.node)
         .map(|(_, member)| member.name.as_str())
         .collect();
+
     format!(
         "\nDone: {name} is the only voter of cluster {} with the new identity {cluster}.\n\
          Kept: everything up to term {}, index {}: {}.\n\

@@ -136,6 +136,7 @@ impl Reloader {
                 (watched, watch) = (self.paths(), self.watch());
                 continue;
             }
+
             self.log_expiries();
             let cause = tokio::select! {
                 _ = self.hangup.recv() => Cause::Signal,
@@ -255,6 +256,7 @@ impl Reloader {
     ) -> Result<Vec<String>, String> {
         let CheckedFiles { config, credentials, token, warnings } = checked_files;
         let empty_access = empty_access(&warnings);
+
         let mut errors: Vec<String> = needs_restart(&self.config, &config)
             .into_iter()
             .map(|setting| {
@@ -264,6 +266,7 @@ impl Reloader {
             })
             .collect();
         errors.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
+
         // Neither a comment before the last rule nor a half-written file must open the store.
         if self.config.access.is_some() && config.access.is_none() {
             let gone = "`access` is gone, which lets the group of the socket use all keys: run \
@@ -271,18 +274,22 @@ impl Reloader {
             let unconfirmed = (intent == Intent::Unknown).then(|| gone.to_owned());
             errors.extend(empty_access.clone().or(unconfirmed));
         }
+
         // A daemon may have started with a certificate that is not valid, but never changes to one.
         let dates = |it: &Credentials| (it.not_before(), it.not_after());
         if dates(&credentials) != dates(&self.tls.credentials()) {
             errors.extend(credentials.check_dates(&config.tls.cert).err().map(|it| it.to_string()));
         }
+
         // The daemon starts with a limit that is too high, which must not block other changes.
         if config.limits.connections > self.config.limits.connections {
             errors.extend(check_open_files(config.limits.connections).err());
         }
+
         if !errors.is_empty() {
             return Err(errors.join("\n"));
         }
+
         let mut changed = changed_settings(&self.config, &config);
         if self.tls.differ(&credentials) {
             self.tls.replace(&credentials).map_err(|error| error.to_string())?;
@@ -295,6 +302,7 @@ impl Reloader {
             self.token.send_replace(token);
             changed.push("token of the loopback port".to_owned());
         }
+
         if !self.log.set_level(config.log.level) && self.config.log != config.log {
             tracing::warn!("`log.level` has no effect, because QUORUMD_LOG is set");
         }
@@ -303,6 +311,7 @@ impl Reloader {
         host.set_access(
             AccessRules::new(&config.access_options()).with_empty_section(empty_access),
         );
+
         self.config = config;
         Ok(changed)
     }
@@ -384,6 +393,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("disk.reserve_bytes", old.disk_reserve_bytes != new.disk_reserve_bytes),
         ("log.format", old.log.format != new.log.format),
     ];
+
     let mut changed: Vec<&'static str> =
         named.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect();
     // A setting that is in neither list also needs a restart.

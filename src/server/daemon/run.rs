@@ -53,20 +53,24 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
     if let Some(parent) = parent {
         parent::exit_with_parent(parent)?;
     }
+
     let usage = |error| Failure::new(ExitCode::Usage, error);
     let (config, warnings) = check::read(path)?;
     let log = telemetry::init_logging(config.log).map_err(|error| usage(anyhow!("{error}")))?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+
     let descriptors = Descriptors::take().map_err(usage)?;
     // Files that this process creates are private to its user, unless the code sets another mode.
     umask(Mode::RWXG | Mode::RWXO);
     raise_descriptor_limit(&config);
+
     let credentials = check::credentials(&config)?;
     let token = config.token_file().map(sockets::read_token);
     let token = token.transpose().map_err(usage)?;
     let _lock = lock_data_dir(&config.data_dir)?;
+
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.min(RUNTIME_THREADS_MAX))
@@ -79,6 +83,7 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
         let reloader = reloader.context("cannot listen for signals")?;
         serve(&config, tls, reloader, descriptors).await
     });
+
     // Nothing waits for the tasks that are still running.
     runtime.shutdown_background();
     result
@@ -110,6 +115,7 @@ pub(super) fn lock_data_dir(data_dir: &Path) -> Result<File, Failure> {
         .write(true)
         .open(&path)
         .with_context(|| format!("cannot open {}", path.display()))?;
+
     match file.try_lock() {
         Ok(()) => {
             // The process id is only for the message below; the lock itself excludes other daemons.
@@ -142,6 +148,7 @@ async fn serve(
     descriptors: Descriptors,
 ) -> Result<(), Failure> {
     let mut signals = StopSignals::new().context("cannot listen for signals")?;
+
     let peers = peer::listen(config.listen)
         .and_then(TcpListener::into_std)
         .with_context(|| format!("cannot listen on {} for other members", config.listen))?;
@@ -150,16 +157,19 @@ async fn serve(
     let etcd = listen("etcd.listen", config.etcd)?;
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
+
     tracing::info!(
         node = %config.name, cluster = %config.cluster, version = crate::base::VERSION,
         socket = %config.socket.path.display(), peers = %config.listen, "starting"
     );
+
     // Ready means that the local socket accepts requests, not that there is a quorum. Otherwise
     // systemd would restart the first node of a cluster again and again (etcd#13785).
     let status = "starting; at the first boot all members must run at the same time";
     notify(&[NotifyState::Ready]);
     notify(&[NotifyState::Status(status)]);
     let watchdog = Watchdog::start().context("cannot start the thread of the watchdog")?;
+
     let enroll = reloader.enroll_options().borrow().clone();
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
     let (joins, mut join_requests) = peer::join_queue();
@@ -175,6 +185,7 @@ async fn serve(
             return Ok(());
         }
     };
+
     let outcome = match node {
         Ok(node) => {
             watchdog.watch(&node);
@@ -188,6 +199,7 @@ async fn serve(
         }
         Err(error) => Err(Failure::from(error)),
     };
+
     cleanup.remove();
     outcome
 }
@@ -231,6 +243,7 @@ async fn serve_until_stopped(
     let stopped = async move { stopping.await.unwrap_or_default() };
     let mut server =
         tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
+
     let signal = tokio::select! {
         signal = signals.next() => signal,
         ended = node.ended() => return Err(Failure::from(ended.as_ref())),
@@ -240,6 +253,7 @@ async fn serve_until_stopped(
         never = report_status(node) => match never {},
         never = reloader.run(&services.host, reloads) => match never {},
     };
+
     let config = reloader.config();
     tracing::info!(signal, "stopping; a second signal stops immediately");
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
@@ -255,6 +269,7 @@ async fn serve_until_stopped(
             return Err(anyhow!("stopped at once by a second signal ({signal})").into());
         }
     }
+
     tracing::info!("stopped");
     Ok(())
 }

@@ -164,11 +164,13 @@ pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
             path = path.display()
         );
     }
+
     let bytes = fs::read(path)
         .with_context(|| format!("cannot read http.token_file {}", path.display()))?;
     let text =
         decode_text(&bytes).with_context(|| format!("http.token_file {}", path.display()))?;
     let token = text.trim();
+
     if let Some(odd) = token.chars().find(|letter| !letter.is_ascii_graphic()) {
         bail!(
             "http.token_file {} has the character {odd:?} in its token, which must be one line of \

@@ -250,6 +250,7 @@ async fn dial(
             (name, join, identified)
         });
     }
+
     let mut responding = Vec::new();
     while let Some(dialed) = dialing.join_next().await {
         // A dial that panicked counts as failed, and is repeated.
@@ -345,6 +346,7 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
         ..WantedMembers::default()
     };
     edit(membership, &mut wanted);
+
     match node.order(MembersAction::Change(wanted), ORDER_TIMEOUT).await {
         Ok(MembersReply::Report(_)) => true,
         Ok(MembersReply::Refused(

@@ -103,6 +103,7 @@ impl Enrolment {
     pub fn start(node: &Node, options: LiveOptions) -> Arc<Self> {
         // The file must exist before any caller is served. Its task reports a failure.
         let _ = options.borrow().member_file.update(&node.status());
+
         let keyring = Arc::new(Keyring::new(options.clone()));
         if let Err(error) = keyring.load() {
             tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
@@ -113,6 +114,7 @@ impl Enrolment {
             options: options.clone(),
             admitting: Default::default(),
         };
+
         let (failure, rotation_failure) = watch::channel(None);
         let (undecided, split_undecided) = watch::channel(());
         // Only `quorumd init` makes a new CA by itself.
@@ -125,6 +127,7 @@ impl Enrolment {
             tokio::spawn(super::split::watch(node.clone(), undecided)),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
+
         let node = node.clone();
         Arc::new(Self { node, keyring, options, issuer, rotation_failure, split_undecided, tasks })
     }
@@ -144,7 +147,7 @@ impl Enrolment {
         let notes = [
             ("foreign_peer", super::split::dialed_note(&status)),
             ("join_waits", add_members::awaited(&self.node)),
-            ("members_differ", differ.filter(|_| options.renewed.is_none())),
+            ("members_differ", if options.renewed.is_none() { differ } else { None }),
         ];
         notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
     }
@@ -168,6 +171,7 @@ impl Enrolment {
         let found = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
         let waiting = found.as_ref().map(|it| rotation::waiting(node, &status, it));
         let waiting = waiting.unwrap_or_default();
+
         let signers = self.signers();
         let known: BTreeMap<String, NodeRecord> =
             list(node, NODES).into_iter().map(|(name, it)| (name, it.record)).collect();
@@ -179,6 +183,7 @@ impl Enrolment {
             not_after_ms: known.get(&name).map(|it| it.not_after_ms),
             name,
         };
+
         CaStatus {
             pin: rotation::pin_in_force(node)
                 .or_else(|| signers.first().map(|(_, found)| found.record.pin.clone())),
@@ -217,6 +222,7 @@ impl Enrolment {
     pub fn health(&self) -> Vec<(&'static str, String)> {
         let mut notes = Vec::new();
         let options = self.options.borrow().clone();
+
         let signer = self.keyring.load();
         if let Err(error) = &signer {
             notes.push(("ca_unusable", format!("cannot use the key of the authority: {error}")));
@@ -224,8 +230,10 @@ impl Enrolment {
         notes.extend(
             options.guarded.exposures().into_iter().map(|warning| ("key_exposed", warning)),
         );
+
         let status = self.node.status();
         notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
+
         if let Ok(early) =
             self.node.tls().credentials().not_before().duration_since(SystemTime::now())
         {
@@ -236,12 +244,14 @@ impl Enrolment {
             );
             notes.push(("clock_behind", sentence));
         }
+
         if find::<RotationRecord>(&self.node, ROTATION).is_some()
             && let Some(reason) = &*self.rotation_failure.borrow()
         {
             let sentence = format!("the rotation of the authority waits for this host: {reason}");
             notes.push(("ca_rotation_stuck", sentence));
         }
+
         let Ok(Some(signer)) = signer else {
             if options.renewed.is_some() && status.replica.ready && self.signers().is_empty() {
                 let sentence = "no voter has the key of the authority: copy the directory `ca` \
@@ -253,6 +263,7 @@ impl Enrolment {
             }
             return notes;
         };
+
         let replica = &status.replica;
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
         if learns || replica.removed.is_some() {
@@ -262,6 +273,7 @@ impl Enrolment {
                             `quorumctl reload`";
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
+
         if signer.is_outdated(&self.node) {
             let sentence = "the authority was rotated, but this host has the old key (`ca`): copy \
                             the new one from a holder that `quorumctl ca status` lists";
@@ -294,6 +306,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
                  not a voter, or the authority was rotated; `quorumctl status` says which"
             );
         }
+
         if status.replica.ready && status.replica.leader.is_some() {
             let found = find::<SignerRecord>(&node, &key);
             let wanted = able.map(|it| SignerRecord { pin: it.pin().to_string() });
@@ -311,6 +324,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
                 tracing::debug!(%error, "cannot announce this node as a signer; retrying");
             }
         }
+
         tokio::select! {
             () = follower.changed() => {}
             () = sleep_at_most(ANNOUNCE_EVERY) => {}

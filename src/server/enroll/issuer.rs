@@ -101,8 +101,11 @@ impl Issuer {
         let is_sound = is_token_id(&order.token)
             && crate::base::is_node_name(&order.name)
             && is_member_address(&order.address);
-        let request = CheckedRequest::read(&order.request).filter(|_| is_sound);
-        let request = request.ok_or(JoinRefusal::Malformed)?;
+        if !is_sound {
+            return Err(JoinRefusal::Malformed);
+        }
+        let request = CheckedRequest::read(&order.request).ok_or(JoinRefusal::Malformed)?;
+
         // A new token may not have been replicated to this node yet. With an invented token the
         // caller only delays itself: nothing is submitted for it.
         let key = format!("{TOKENS}{}", order.token);
@@ -115,8 +118,11 @@ impl Issuer {
         if self.node.status().replica.leader.is_none() {
             return Err(JoinRefusal::NotReady);
         }
+
+        // The proof is checked first, so that a caller without the token never takes the lock.
         self.token(&key, requester, order)?;
         self.wait_until_current().await?;
+
         let _turn = self.admitting.lock().await;
         for _ in 0..ADMIT_ATTEMPTS {
             let found = self.token(&key, requester, order)?;
@@ -159,6 +165,7 @@ impl Issuer {
         let own_key = request.pin().to_string();
         let join_key = format!("{JOINS}{}", order.name);
         let current = find::<JoinRecord>(&self.node, &join_key);
+
         let is_own = |it: &JoinRecord| it.token == order.token && it.key.as_ref() == Some(&own_key);
         if token.state != TokenState::Revoked
             && current.as_ref().is_some_and(|it| is_own(&it.record))
@@ -167,6 +174,7 @@ impl Issuer {
             token.state = TokenState::Used { name: order.name.clone(), key: own_key.clone() };
         }
         let role = check_token(&token, order, &own_key, now)?;
+
         if token.state != TokenState::Open {
             // The same host retries, perhaps with a corrected command line. It gets nothing once
             // its join has ended, because it may have been cancelled or removed.
@@ -181,6 +189,7 @@ impl Issuer {
             let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
             return Ok(made.then_some(role));
         }
+
         let is_pending = |it: &JoinRecord| it.added.is_none() && !has_expired(it.expires_ms, now);
         if !token.replace && current.as_ref().is_some_and(|it| is_pending(&it.record)) {
             return Err(JoinRefusal::NameJoining);
@@ -190,6 +199,7 @@ impl Issuer {
         if member.is_some() && !token.replace {
             return Err(JoinRefusal::NameTaken);
         }
+
         let names_key = token.more_hosts > 0 || ownership::is_recorded(&self.node);
         let join = JoinRecord {
             address: order.address.clone(),
@@ -204,6 +214,7 @@ impl Issuer {
             Some(fewer) => token.more_hosts = fewer,
             None => token.state = TokenState::Used { name: order.name.clone(), key: own_key },
         }
+
         let change = Change::default()
             .only_if(key, revision)
             .only_if(&join_key, current.map_or(Revision(0), |found| found.revision))
@@ -223,11 +234,13 @@ impl Issuer {
         request: &Bytes,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let request = CheckedRequest::read(request).ok_or(JoinRefusal::Malformed)?;
+
         // Voters whose certificates have expired cannot elect a leader before they have new ones.
         let has_leader = self.node.status().replica.leader.is_some();
         if has_leader || requester.expired.is_none() {
             self.wait_until_current().await?;
         }
+
         let status = self.node.status();
         let (member, owner) = self.member_of(requester, &status)?;
         let is_own = match owner {
@@ -241,6 +254,7 @@ impl Issuer {
         if !is_own {
             return Err(JoinRefusal::NotMember);
         }
+
         if let Some(end) = requester.expired {
             let steady_for = self.keyring.clock_steps.observe(Instant::now(), SystemTime::now());
             let is_after_outage = !has_leader || steady_for < RETURN_PERIOD.as_duration();
@@ -249,6 +263,7 @@ impl Issuer {
             }
             tracing::warn!("{} returns with an expired certificate", member.name);
         }
+
         let role = if member.voter { Role::Voter } else { Role::Learner };
         tracing::info!(name = %member.name, "renewing the certificate of a member");
         self.issue(signer, &request.renewing(requester.first_key), &member.name, role).await
@@ -307,6 +322,7 @@ impl Issuer {
             tracing::error!(%error, file = %file.display(), "cannot read the trusted roots");
             JoinRefusal::NoAuthority
         })?;
+
         let status = self.node.status();
         let voters = status.replica.members.iter().filter(|member| member.voter);
         let replaces_voter = voters.clone().any(|member| member.name == name);
@@ -340,12 +356,14 @@ fn check_token(
         }
         TokenState::Open | TokenState::Used { .. } => {}
     }
+
     if has_expired(token.expires_ms, now) {
         return Err(JoinRefusal::Expired);
     }
     if token.name.as_ref().is_some_and(|name| *name != order.name) {
         return Err(JoinRefusal::TokenName);
     }
+
     match (token.role, order.voter) {
         (Role::Learner, true) => Err(JoinRefusal::Role),
         (Role::Voter, true) => Ok(Role::Voter),

@@ -33,9 +33,11 @@ pub(super) fn members_differ(
             Some(_) => {}
         }
     }
+
     let is_member = |name: &String| replica.members.iter().any(|member| member.name == *name);
     let missing = seeds.keys().filter(|name| !is_member(name));
     differences.extend(missing.map(|name| format!("{name} is in the file but is not a member")));
+
     (!differences.is_empty()).then(|| {
         format!(
             "the members of the cluster differ from those in the configuration file, which only \

@@ -166,12 +166,16 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
         let status = node.status();
         let pause = PAUSE_PER_MEMBER.mul_f64(status.replica.members.len() as f64);
         let recorded = status.replica.membership.clone();
+
         let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;
         let error = updated.ok().and_then(Result::err);
-        if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+        if let Some(error) = &error
+            && !has_failed
+        {
             tracing::warn!("this host cannot remember its cluster: {error}");
         }
         has_failed = error.is_some();
+
         sleep(pause).await;
         // The status also changes in an election, when the host has more urgent work.
         let members_changed = async {

@@ -136,6 +136,7 @@ pub(super) async fn renew(
     if let Some(obstacle) = block_in_place(|| replace_obstacle(own)) {
         return Err(obstacle);
     }
+
     let key = KeyRequest::create().map_err(|error| error.to_string())?;
     let status = node.status();
     let certificate = match keyring.signer(node, &status) {
@@ -147,10 +148,12 @@ pub(super) async fn renew(
         }
         None => request_certificate(node, &status, &key).await?,
     };
+
     let trusted = read_pem(roots).map_err(|error| error.to_string())?;
     let key = key.key_pem();
     let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
     let credentials = credentials.map_err(|error| error.to_string())?;
+
     let pair = Pair { pem: certificate + &key, credentials };
     block_in_place(|| install(node, own, &trusted, &pair)).map_err(|error| error.to_string())?;
     tracing::info!("the certificate of this node has been renewed");
@@ -169,6 +172,7 @@ async fn request_certificate(
     let able = status.replica.members.iter().filter(|member| {
         status.replica.leader.is_none() || signers.iter().any(|(name, _)| *name == member.name)
     });
+
     let has_expired = node.tls().credentials().not_after() <= SystemTime::now();
     let mut reasons = Vec::new();
     for member in able.filter(|member| member.voter && member.node != status.replica.node) {
@@ -188,6 +192,7 @@ async fn request_certificate(
             Err(error) => reasons.push(format!("{}: {error}", member.name)),
         }
     }
+
     if reasons.is_empty() {
         return Err("no known voter has the CA key".to_owned());
     }

@@ -99,6 +99,7 @@ async fn update_certificates(
     let is_new = |credentials: &Credentials| {
         credentials.issuer().is_some_and(|pin| pin.to_string() == rotation.new_pin)
     };
+
     let trusted = read_pem(&options.roots).map_err(|error| error.to_string())?;
     let pins: Vec<String> = Pin::of_pem(&trusted).iter().map(Pin::to_string).collect();
     let wanted = match rotation.phase {
@@ -110,6 +111,7 @@ async fn update_certificates(
         }
         _ => None,
     };
+
     if let Some(wanted) = wanted {
         check_successor(&rotation, &trusted)?;
         let pair = read_pem(own).map_err(|error| error.to_string())?;
@@ -121,6 +123,7 @@ async fn update_certificates(
         node.tls().replace(&credentials).map_err(|error| error.to_string())?;
         tracing::info!(phase = ?rotation.phase, "trusted authorities updated");
     }
+
     if rotation.phase != Phase::Trust && !is_new(&node.tls().credentials()) {
         renew::renew(node, keyring, own, &options.roots).await?;
     }
@@ -155,7 +158,7 @@ async fn report(node: &Node, key: &str) -> Result<(), String> {
     }
     let credentials = node.tls().credentials();
     let reports_start = Feature::CertificateStarts.is_in(node.view().machine.format());
-    let first_key = credentials.first_key().filter(|_| ownership::is_recorded(node));
+    let first_key = if ownership::is_recorded(node) { credentials.first_key() } else { None };
     let record = NodeRecord {
         trusts: credentials.trusted().iter().map(Pin::to_string).collect(),
         issuer: credentials.issuer().map(|pin| pin.to_string()),
@@ -182,12 +185,14 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
     if rotation.by != status.name {
         return Ok(());
     }
+
     if rotation.phase == Phase::Issue {
         tokens::revoke_before(node, revision).await.map_err(|error| error.to_string())?;
     }
     if !waiting(node, &status, &rotation).is_empty() && !rotation.force {
         return Ok(());
     }
+
     let change = Change::default().only_if(ROTATION, revision);
     let next = match rotation.phase {
         Phase::Trust => Some(Phase::Issue),
@@ -212,6 +217,7 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
             change.delete(ROTATION)
         }
     };
+
     let made = change.submit_to(node).await.map_err(|error| error.to_string())?;
     if made {
         tracing::info!(now = ?next, "the rotation of the authority has advanced");

@@ -32,6 +32,7 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
         if !was_alone || age(&status) > YOUNG_FOR {
             return;
         }
+
         if let Some(note) = dialed_note(&status) {
             let name = &status.name;
             let split = format!(
@@ -52,6 +53,7 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
         } else {
             undecided.take_if(|_| status.uptime.as_duration() > DIALED_WITHIN);
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }

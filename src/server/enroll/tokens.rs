@@ -88,6 +88,7 @@ pub async fn create_token(
         let sentence = "a token for several hosts admits only learners, under any name";
         return Err(EnrollError::Invalid(sentence.to_owned()));
     }
+
     wait_until_current(node).await?;
     let give_up = Instant::now() + SIGNER_TIMEOUT;
     let (status, (pin, addresses)) = loop {
@@ -99,11 +100,13 @@ pub async fn create_token(
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
+
     if list::<TokenRecord>(node, TOKENS).len() >= limits::JOIN_TOKENS_MAX {
         let max = limits::JOIN_TOKENS_MAX;
         let sentence = format!("there are already {max} join tokens: wait until some have expired");
         return Err(EnrollError::Unmet(sentence));
     }
+
     let token = JoinToken::create(&status.cluster_name, pin, addresses);
     let now = now_ms(node);
     let record = TokenRecord {
@@ -117,12 +120,14 @@ pub async fn create_token(
         state: TokenState::Open,
         more_hosts: order.hosts - 1,
     };
+
     let key = format!("{TOKENS}{}", token.id);
     let made =
         Change::default().only_if(&key, Revision(0)).put(&key, &record).submit_to(node).await?;
     if !made {
         return Err(EnrollError::Unmet("the token's id is already in use; try again".to_owned()));
     }
+
     let token_info = token_info(token.id.clone(), record, now);
     tracing::info!(token = %token.id, role = ?order.role, uid = order.uid, "join token created");
     Ok((token.reveal(), token_info))
@@ -148,6 +153,7 @@ fn signers(
                 .to_owned(),
         ));
     };
+
     // A token for the old CA would be revoked in a moment. But the first phase may wait for a lost
     // host, and goes on waiting until its replacement has joined.
     let is_leaving =
@@ -161,6 +167,7 @@ fn signers(
                 .to_owned(),
         ));
     }
+
     let mut addresses = vec![first.address.clone()];
     addresses.extend(able.map(|(member, _)| member.address.clone()));
     for member in members.iter().filter(|member| member.voter) {

@@ -44,6 +44,7 @@ impl Bindings {
         let node = self.node();
         let lost = lost_leases::read(node);
         tokio::spawn(lost_leases::record(node.clone(), lost.clone()));
+
         // Any lease that an earlier boot reported to a caller was committed before this barrier.
         while node.barrier(Consistency::Linearizable, STATE_TIMEOUT).await.is_err() {
             if node.is_draining() {
@@ -51,6 +52,7 @@ impl Bindings {
             }
             tokio::time::sleep(STATE_RETRY_INTERVAL).await;
         }
+
         let mut kept: BTreeMap<ProcessIdentity, OwnedFd> = BTreeMap::new();
         for (name, descriptor) in stored {
             let identity = name.strip_prefix(STORED_PROCESS_PREFIX).map(str::parse);
@@ -59,18 +61,22 @@ impl Bindings {
                 _ => self.store().drop_name(&name),
             }
         }
+
         let names: BTreeSet<ProcessIdentity> = kept.keys().cloned().collect();
         let mut checked_leases = check_leases(former_leases(node), kept);
         checked_leases.alive.retain(|(lease, _)| !lost.contains(lease));
+
         let still_running: BTreeSet<&ProcessIdentity> =
             checked_leases.alive.iter().map(|(_, process)| process.identity()).collect();
         for identity in names.iter().filter(|name| !still_running.contains(name)) {
             self.store().drop_process(identity);
         }
+
         for (lease, inode) in checked_leases.recognizable.iter().filter(|it| !lost.contains(&it.0))
         {
             self.unrecognized().entry(*inode).or_default().push(*lease);
         }
+
         self.end_and_adopt(&checked_leases);
     }
 
@@ -92,6 +98,7 @@ impl Bindings {
         for ended in checked_leases.ended.chunks(limits::BOUND_LEASES_BATCH_MAX) {
             node.end_leases(ended.to_vec());
         }
+
         let mut alive = Vec::with_capacity(checked_leases.alive.len());
         for (lease, process) in &checked_leases.alive {
             // Watch the process first: if it exits from now on, its lease ends, adopted or not.
@@ -103,6 +110,7 @@ impl Bindings {
         for alive in alive.chunks(limits::BOUND_LEASES_BATCH_MAX) {
             node.adopt_leases(alive.to_vec());
         }
+
         if !alive.is_empty() || !checked_leases.ended.is_empty() || checked_leases.unknown > 0 {
             tracing::info!(
                 alive = alive.len(),
@@ -151,6 +159,7 @@ fn check_leases(
         OtherKernel,
         Unknown(Option<u64>),
     }
+
     let mut known: BTreeMap<String, Known> = BTreeMap::new();
     let mut checked_leases = CheckedLeases::default();
     for (lease, text) in leases {
@@ -165,6 +174,7 @@ fn check_leases(
                 Found::Unknown => Known::Unknown(identity.inode()),
             }
         });
+
         match found {
             Known::Alive(process) => checked_leases.alive.push((lease, process.clone())),
             Known::Ended => checked_leases.ended.push(lease),

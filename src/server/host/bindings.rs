@@ -103,6 +103,7 @@ impl Bindings {
             // A repeated request: the lease stays bound to its first process.
             return Ok(());
         }
+
         let known = table.by_identity.get(process.identity()).copied();
         let number = match known {
             Some(number) => number,
@@ -126,6 +127,7 @@ impl Bindings {
                 number
             }
         };
+
         let bound = table.processes.get_mut(&number).expect("it was found or inserted above");
         bound.leases.insert(lease);
         table.leases.insert(lease, number);
@@ -193,6 +195,7 @@ impl BindingsInner {
     /// Ends the leases of all processes that have exited. One entry of the log can end many leases.
     fn handle_exits(&self) {
         let Some(exits) = &self.exits else { return };
+
         let mut events = Vec::with_capacity(EXITS_MAX);
         let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
         let mut ended = Vec::new();
@@ -207,6 +210,7 @@ impl BindingsInner {
                     break;
                 }
             }
+
             let mut table = self.table();
             let before = ended.len();
             for number in events.iter().map(|event| event.data.u64()) {
@@ -219,12 +223,14 @@ impl BindingsInner {
                     ended.extend(bound.leases);
                 }
             }
+
             if ended.len() == before {
                 // All remaining events are for processes that the kernel failed to remove. Do not
                 // read them again and again.
                 break;
             }
         }
+
         for leases in ended.chunks(limits::BOUND_LEASES_BATCH_MAX) {
             self.node.end_leases(leases.to_vec());
         }
@@ -278,12 +284,14 @@ async fn watch(bindings: Weak<BindingsInner>) {
         exits.inspect_err(|error| tracing::error!(%error, "cannot watch processes")).ok()
     });
     let Some(exits) = watched else { return };
+
     let mut cleanup = pin!(sleep_at_most(CLEANUP_INTERVAL));
     loop {
         let ready = tokio::select! {
             ready = exits.readable() => Some(ready),
             () = cleanup.as_mut() => None,
         };
+
         let Some(shared) = bindings.upgrade() else { return };
         match ready {
             Some(Ok(mut ready)) => {

@@ -39,12 +39,14 @@ impl Resource {
         if !range.has_reserved() {
             return Self::Keys(range.clone());
         }
+
         if bytes.starts_with(RESERVATIONS) {
             return Self::Reservations;
         }
         if matches!(range, KeyRange::Key(key) if key == DRAINED_KEY) {
             return Self::Drained;
         }
+
         let prefixes = [PAUSE_PREFIX, MOVE_PREFIX, UNMANAGED_PREFIX].into_iter();
         if let Some(name) = prefixes.filter_map(|it| bytes.strip_prefix(it.as_bytes())).next() {
             let name = bytes.slice_ref(name);
@@ -53,6 +55,7 @@ impl Resource {
                 KeyRange::Prefix(_) => KeyRange::Prefix(name),
             });
         }
+
         let within = |namespace: &[u8]| {
             let rest = bytes.strip_prefix(namespace)?;
             name_range(rest, matches!(range, KeyRange::Prefix(_)))

@@ -81,7 +81,7 @@ fn read_owner(response: &[u8]) -> Option<u32> {
     };
     let is_answer = response.get(4..6)? == BY_FAMILY.to_ne_bytes();
     let is_open = *response.get(STATE)? == ESTABLISHED && number(INODE)? != 0;
-    number(UID).filter(|_| is_answer && is_open)
+    if is_answer && is_open { number(UID) } else { None }
 }
 
 #[cfg(test)]

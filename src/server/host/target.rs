@@ -103,6 +103,7 @@ impl Caller {
             // The process is in a namespace outside of the daemon's.
             return Err(TargetError::Namespace(pid));
         }
+
         let names = match own.read_while_alive(proc_files::namespace_pids) {
             Ok(names) => names,
             Err(_) if !own.is_alive() => return Err(TargetError::CallerEnded),
@@ -113,6 +114,7 @@ impl Caller {
         if names.len() == 1 {
             return Ok(pid);
         }
+
         // The caller's namespace is below the daemon's. An ancestor at the same depth is in the
         // same namespace, where an id means only one process. Other processes at that depth may be
         // in a different namespace.

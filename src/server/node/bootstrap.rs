@@ -76,6 +76,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     let own = newcomer.peer_auth.claim();
     let wall = Clock.now().wall;
     let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
+
     match newcomer.starting.past {
         Past::Member { .. } => bootstrap.forbid_founding(),
         // There is no node to query, but the members of a cluster that this node has bootstrapped
@@ -89,6 +90,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
         Past::New => {}
     }
+
     let mut pauses = PAUSES;
     loop {
         for (name, claim) in newcomer.peer_auth.hellos() {
@@ -98,11 +100,13 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         if let BootstrapStep::Adopt(genesis) = bootstrap.begin() {
             return Ok(genesis);
         }
+
         let mut round = Round::default();
         if let Some(genesis) = greet_all(newcomer, &mut bootstrap, &mut round).await {
             return Ok(genesis);
         }
         newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
+
         tokio::select! {
             () = tokio::time::sleep(pauses.pause()) => {}
             () = newcomer.peer_auth.hellos_changed.notified() => pauses = PAUSES,
@@ -122,6 +126,7 @@ async fn greet_all(
         let hello = newcomer.hello(&name);
         introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
     }
+
     while let Some(introduced) = introductions.join_next().await {
         let Ok((name, Ok(response))) = introduced else { continue };
         match bootstrap.answered(&name, &response) {

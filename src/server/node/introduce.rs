@@ -92,6 +92,7 @@ impl Node {
             to_node: None,
             claim: peer_auth.claim(),
         };
+
         let identified = identify(&tls.current(), address, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {

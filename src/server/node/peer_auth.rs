@@ -137,9 +137,11 @@ impl NodePeerAuth {
             _ => false,
         };
         drop(refusals);
+
         if !is_certain {
             return;
         }
+
         let reports = match refusal {
             HelloRefusal::Removed => PeerReport::Removed(true),
             _ => PeerReport::Ended(Ended::Refused { by: by.to_owned(), refusal }),

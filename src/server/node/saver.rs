@@ -79,9 +79,11 @@ impl Saver {
                     continue;
                 }
             };
+
             if event.is_some_and(|event| !self.mailbox.send_always(event)) {
                 break;
             }
+
             // The replica has already received the event that the state is saved.
             match self.store.compact() {
                 Ok(()) => {}

@@ -64,6 +64,7 @@ impl Node {
     ) -> Result<Node, StartError> {
         make_directory(&options.data_dir)?;
         refuse_diverged(&options.data_dir)?;
+
         let fresh = || Identity {
             node: NodeId(random_u64() | 1),
             name: options.name.clone(),
@@ -73,6 +74,8 @@ impl Node {
         let (mut raft_store, mut log) = RaftStore::open_path(&path, fresh)?;
         check_identity(&options, &log)?;
         starting.is(log.identity.node);
+
+        // The peer port opens before the bootstrap, which needs the hellos of other nodes.
         let known_peers = first_known_peers(&options, &starting.past, &log);
         let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
@@ -82,6 +85,7 @@ impl Node {
         let start_links =
             || Links::start(listener, link_options, tls.clone(), peer_auth.clone(), sender, joins);
         let links = consensus.enter(start_links).map_err(peer_port)?;
+
         if log.genesis.is_none() {
             let newcomer = BlankNode {
                 cluster_name: options.cluster_name.clone(),
@@ -101,6 +105,7 @@ impl Node {
             tracing::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
             log.genesis = Some(genesis);
         }
+
         starting.waits(StartPhase::Loading);
         let (state_store, machine) = open_state(&options.data_dir, &mut raft_store, &mut log)?;
         let identity = log.identity.clone();
@@ -109,6 +114,7 @@ impl Node {
         let seed = Rng::new(random_u64());
         let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
         peer_auth.set_known_peers(replica.shared_known_peers());
+
         let stores = Stores { raft: raft_store, state: state_store, saved_bytes, identity };
         let introducer = Introducer {
             tls,
@@ -192,12 +198,14 @@ fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> Know
             Bootstrap::members_digest(&options.seeds)
         }
     };
+
     let claim = |state| Claim {
         node: log.identity.node,
         boot: log.boot,
         format: options.replica.format,
         state,
     };
+
     match &log.genesis {
         None => KnownPeers::blank(claim(ClaimedState::Blank { members_digest })),
         Some(genesis) => {

@@ -156,6 +156,7 @@ fn share(
         let view = view.read().expect("no other thread uses this view yet");
         collect(facts, gauges, replica.status(), &view, Vec::new(), false)
     };
+
     Arc::new(NodeInner {
         mailbox: mailbox.clone(),
         view: replica.shared_view(),

@@ -91,6 +91,8 @@ impl Wakeups {
                 }
             }
         }
+
+        // An installed snapshot may have changed anything, so all tasks are woken.
         if let Some(revision) = published.installed {
             waiting.registry.find_all_watchers(revision, &mut woken);
             for id in &woken {
@@ -103,6 +105,7 @@ impl Wakeups {
             }
         }
         waiting.woken = woken;
+
         if waiting.subscriptions.is_empty() {
             return;
         }

@@ -131,7 +131,9 @@ async fn write(
         if is_large {
             *unsent = BytesMut::new();
         }
+
         loop {
+            // Read before `fill`, or a message queued just before the close could be lost.
             let is_closed = outbox.is_closed();
             let share = shared.window_share();
             lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
@@ -141,6 +143,7 @@ async fn write(
             if is_closed {
                 return Ok(());
             }
+
             tokio::select! {
                 biased;
                 () = outbox.changed() => {}

@@ -50,16 +50,19 @@ impl Framer {
         {
             encode_frame_into(&message, buffer);
         }
+
         if let Some(window) = &mut self.window {
             window.adjust(share, now);
         }
+
         // The last messages must not wait for receipts of a peer that hangs.
         let is_unlimited = outbox.is_closed();
         while buffer.len() < WRITE_BYTES {
             if self.window.as_mut().is_some_and(|window| window.take_request(now)) {
                 encode_receipt_request_into(buffer);
             }
-            let window = self.window.as_ref().filter(|_| !is_unlimited);
+
+            let window = if is_unlimited { None } else { self.window.as_ref() };
             let Some(allowance) = window.map_or(Some(usize::MAX), Window::allowance) else { break };
             let Some(bytes) = self.append_bulky(buffer, outbox, allowance) else { break };
             if let Some(window) = &mut self.window {

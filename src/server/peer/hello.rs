@@ -255,6 +255,7 @@ pub(super) async fn receive(
 ) -> Result<Option<Received>, Rejected> {
     socket::prepare(&socket)?;
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+
     // A dialer that offers both protocols wants a link, and must present a certificate.
     let joins = {
         let hello = start.client_hello();
@@ -267,6 +268,7 @@ pub(super) async fn receive(
         let stream = TlsStream::from(start.into_stream(config).await?);
         return Ok(Some(Received::Request(Box::new(join::receive(shared, stream).await?))));
     }
+
     // Released versions send no name. Other programs, such as probes, do not offer our protocol.
     let own = server_name(&shared.options.name);
     let is_meant = start.client_hello().server_name().is_none_or(|name| name == own)
@@ -276,6 +278,7 @@ pub(super) async fn receive(
             .into_iter()
             .flatten()
             .any(|it| it == crate::server::pki::ALPN);
+
     let config = Arc::clone(&tls.current().server);
     let stream = start.into_stream(config).await.map_err(PeerError::from);
     if let (true, Err(PeerError::Alert(UnknownCA | BadCertificate | DecryptError))) =
@@ -283,6 +286,7 @@ pub(super) async fn receive(
     {
         *lock(&shared.foreign_dialer) = Some((from, Instant::now()));
     }
+
     let stream = TlsStream::from(stream?);
     let identity = proven_identity(&stream)?;
     let verified = VerifiedChain { chain: chain(&stream), tls };
@@ -299,6 +303,7 @@ async fn receive_hello(
 ) -> Result<Option<Received>, PeerError> {
     let mut buffer = BytesMut::new();
     let hello = first_frame(&mut stream, &mut buffer, read_hello).await?;
+
     let remote = Remote { boot: hello.claim.boot, ip: from };
     let names = check_names(&shared.options, identity, &hello);
     let conflict = names.ok().and_then(|()| check_incumbent(shared, &hello, remote));
@@ -308,6 +313,7 @@ async fn receive_hello(
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
     let encoded = encode_hello_answer(&response);
+
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
         let format = format(&hello, &response);
         let node = hello.claim.node;
@@ -319,6 +325,7 @@ async fn receive_hello(
             _ => Received::Link { node, name, accepted },
         }));
     }
+
     stream.write_all(&encoded).await?;
     stream.shutdown().await?;
     match response {

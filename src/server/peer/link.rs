@@ -46,10 +46,12 @@ pub(super) async fn run(
     let mut pauses: Option<Backoff> = None;
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
+
     while !shared.forget_unneeded(&peer, &accepted) {
         let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
         let pause = std::mem::take(&mut delay) + upper_half(&mut rng, pause);
         pauses.get_or_insert(PAUSES);
+
         // An election may wait for the report that the peer is down. A silent hint would delay it.
         let search = if lost { Search::Recorded } else { Search::Everywhere };
         let connected = tokio::select! {
@@ -61,6 +63,7 @@ pub(super) async fn run(
                 Err(error) => Err(error),
             },
         };
+
         let error = match connected {
             Ok(first) => {
                 let since = Instant::now();
@@ -87,6 +90,7 @@ pub(super) async fn run(
                 error
             }
         };
+
         record_failure(&shared, &peer, error);
     }
 }
@@ -145,6 +149,7 @@ async fn carry_frames(
         let Accepted { mut connection, verified, remote } = newest;
         peer.set_incumbent(remote);
         let mut renewal = Renewal::new(shared, peer, verified, rng);
+
         newest = loop {
             tokio::select! {
                 biased;
@@ -183,6 +188,7 @@ async fn carry_frames(
                 never = &mut sending_bulk => match never {},
             }
         };
+
         tracing::debug!(peer = %peer.name, "a new connection replaces the old one");
         connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));

@@ -209,9 +209,11 @@ impl Links {
                 ),
             ));
         }
+
         socket.set_nonblocking(true)?;
         let socket = tokio::net::TcpListener::from_std(socket)?;
         let local_addr = socket.local_addr()?;
+
         let shared = Arc::new(LinkContext {
             options,
             tls,
@@ -225,6 +227,7 @@ impl Links {
             peers: Mutex::default(),
             tasks: Mutex::default(),
         });
+
         let listener = shared.spawn(listener::run(Arc::clone(&shared), socket));
         Ok(Links { shared, local_addr, listener })
     }
@@ -346,6 +349,7 @@ impl LinkContext {
             accepted: sender,
             state: Mutex::new(state),
         });
+
         peers.insert(node, Arc::clone(&peer));
         self.spawn(link::run(Arc::clone(self), Arc::clone(&peer), accepted, delay));
         peer

@@ -29,6 +29,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
             .acquire_owned()
             .await
             .expect("the semaphore is local and never closed");
+
         let warn = |error: &io::Error| {
             let reason = PeerError::Unreachable(error.kind());
             if shared.refusals.record(reason, "accept", Instant::now()) {
@@ -36,7 +37,10 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
             }
         };
         let (socket, from) = next_connection(|| listener.accept(), warn).await;
+
+        // A `JoinSet` keeps finished tasks until they are joined.
         while connections.try_join_next().is_some() {}
+
         let from = canonical(from);
         match ConnectionSlot::take(&shared, from.ip(), permit) {
             Some(slot) => drop(connections.spawn(serve(Arc::clone(&shared), socket, from, slot))),
@@ -60,6 +64,7 @@ async fn serve(
 ) {
     let received = timeout(HANDSHAKE_TIMEOUT, hello::receive(&shared, socket, from.ip())).await;
     drop(place);
+
     match received {
         Ok(Ok(Some(Received::Bulk { node, name, accepted }))) => {
             if let Some(peer) = shared.peer(node, &name) {

@@ -62,6 +62,7 @@ impl<'a> Renewal<'a> {
                     self.due = Instant::now() + between(self.rng, Duration::ZERO, SPREAD_MAX);
                 }
             }
+
             self.check_certificate();
             let now = Instant::now();
             if let Some((end, error)) = self.distrusted
@@ -69,6 +70,7 @@ impl<'a> Renewal<'a> {
             {
                 return Err(error);
             }
+
             if now < self.due {
                 continue;
             }

@@ -112,11 +112,13 @@ where
     let mut untried = addresses.into_iter().enumerate();
     let mut attempts = JoinSet::new();
     let mut errors = BTreeMap::new();
+
     loop {
         if let Some((position, address)) = untried.next() {
             let attempt = dial(address);
             attempts.spawn(async move { (position, attempt.await) });
         }
+
         tokio::select! {
             ended = attempts.join_next() => match ended {
                 Some(Ok((_, Ok(connection)))) => return Ok(connection),

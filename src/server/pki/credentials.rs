@@ -197,6 +197,7 @@ fn check_credentials(
     })?;
     let authorities = certificates(authority, &sources.authority)?;
     let roots = Arc::new(roots(&authorities, &sources.authority)?);
+
     let identity = peer_identity(&chain)
         .map_err(|fault| PkiError::Identity { path: sources.certificate.clone(), fault })?;
     check_chain(sources, &chain, &roots, now)?;
@@ -204,6 +205,7 @@ fn check_credentials(
         path: sources.certificate.clone(),
         expected: "certificate",
     })?;
+
     let certified =
         CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| match error {
             Error::InconsistentKeys(_) => PkiError::KeyMismatch {
@@ -215,6 +217,7 @@ fn check_credentials(
                 expected: "private key of a kind that TLS 1.3 can use (ECDSA, Ed25519 or RSA)",
             },
         })?;
+
     let certified = Arc::new(certified);
     let issuer = OnceLock::new();
     Ok(Credentials { identity, not_before, not_after, certified, authorities, roots, issuer })
@@ -250,6 +253,7 @@ fn check_chain(
         .map_err(|source| PkiError::Usage { path: sources.authority.clone(), source })?;
     let now = UnixTime::since_unix_epoch(since_1970(now));
     let path = sources.certificate.clone();
+
     verifier.verify_both_ways(&chain[0], &chain[1..], now).map_err(|error| match error {
         Error::InvalidCertificate(CertificateError::Expired)
         | Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {

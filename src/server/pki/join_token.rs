@@ -68,6 +68,7 @@ impl JoinToken {
         let is_added =
             |it: char| it.is_whitespace() || "\"'".contains(it) || is_invisible(None, it);
         let text = text.replace(is_added, "");
+
         let rest = text.strip_prefix(PREFIX).ok_or(TokenFault::Prefix)?;
         if text.len() > TEXT_BYTES_MAX {
             return Err(TokenFault::Form);
@@ -76,6 +77,8 @@ impl JoinToken {
         if sum != checksum(summed) {
             return Err(TokenFault::Checksum);
         }
+
+        // Split from the right, because the name of the cluster may contain dots.
         let mut parts = rest.rsplitn(6, '.');
         let mut part = || parts.next().ok_or(TokenFault::Form);
         let _ = part()?;
@@ -84,9 +87,11 @@ impl JoinToken {
         let addresses = part()?;
         let pin = part()?;
         let cluster = part()?;
+
         let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| TokenFault::Form);
         let addresses = String::from_utf8(decode(addresses)?).map_err(|_| TokenFault::Form)?;
         let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
+
         let plain = |address: &String| {
             (1..=limits::ADDRESS_BYTES_MAX).contains(&address.len())
                 && address.bytes().all(|byte| byte.is_ascii_graphic())
@@ -94,6 +99,7 @@ impl JoinToken {
         if !crate::base::is_node_name(cluster) || !is_token_id(id) || !addresses.iter().all(plain) {
             return Err(TokenFault::Form);
         }
+
         Ok(Self {
             cluster: cluster.to_owned(),
             pin: Pin::parse(pin).ok_or(TokenFault::Form)?,

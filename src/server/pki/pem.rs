@@ -18,6 +18,7 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
     let fault =
         |at: usize, why: &str| format!("line {}: {why}", text[..at].matches('\n').count() + 1);
     let find = |from: usize, word: &str| text[from..].find(word).map(|at| from + at);
+
     let mut blocks = String::new();
     let mut done = 0;
     loop {
@@ -26,6 +27,7 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
             return Err(fault(end, "a block ends here, but its BEGIN line is missing or damaged"));
         }
         let Some(begin) = begin else { return Ok(blocks) };
+
         let cut = || fault(begin, "a block begins here, but its END line is missing or damaged");
         let (label, _) = text[begin + BEGIN.len()..].split_once(DASHES).ok_or_else(cut)?;
         let first = format!("{BEGIN}{label}{DASHES}");
@@ -36,6 +38,7 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
         if let Some(why) = unusable(label, body) {
             return Err(fault(begin, why));
         }
+
         blocks += &first;
         let letters = body.char_indices().filter(|(_, letter)| !letter.is_whitespace());
         for (count, (at, letter)) in letters.enumerate() {

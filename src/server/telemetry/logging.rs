@@ -101,7 +101,7 @@ pub fn init_logging(options: LogOptions) -> Result<LogControl, LoggingError> {
     }));
 
     let by_environment = std::env::var_os(FILTER_VARIABLE).is_some();
-    Ok(LogControl { filter: Some(handle).filter(|_| !by_environment) })
+    Ok(LogControl { filter: if by_environment { None } else { Some(handle) } })
 }
 
 impl LogControl {

@@ -45,6 +45,7 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
         ("node", status.name.clone()),
     ];
     registry.register("build", "Version, cluster name and node name", Info::new(labels));
+
     duration(registry, "uptime", "Time since the process started", status.uptime);
     duration(
         registry,
@@ -52,10 +53,12 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
         "Longest time in the last minute in which the node processed no requests or messages",
         status.longest_pause,
     );
+
     flag(registry, "ready", "1 if a leader is known and the state is current", replica.ready);
     let is_behind = replica.behind.is_some();
     flag(registry, "behind", "1 if the node has stopped applying committed changes", is_behind);
     flag(registry, "draining", "1 if the node is shutting down", status.draining);
+
     number(
         registry,
         "pending_requests",
@@ -68,12 +71,14 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
         "Maximum number of pending requests; further requests are refused",
         limits::PENDING_REQUESTS_MAX as u64,
     );
+
     let links = Family::<[(&str, String); 1], Gauge>::default();
     for link in &status.links {
         let peer = [("peer", link.name.clone())];
         links.get_or_create(&peer).set(i64::from(link.connected.is_some()));
     }
     registry.register("peer_connected", "1 if this node has a connection to the member", links);
+
     let expiries = Family::<[(&str, String); 2], Gauge>::default();
     for certificate in &status.certificates {
         let kind = if certificate.kind == ExpiryKind::Own { "own" } else { "authority" };
@@ -108,6 +113,7 @@ fn add_timings(registry: &mut Registry, timings: &Timings) {
     ] {
         registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
     }
+
     registry.register_with_unit(
         "peer_round_trip",
         "On the leader: time from a heartbeat until the member has responded",
@@ -122,6 +128,7 @@ fn add_raft(registry: &mut Registry, status: &NodeStatus) {
     flag(raft, "leader", "1 if this node is the leader", replica.role == Role::Leader);
     flag(raft, "leader_known", "1 if a leader is known", replica.leader.is_some());
     flag(raft, "joint", "1 during a joint configuration", replica.joint);
+
     number(raft, "term", "The current term", replica.term.get());
     number(raft, "commit_index", "Highest index known to be committed", replica.commit.get());
     number(raft, "applied_index", "Highest applied index", replica.applied.get());
@@ -134,6 +141,7 @@ fn add_raft(registry: &mut Registry, status: &NodeStatus) {
         replica.digests_agreed.get(),
     );
     number(raft, "saved_index", "Applied index of the last saved state", replica.saved.get());
+
     bytes(raft, "log", "Log entries held in memory", replica.log_bytes);
     bytes(
         raft,
@@ -141,12 +149,14 @@ fn add_raft(registry: &mut Registry, status: &NodeStatus) {
         "Memory limit of the log, at which writes are refused",
         limits::LOG_BYTES_MAX,
     );
+
     let members = Family::<[(&str, &str); 1], Gauge>::default();
     for (role, votes) in [("voter", true), ("learner", false)] {
         let count = replica.members.iter().filter(|member| member.voter == votes).count();
         members.get_or_create(&[("role", role)]).set(i64::try_from(count).unwrap_or(i64::MAX));
     }
     raft.register("members", "Members of the cluster", members);
+
     let lag = Family::<[(&str, String); 1], Gauge>::default();
     for member in &replica.members {
         let Some(progress) = &member.progress else { continue };
@@ -155,6 +165,7 @@ fn add_raft(registry: &mut Registry, status: &NodeStatus) {
         lag.get_or_create(&labels).set(i64::try_from(behind).unwrap_or(i64::MAX));
     }
     raft.register("peer_lag_entries", "On the leader: entries that a member lacks", lag);
+
     let snapshots = Family::<[(&str, &str); 1], Gauge>::default();
     for (direction, outgoing) in [("in", false), ("out", true)] {
         let count = replica.snapshots.iter().filter(|it| it.outgoing == outgoing).count();

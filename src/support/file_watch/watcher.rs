@@ -148,10 +148,12 @@ impl FileWatch {
             let wanted: BTreeMap<_, _> =
                 interests.values().flat_map(Interests::directories).collect();
             *lock(&self.shared.interests) = interests;
+
             let stale = self.shared.stale.swap(false, Ordering::AcqRel);
             if self.watcher.is_some() && wanted == self.armed && !stale {
                 return Ok(());
             }
+
             // A new watcher is needed, because a path may lead to another directory now. The old
             // watcher stays until the new one works, but the events in its queue are lost.
             lock(&self.shared.touched).extend(self.paths.iter().cloned());
@@ -163,6 +165,7 @@ impl FileWatch {
                 }
             }
         }
+
         // The directories change too fast: look again soon.
         self.shared.signal.notify_one();
         Ok(())
@@ -222,12 +225,14 @@ impl Interests {
                 here.pop();
                 continue;
             }
+
             let next = here.join(&name);
             let kind = fs::symlink_metadata(&next).map(|metadata| metadata.file_type());
             let is_link = kind.as_ref().is_ok_and(fs::FileType::is_symlink);
             if is_link || kind.is_err() || ahead.is_empty() {
                 self.by_directory.entry(here.clone()).or_default().some.insert(name);
             }
+
             if is_link {
                 let Ok(target) = fs::read_link(&next) else { return };
                 if links_left == 0 {
@@ -242,12 +247,14 @@ impl Interests {
                 }
                 continue;
             }
+
             match kind {
                 Ok(kind) if kind.is_dir() => here = next,
                 // The path ends here, at a file or at a missing name.
                 _ => return,
             }
         }
+
         self.by_directory.entry(here).or_default().all = true;
     }
 

@@ -49,6 +49,7 @@ pub fn parse<T>(
         found.into_iter().take(ERRORS_MAX).map(finding).collect()
     };
     let invalid = |found| ConfigError::Invalid(findings(found));
+
     if bytes.len() > FILE_BYTES_MAX {
         return Err(invalid(vec![((1, 1), format!("longer than {FILE_BYTES_MAX} bytes"))]));
     }
@@ -57,12 +58,14 @@ pub fn parse<T>(
     let prepared = prepare(text)
         .map_err(|(position, why)| invalid(vec![(position, format!("not valid YAML: {why}"))]))?;
     let prepared = prepared.as_str();
+
     let root = source::parse(prepared).map_err(|error| {
         // The parser reports a typo in its line, or only in the next one.
         let ((line, _), _) = error;
         let is_explained = typos::causes(text).any(|((cause, _), _)| cause + 1 == line);
         invalid(with_causes(text, if is_explained { Vec::new() } else { vec![error] }))
     })?;
+
     let mut report = Report::default();
     let result = read(&root, directory, &mut report);
     let placed = |mut found: Vec<(NodeIndex, String)>| {
@@ -70,12 +73,13 @@ pub fn parse<T>(
         found.truncate(ERRORS_MAX);
         found.into_iter().map(|(at, message)| (source::locate(prepared, at), message))
     };
-    match result.filter(|_| report.errors.is_empty()) {
-        Some(result) => {
+
+    match result {
+        Some(result) if report.errors.is_empty() => {
             let warnings = placed(report.warnings).chain(typos::odd_characters(text));
             Ok((result, findings(warnings.collect())))
         }
-        None => Err(invalid(with_causes(text, placed(report.errors).collect()))),
+        _ => Err(invalid(with_causes(text, placed(report.errors).collect()))),
     }
 }
 

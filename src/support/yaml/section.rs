@@ -193,6 +193,7 @@ impl<'a> Section<'a> {
             if self.refused.iter().any(|refused| is_text(key, refused)) {
                 continue;
             }
+
             let Some(known) = self.known.iter().find(|known| is_text(key, known)) else {
                 let name = match &key.value {
                     Value::Text(text) => clipped(text),
@@ -204,6 +205,7 @@ impl<'a> Section<'a> {
                     report.errors.push((key.at, typos::needs_space(known)));
                     continue;
                 }
+
                 let place = if self.path.is_empty() {
                     "here".to_owned()
                 } else {
@@ -217,6 +219,7 @@ impl<'a> Section<'a> {
                 ));
                 continue;
             };
+
             if self.pairs.iter().take(index).any(|(other, _)| is_text(other, known)) {
                 let path = self.path_of(known);
                 report.errors.push((key.at, format!("`{path}` appears twice")));
@@ -263,6 +266,7 @@ pub fn read_texts<T>(
             return None;
         }
     };
+
     let item = format!("each of {name}");
     let parsed = items.iter().map(|node| match read_text(&item, node, report, &parse) {
         Setting::Given(_, value) => Some(value),

@@ -59,6 +59,7 @@ pub fn name(text: &str) -> Result<String, String> {
 pub fn address(text: &str) -> Result<String, String> {
     let wanted = "an address with a port, such as \"10.0.0.1:7400\", \"[fd00::1]:7400\" or \
                   \"web1.example.com:7400\"";
+
     if let Ok(address) = text.parse::<SocketAddr>() {
         if address.port() == 0 {
             return Err(wanted.into());
@@ -70,6 +71,7 @@ pub fn address(text: &str) -> Result<String, String> {
         }
         return Ok(address.to_string());
     }
+
     let (host, port) = text.rsplit_once(':').ok_or(wanted)?;
     let port_good = port.parse::<u16>().is_ok_and(|port| port > 0)
         && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -93,11 +95,11 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     let wanted = "an IP address with a port, such as \"10.0.0.1:7400\", or \":7400\" for all \
                   interfaces";
     let parsed = match text.strip_prefix(':') {
-        Some(port) => port
+        Some(port) if port.bytes().all(|byte| byte.is_ascii_digit()) => port
             .parse()
             .ok()
-            .filter(|_| port.bytes().all(|byte| byte.is_ascii_digit()))
             .map(|port: u16| SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)),
+        Some(_) => None,
         None => text.parse().ok(),
     };
     parsed.filter(|address| address.port() > 0).ok_or_else(|| wanted.into())
