@@ -73,6 +73,8 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let goal = wanted.goal();
     let warnings = warnings(&wanted, &context.services.enrolment.ca().signers);
 
+    // The slot comes first, because a refusal must mean that nothing was changed.
+    let slot = if wants_json { None } else { Some(context.stream_slot(request.caller.uid)?) };
     let report = request_change(context, &status, wanted, timeout).await?;
     let change = Change { context: context.clone(), goal, index: report.index, warnings };
 
@@ -82,7 +84,6 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         return Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())));
     }
 
-    let slot = context.stream_slot(request.caller.uid)?;
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         change.run(framing, &sender).await;
