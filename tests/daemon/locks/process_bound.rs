@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::support::harness::{Cluster, Process, has, in_namespaces, program, signal};
 use crate::support::harness::{test_directory, wait_for, wait_until};
 use crate::support::http::{Answer, Stream, get, post, put, try_ask};
+use crate::support::machine;
 
 const LOCK: &str = "POST /v1/locks/l";
 
@@ -434,6 +435,8 @@ fn leases_of_thousands_of_processes_end_in_few_revisions() {
     if !has(&["python3"]) {
         return;
     }
+    // So many exits can keep all other processes off two cores for most of a second.
+    machine::run_alone();
     let cluster = Cluster::start();
     let many = format!(
         "pids = []\n\

@@ -19,6 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::http::{Answer, get, put, try_ask};
+use crate::support::machine;
 use crate::support::network::Network;
 
 /// The name of every cluster under test.
@@ -138,6 +139,7 @@ pub fn in_namespaces(more: &[&str]) -> bool {
     if !has(&["unshare"]) {
         return false;
     }
+    machine::share();
     let unshare = || {
         let mut command = Command::new("unshare");
         if !rustix::process::geteuid().is_root() {
@@ -165,6 +167,7 @@ pub fn in_namespaces(more: &[&str]) -> bool {
 
 /// Creates a temporary directory. Its path is short enough for the path of a socket in it.
 pub fn test_directory() -> TempDir {
+    machine::share();
     tempfile::Builder::new().prefix("q").tempdir().unwrap()
 }
 

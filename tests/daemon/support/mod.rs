@@ -2,12 +2,14 @@
 //!
 //! - `harness.rs` makes clusters and nodes.
 //! - `http.rs` sends HTTP requests to a node.
+//! - `machine.rs` lets a test run alone.
 //! - `network.rs` cuts the connections between nodes.
 //! - `workload.rs` writes continuously, and checks that no write was lost or applied twice.
 //! - `started.rs` starts single programs.
 
 pub mod harness;
 pub mod http;
+pub mod machine;
 pub mod network;
 pub mod started;
 pub mod workload;
