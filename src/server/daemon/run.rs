@@ -277,7 +277,7 @@ async fn serve_until_stopped(
 /// Protects the leases of this host, finishes the current requests, and stops the node.
 async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Output = ()>) {
     let election = config.election_timeout.times(2);
-    node.announce_restart(election).await;
+    let stop_reason = node.announce_restart(election).await;
     let deadline = Instant::now() + config.shutdown_grace.as_duration();
 
     let mut stop_server = pin!(timeout_at(deadline, stop_server));
@@ -289,7 +289,7 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     };
     let served = tokio::select! {
         served = with_majority => served,
-        () = node.until_stop_is_urgent() => {
+        () = node.until_stop_is_urgent(stop_reason) => {
             tracing::info!("no majority is reachable: ending open requests, to restart in time");
             node.drain();
             tokio::join!(stop_server, timeout_at(deadline, node.stop())).0

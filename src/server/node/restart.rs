@@ -10,14 +10,14 @@ use crate::engine::replica::{PlannedRestart, RestartStep, StopReason};
 impl Node {
     /// Announces that this daemon stops, and resolves when it should. A healthy cluster responds
     /// `within` this time, even if it needs an election.
-    pub async fn announce_restart(&self, within: Span) {
+    pub async fn announce_restart(&self, within: Span) -> StopReason {
         let replica = &self.status().replica;
         let mut restart = PlannedRestart::new(replica.node, replica.boot, within, Clock.instant());
         // Dropping the tasks abandons the announcements that are still pending.
         let mut announcements = JoinSet::new();
         let mut last_error = None;
 
-        let reason = loop {
+        let stop_reason = loop {
             let status = self.status();
             let is_isolated = || status.is_isolated();
             let step = restart.step(&self.view(), &self.polls(), is_isolated, Clock.instant());
@@ -29,11 +29,7 @@ impl Node {
                         .spawn(async move { node.submit(*operation, None, timeout).await });
                 }
                 RestartStep::Wait => {}
-                RestartStep::Stop(StopReason::Ready) => return,
-                RestartStep::Stop(StopReason::NoMajority) => break "no majority responds",
-                RestartStep::Stop(StopReason::TimedOut) => {
-                    break "the cluster or the holder of a lease was too slow";
-                }
+                RestartStep::Stop(stop_reason) => break stop_reason,
             }
 
             // The time for the holders begins with the step that sees the first acceptance.
@@ -45,14 +41,23 @@ impl Node {
             }
         };
 
+        let reason = match stop_reason {
+            StopReason::Ready => return stop_reason,
+            StopReason::NoMajority => "no majority responds",
+            StopReason::TimedOut => "the cluster or the holder of a lease was too slow",
+        };
         let error = last_error.map(tracing::field::display);
         tracing::warn!(reason, error, "short leases may not outlast a restart");
+        stop_reason
     }
 
     /// Resolves when leases depend on a quick restart, and the stop would wait for the cluster in
     /// vain. This happens to the last daemons when all hosts restart at once.
-    pub(crate) async fn until_stop_is_urgent(&self) {
-        while !(self.status().is_isolated() && self.view().awaits_next_boot(Clock.instant())) {
+    pub(crate) async fn until_stop_is_urgent(&self, stop_reason: StopReason) {
+        // Silent peers keep their links for seconds, so only the announcement has noticed them.
+        let has_no_majority =
+            || stop_reason == StopReason::NoMajority || self.status().is_isolated();
+        while !(has_no_majority() && self.view().awaits_next_boot(Clock.instant())) {
             sleep(PlannedRestart::STEP_EVERY.as_duration()).await;
         }
     }

@@ -180,6 +180,20 @@ fn planned_restart_ends_requests_that_have_no_leader() {
     assert_eq!(codes, ["unavailable", "unavailable", "outcome_unknown"]);
 }
 
+/// Paused peers keep their connections, so only the announcement shows that they are gone.
+#[test]
+fn planned_restart_ends_requests_when_the_peers_are_silent() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader();
+    let _events = ["10m", "3s"].map(|ttl| follow_new_lease(cluster.socket(node), ttl));
+    cluster.others(node).iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
+
+    let node = &mut cluster.nodes[node];
+    let _open = send(&node.socket, &request("PUT /v1/kv/a?timeout=10m", &[], b"")).unwrap();
+    assert_eq!(node.stop().code(), Some(0));
+    assert!(!node.log().contains("shutdown_grace has passed"), "{}", node.log());
+}
+
 /// Grants a lease that is bound to this process, and returns its id.
 fn grant_bound_lease(socket: &Path, ttl: &str) -> String {
     let request = format!(r#"{{"ttl":"{ttl}","bind":"process"}}"#);
