@@ -438,7 +438,8 @@ impl Change {
                 && (is_due || last_message.as_ref() != Some(&message))
             {
                 sender.send(framing.encode(None, &message)).await;
-                (last_message, last_sent_at) = (Some(message), Instant::now());
+                last_message = Some(message);
+                last_sent_at = Instant::now();
             }
 
             tokio::select! {
@@ -468,7 +469,7 @@ impl Change {
             && *members.voters() == self.goal.voters
             && *members.learners() == self.goal.learners;
         if !is_wanted {
-            let sentence = "another membership change has replaced this one";
+            let sentence = "this membership change was cancelled, or replaced by another one";
             return Err(ApiError::conflict(sentence));
         }
 

@@ -210,7 +210,7 @@ async fn until_arrived(
             _ if seen_at.elapsed() < ABSENCE_MAX => {}
             _ if view.state == ServiceState::Paused => return Err("it is paused".to_owned()),
             CandidateState::Standby if target.detail == ServiceReport::APPLICATION => {
-                return Err(format!("the application on {to} has stopped calling"));
+                return Err(format!("{to} is down, or its application has stopped calling"));
             }
             CandidateState::Standby => return Err(format!("{to} or its supervisor is down")),
             _ => return Err(state_line(&target)),

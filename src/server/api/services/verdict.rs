@@ -360,7 +360,7 @@ fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if detail == ServiceReport::APPLICATION => {
-            format!("the application on {host} has stopped calling")
+            format!("{host} is down, or its application has stopped calling")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
         CandidateState::Following | CandidateState::Unfit => format!("{host}: {detail}"),
