@@ -291,7 +291,8 @@ impl Acquiring {
         };
 
         let lines = self.client.stream(&call).await?;
-        (self.place, self.refusal) = (Some((call, lines)), None);
+        self.place = Some((call, lines));
+        self.refusal = None;
         Ok(())
     }
 

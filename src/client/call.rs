@@ -254,7 +254,8 @@ impl Call {
         if !call.target.contains(&old) {
             return call.within(Some(longest));
         }
-        (call.target, call.timeout) = (call.target.replace(&old, &new), longest);
+        call.target = call.target.replace(&old, &new);
+        call.timeout = longest;
         call
     }
 

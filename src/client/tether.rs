@@ -78,7 +78,8 @@ impl Connector {
                 Ok(b"HTTP/1.1 200") | Err(_) => pauses = PAUSES,
                 Ok(_) => {}
             }
-            (query, self.responded) = ("", None);
+            query = "";
+            self.responded = None;
             sleep(pauses.pause()).await;
         }
     }

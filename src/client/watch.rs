@@ -124,7 +124,8 @@ impl Watch {
                 Ok(Ok(Some(line))) => match message(&line)? {
                     WatchMessage::Error(problem) => Error::Problem(Box::new(problem)),
                     message => {
-                        (self.pause, self.pauses) = (None, PAUSES);
+                        self.pause = None;
+                        self.pauses = PAUSES;
                         self.has_begun = true;
                         match self.take(message) {
                             Some(message) => return Ok(WatchStep::Message(message)),

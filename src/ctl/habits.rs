@@ -140,7 +140,8 @@ impl<'a> Translation<'a> {
 
     fn subcommand(&mut self, word: &OsStr) -> Result<(), &'static str> {
         if let Some(command) = self.command.find_subcommand(word) {
-            (self.command, self.command_at) = (command, self.words.len());
+            self.command = command;
+            self.command_at = self.words.len();
         } else if let Some(same) = self.look_up(COMMANDS, &word.to_string_lossy())? {
             self.read_next(same);
             return Ok(());

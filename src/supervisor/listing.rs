@@ -62,7 +62,8 @@ impl Listing {
         let since_ms = millis_since_1970(SystemTime::now());
         self.update(|report| {
             if report.state != state {
-                (report.state, report.since_ms) = (state, since_ms);
+                report.state = state;
+                report.since_ms = since_ms;
             }
             report.detail = clipped(detail);
         });

@@ -62,7 +62,8 @@ impl Entry {
             let turn = self.publisher.turn().await;
             let pause = match &turn {
                 Ok(Next::Change) => {
-                    (retry, settle) = (RETRY_PAUSES, SETTLE_PAUSES);
+                    retry = RETRY_PAUSES;
+                    settle = SETTLE_PAUSES;
                     IDLE_MAX
                 }
                 Ok(Next::Settle) => settle.pause(),

@@ -54,7 +54,8 @@ impl Note {
     /// Finds the own keys among the `keys` of another epoch.
     pub(super) fn enter(&mut self, cluster: HexId, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
         let only_lacks_epoch = self.cluster == cluster && self.epoch.is_none();
-        (self.cluster, self.epoch) = (cluster, Some(epoch));
+        self.cluster = cluster;
+        self.epoch = Some(epoch);
         for name in self.files.keys().cloned().collect::<Vec<_>>() {
             // After a new epoch, a missing key was lost. After a mere upgrade, another client has
             // deleted it, which the note must still show.

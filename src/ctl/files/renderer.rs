@@ -356,7 +356,8 @@ impl Slot {
     }
 
     fn begin(&mut self, stamp: Option<u64>, now: Instant) {
-        (self.attempted, self.deferred_until) = (stamp, None);
+        self.attempted = stamp;
+        self.deferred_until = None;
         self.earliest = now + self.entry.min_interval;
     }
 

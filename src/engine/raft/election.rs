@@ -31,7 +31,8 @@ impl Raft {
     pub(super) fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
         if self.options.is_witness {
             let jitter = self.options.campaign_jitter;
-            (first, last) = (last + jitter, last + jitter.times(2));
+            first = last + jitter;
+            last = last + jitter.times(2);
         }
         self.now + Span::from_micros(self.rng.between(first.as_micros(), last.as_micros()))
     }
@@ -140,7 +141,8 @@ impl Raft {
                 self.vote = Some(from);
                 let deadline = self.random_deadline();
                 if let State::Follower(follower) = &mut self.state {
-                    (follower.deadline, follower.has_voted) = (deadline, true);
+                    follower.deadline = deadline;
+                    follower.has_voted = true;
                 }
 
                 let vote = response(granted, self.now.since(self.last_led));

@@ -93,7 +93,8 @@ impl Raft {
         }
         self.all_matched = self.all_matched.max(all_matched);
         if (self.term, round) > self.last_round {
-            (self.last_round, self.last_led) = ((self.term, round), self.now);
+            self.last_round = (self.term, round);
+            self.last_led = self.now;
         }
         let last_index = self.log.last_index();
         self.send(from, Body::HeartbeatResponse { round, last_index });

@@ -113,7 +113,8 @@ pub(super) fn verify(restored: &Restored) -> Result<(), RestoreError> {
         {
             return Err(RestoreError::NoVoters { index: entry.index });
         }
-        (last, last_term) = (entry.index, entry.term);
+        last = entry.index;
+        last_term = entry.term;
     }
 
     if hard_state.term < last_term {

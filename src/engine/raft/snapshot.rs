@@ -143,7 +143,8 @@ impl Raft {
             self.commit = index;
         }
 
-        (self.applied, self.last_led) = (index, self.now);
+        self.applied = index;
+        self.last_led = self.now;
         self.writes.begin_after(index);
         self.out.cut = Some(point);
 

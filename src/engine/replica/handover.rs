@@ -66,7 +66,8 @@ impl LeadershipTransfer {
         self.unfit.clear();
         self.has_tested_disks = false;
         self.is_slow = false;
-        (self.reported_at, self.attempted) = (None, None);
+        self.reported_at = None;
+        self.attempted = None;
         self.retry_at = Some(now + RETRY_INTERVAL);
     }
 

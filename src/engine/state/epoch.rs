@@ -124,7 +124,8 @@ impl StateMachine {
     pub(super) fn jump_to(&mut self, revision: Revision, effects: &mut Effects) {
         assert!(revision > self.revision, "a jump from {} back to {revision}", self.revision);
         assert!(self.changed.is_empty(), "the history before {revision} is still there");
-        (self.revision, self.compact_revision) = (revision, revision);
+        self.revision = revision;
+        self.compact_revision = revision;
         self.revision_times.forget_before(revision);
         self.revision_times.add_sample(self.wall, revision);
         effects.compacted = Some(revision);

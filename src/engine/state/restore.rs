@@ -193,10 +193,12 @@ impl StateMachine {
         self.applied_term = meta.applied_term;
         self.revision = meta.revision;
         self.compact_revision = meta.compact_revision;
-        (self.epoch, self.format) = (meta.epoch, meta.format);
+        self.epoch = meta.epoch;
+        self.format = meta.format;
         self.leases_created = meta.leases_created;
         self.wall = meta.wall;
-        (self.epoch_revision, self.members_index) = (meta.epoch_revision, meta.members_index);
+        self.epoch_revision = meta.epoch_revision;
+        self.members_index = meta.members_index;
         self.staged = meta.restore.map(Staged::new);
         Ok(())
     }

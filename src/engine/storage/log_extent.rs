@@ -77,7 +77,8 @@ impl LogExtent {
         };
         self.runs.drain(..behind);
         self.runs.shrink_to(2 * self.runs.len());
-        (self.cut, self.last) = (index, self.last.max(index));
+        self.cut = index;
+        self.last = self.last.max(index);
     }
 
     /// Removes all entries.

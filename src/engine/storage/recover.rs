@@ -35,7 +35,8 @@ pub fn finish_install(
 
     let mut hard_state = log.hard_state;
     if hard_state.term < point.term {
-        (hard_state.term, hard_state.vote) = (point.term, None);
+        hard_state.term = point.term;
+        hard_state.vote = None;
     }
     raft_store.write(&LogBatch {
         hard_state: Some(hard_state),

@@ -466,7 +466,8 @@ pub(super) fn matches_glob(pattern: &[u8], text: &[u8]) -> bool {
             _ => {
                 let Some((star_at, taken)) = star else { return false };
                 star = Some((star_at, taken + 1));
-                (at, place) = (star_at + 1, taken + 1);
+                at = star_at + 1;
+                place = taken + 1;
             }
         }
     }

@@ -20,7 +20,9 @@ impl Pauses {
     /// Notes that the thread was busy from `start` to `end`.
     pub(super) fn add(&mut self, start: Instant, end: Instant) {
         if end.since(self.since) >= MEMORY {
-            (self.previous, self.current, self.since) = (self.current, Span::ZERO, end);
+            self.previous = self.current;
+            self.current = Span::ZERO;
+            self.since = end;
         }
         self.current = self.current.max(end.since(start));
     }

@@ -195,7 +195,8 @@ mod tests {
                 let Some(bytes) = window.allowance() else { break };
                 window.sent(bytes, now);
                 let transfer = Duration::from_nanos(bytes as u64 * 8_000 / megabits);
-                (free_at, busy) = (free_at.max(now) + transfer, busy + transfer);
+                free_at = free_at.max(now) + transfer;
+                busy += transfer;
                 longest = longest.max(free_at - now);
             }
         }

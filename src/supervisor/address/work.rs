@@ -115,19 +115,18 @@ impl<'a> AddressTask<'a> {
         let note = notes.map(|directory| directory.join(NOTE));
         let reporter = runner.reporter;
         let listing = runner.listing.clone();
-        let (is_whole_service, held, refusal, status) = Default::default();
         Ok(Self {
             addresses,
             interface,
             label,
             reporter,
             listing,
-            is_whole_service,
+            is_whole_service: false,
             note,
             announcer,
-            held,
-            refusal,
-            status,
+            held: None,
+            refusal: None,
+            status: String::new(),
         })
     }
 
@@ -275,7 +274,8 @@ impl Work for AddressTask<'_> {
             // The interface may have lost an address, so renew early and restart the announcements.
             if !is_due {
                 let now = BootInstant::now();
-                (held.since, held.announce_at) = (now, now);
+                held.since = now;
+                held.announce_at = now;
                 held.renew_at = Some(renew_at.min(now + RESTORE_AFTER).max(held.not_before));
                 continue;
             }

@@ -164,7 +164,8 @@ impl Guarded<'_> {
             self.reporter.print_note("the lease is not renewed: stopping the command with SIGTERM");
             found.terminate();
         }
-        (self.search, self.found) = (None, found);
+        self.search = None;
+        self.found = found;
     }
 
     /// Returns the exit status of the command, once all its descendants have ended too.

@@ -200,7 +200,8 @@ impl GuardedCommand {
         let reaped = reap()?;
         for ended in &reaped.ended {
             if let Some(guard) = self.guard.as_mut().filter(|guard| guard.pid == ended.pid) {
-                (guard.status, guard.was_killed) = (Some(ended.status), ended.killed);
+                guard.status = Some(ended.status);
+                guard.was_killed = ended.killed;
             }
         }
         // A stopped guard would neither pass on signals nor notice the end of the command.

@@ -40,7 +40,8 @@ impl Health {
     pub fn passed(&mut self) -> Verdict {
         self.contrary += 1;
         if self.verdict != Verdict::Failed || self.contrary >= self.failures_max {
-            (self.contrary, self.verdict) = (0, Verdict::Healthy);
+            self.contrary = 0;
+            self.verdict = Verdict::Healthy;
         }
         self.verdict
     }
@@ -51,7 +52,8 @@ impl Health {
             self.contrary += 1;
         }
         if self.verdict == Verdict::Failed || self.contrary >= self.failures_max {
-            (self.contrary, self.verdict) = (0, Verdict::Failed);
+            self.contrary = 0;
+            self.verdict = Verdict::Failed;
         }
         self.verdict
     }

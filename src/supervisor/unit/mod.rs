@@ -116,7 +116,8 @@ pub(super) async fn run_units(
     }
 
     let mut task = UnitTask::new(&units, notes, runner, restart);
-    (task.addresses, task.check) = (addresses, check);
+    task.addresses = addresses;
+    task.check = check;
     if let Some(hold) = &runner.resumed {
         // This host would yield, and the next one would mount the disk too.
         refuse_stale_mounts(&units).await?;

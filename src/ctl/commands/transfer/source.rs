@@ -25,11 +25,10 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(prefix: &Prefix) -> Self {
-        let (values, skipped) = Default::default();
         Self {
             prefix: prefix.clone(),
-            values,
-            skipped,
+            values: BTreeMap::new(),
+            skipped: BTreeMap::new(),
             dropped_flags: 0,
             merge_warning: None,
             bytes: 0,

@@ -69,7 +69,8 @@ impl Event {
 
         match self {
             Self::Changes { revision, revisions, events, .. } => {
-                (*revision, *revisions) = (newer, *revisions + more);
+                *revision = newer;
+                *revisions += more;
                 let mut newest: BTreeMap<Bytes, WatchEvent> = BTreeMap::new();
                 for mut event in events.drain(..).chain(changes) {
                     let key = event.record.key.clone();

@@ -29,6 +29,7 @@ const LINGER_PART_OF_TTL: u64 = 5;
 /// Time between two announcements.
 const ANNOUNCE_EVERY: Span = Span::from_millis(250);
 /// An announcement that would be this old when the daemon stops is repeated, whatever the leases.
+/// This is [`recent_for`] a lease of 3 s, so that longer leases lose no more of their extension.
 const AGE_AT_STOP_MAX: Span = Span::from_millis(850);
 /// Longest wait for a slow cluster or a slow holder.
 const WAIT_MAX: Span = Span::from_secs(5);
@@ -103,7 +104,11 @@ impl PlannedRestart {
         let Some(notice) = view.restart_notice(self.node, now) else {
             return RestartStep::Stop(StopReason::Ready);
         };
-        self.count_accepted(view, notice.linger, now);
+        let accepted = self.count_accepted(view);
+        if accepted > self.accepted {
+            self.accepted = accepted;
+            self.plan_next_announcement(view, notice.linger, now);
+        }
 
         // Holders that read a stream, or have not polled yet, cannot confirm anything. So each
         // holder gets the time for one poll, whatever has become of the cluster.
@@ -128,17 +133,16 @@ impl PlannedRestart {
         RestartStep::Announce(Box::new(notice.operation))
     }
 
-    /// Notices a newly accepted announcement, and postpones the next one if nobody needs it yet.
-    fn count_accepted(&mut self, view: &View, linger: Span, now: Instant) {
+    /// Returns how many of this boot's announcements are in force.
+    fn count_accepted(&self, view: &View) -> usize {
         let own = view.machine.leases().filter(|lease| {
             lease.bind == Bind::Restart && lease.node == self.node && lease.boot == self.boot
         });
-        let accepted = own.count();
-        if accepted <= self.accepted {
-            return;
-        }
-        self.accepted = accepted;
+        own.count()
+    }
 
+    /// After an acceptance, postpones the next announcement if nobody needs it yet.
+    fn plan_next_announcement(&mut self, view: &View, linger: Span, now: Instant) {
         // If the last announcement is still recent at the earliest stop, only a late holder needs
         // another one. Whether there is such a holder is not known before then.
         let earliest_stop = *self.first_accepted_at.get_or_insert(now) + linger;

@@ -256,7 +256,8 @@ impl KnownPeers {
         for (node, member) in committed.members() {
             self.known.entry(*node).or_insert_with(|| member.clone());
         }
-        (self.committed_index, self.committed) = (index, committed);
+        self.committed_index = index;
+        self.committed = committed;
         if self.committed_index >= self.claimed_index && index > Index(0) {
             self.forget_removed_nodes();
         }

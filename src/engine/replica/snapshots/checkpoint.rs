@@ -77,7 +77,9 @@ impl Checkpoint {
         assert!(self.saving.is_none(), "a save was under way when {index} was installed");
         assert!(index > self.saved, "the installed state {index} is not newer than {}", self.saved);
         self.saved = index;
-        (self.entries, self.bytes, self.due) = (0, 0, None);
+        self.entries = 0;
+        self.bytes = 0;
+        self.due = None;
     }
 
     /// Returns when the next save is due even if nothing more is applied.
@@ -108,7 +110,8 @@ impl Replica {
             let index = view.machine.applied_index();
             drop(view);
             self.checkpoint.saving = Some(index);
-            (self.checkpoint.entries, self.checkpoint.bytes) = (0, 0);
+            self.checkpoint.entries = 0;
+            self.checkpoint.bytes = 0;
             self.checkpoint.due = None;
             self.checkpoint.held = Some(changes);
         }

@@ -119,7 +119,9 @@ impl Outgoing {
     /// Restarts the reading, because the member needs a chunk that is no longer kept. Chunks that
     /// the member has are read again, but not sent.
     fn restart_reading(&mut self) {
-        (self.after, self.read, self.read_all) = (None, 0, false);
+        self.after = None;
+        self.read = 0;
+        self.read_all = false;
         self.window.clear();
         self.rows_kept = 0;
         self.send = self.wanted;
@@ -176,7 +178,8 @@ impl Sender {
         let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
         let Some(offer) = offer else { return self.fail(to, now) };
         out.offer = Some(offer.clone());
-        (out.last_message_at, out.last_offer_at) = (now, now);
+        out.last_message_at = now;
+        out.last_offer_at = now;
         vec![Step::Send(to, SnapshotMessage::Offer(offer))]
     }
 
@@ -213,14 +216,17 @@ impl Sender {
         let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
             return Vec::new();
         };
-        (out.last_message_at, out.accepted) = (now, true);
+        out.last_message_at = now;
+        out.accepted = true;
         if done {
             self.refusals.remove(&to);
             self.active.remove(&to);
             return vec![Step::Job(SnapshotJob::Close { id }), Step::Ended(to)];
         }
         if next != out.wanted {
-            (out.wanted, out.last_progress_at, out.last_offer_at) = (next, now, now);
+            out.wanted = next;
+            out.last_progress_at = now;
+            out.last_offer_at = now;
         }
         if next < out.first_kept() {
             out.restart_reading();
@@ -242,7 +248,9 @@ impl Sender {
         };
         out.last_message_at = now;
         if reason == SnapshotRefusal::Unknown {
-            (out.wanted, out.accepted, out.last_offer_at) = (0, false, now);
+            out.wanted = 0;
+            out.accepted = false;
+            out.last_offer_at = now;
             if out.first_kept() > 0 {
                 out.restart_reading();
             }
@@ -307,7 +315,8 @@ impl Sender {
 
         // Without progress, a chunk may have been lost: resend from the one the member expects.
         if out.send > out.wanted && now.since(out.last_progress_at) >= RESEND_AFTER {
-            (out.send, out.last_progress_at) = (out.wanted, now);
+            out.send = out.wanted;
+            out.last_progress_at = now;
         }
         while self.pace <= now
             && let Some(offset) = out.send.checked_sub(out.first_kept())

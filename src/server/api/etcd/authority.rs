@@ -80,7 +80,8 @@ impl Frames {
 
         self.read += passed;
         if self.read == FRAME_HEAD_BYTES + self.length() {
-            (self.read, self.padding) = (0, 0);
+            self.read = 0;
+            self.padding = 0;
         }
         passed
     }

@@ -64,13 +64,12 @@ pub(super) struct HostReport {
 impl Entry {
     /// Returns the entry of a service whose queue is empty.
     pub(super) fn new(id: ServiceId, reports: Vec<HostReport>) -> Self {
-        let (holders, waiters, history) = Default::default();
         Self {
             id,
             reports,
-            holders,
-            waiters,
-            history,
+            holders: Vec::new(),
+            waiters: Vec::new(),
+            history: Vec::new(),
             pause: None,
             moves_to: None,
             holder_reports: false,
