@@ -4,8 +4,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Child;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::time::ClockId;
 use rustix::fs::{major, minor};
 use rustix::process::{
     Pid, Resource, Signal, WaitId, WaitIdOptions, getrlimit, kill_process, setrlimit, waitid,
@@ -13,13 +15,9 @@ use rustix::process::{
 
 /// Returns the processor time that a process has used, in seconds.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The process name may contain spaces, but the fields after its closing bracket do not. `utime`
-    // is field 14 and `stime` field 15, in ticks of 10 ms (proc_pid_stat(5)).
-    let rest = stat.rsplit_once(')').context("no name in /proc/PID/stat")?.1;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
-    let ticks = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-    Ok(ticks as f64 / 100.0)
+    // `/proc/PID/stat` counts in ticks of 10 ms, and a short phase takes only a few of them.
+    let clock = ClockId::pid_cpu_clock_id(nix::unistd::Pid::from_raw(pid.cast_signed()))?;
+    Ok(Duration::from(clock.now()?).as_secs_f64())
 }
 
 /// Returns the resident memory of a process, in megabytes.

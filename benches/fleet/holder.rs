@@ -3,6 +3,7 @@
 //! Like the Rust client, a holder confirms its lease ten times within the time to live. While its
 //! daemon restarts, it relies on the last confirmation.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -11,12 +12,13 @@ use clap::ValueEnum;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::api::Api;
 use crate::host::Host;
 
 pub const TTL: Duration = Duration::from_secs(3);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(300);
 /// A keepalive that takes longer is followed by a local read, as in the Rust client.
 const SLOW_KEEPALIVE: Duration = Duration::from_millis(50);
 
@@ -119,7 +121,12 @@ async fn grant(api: &mut Api, bind: Bind) -> Result<String> {
 
 impl Confirmer {
     async fn run(mut self) {
-        let mut due = interval(TTL / 10);
+        // The daemon renews at the same interval from the grant on. Without a random offset, every
+        // run would sample the same age of the last renewal.
+        let percent = RandomState::new().hash_one(&self.lease) % 100;
+        sleep(CONFIRM_INTERVAL * percent as u32 / 100).await;
+
+        let mut due = interval(CONFIRM_INTERVAL);
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             due.tick().await;
