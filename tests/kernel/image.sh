@@ -26,12 +26,20 @@ cached() {
     touch "$1/.done"
 }
 
-build_images() {
+lock_cache() {
     mkdir -p $CACHE
     exec 9>$CACHE/lock
     flock 9
+}
 
+# This step alone runs in the host's network, to reach Debian's mirror. It starts no guest.
+download_tree() {
+    lock_cache
     cached "$TREE" build_tree
+}
+
+build_images() {
+    lock_cache
     prepare_host
     cached "$BOOTED" build_booted
 
