@@ -13,7 +13,10 @@ const CARRIER_WAIT_MIN: Duration = Duration::from_millis(500);
 const CARRIER_PER_LOSS: u32 = 9;
 /// A holder yields when its virtual IPs have been missing for this long in total. A single gap
 /// between renewals ends the lease sooner, so only renewals that keep coming late get here.
-const DOWNTIME_MAX: Duration = Duration::from_secs(2);
+///
+/// The cause may be a slow Raft leader, so this outlasts its replacement (`replica/pings.rs`).
+/// Until then no other host can do better, and the successor could be the slow host itself.
+const DOWNTIME_MAX: Duration = Duration::from_secs(4);
 /// Downtime is forgotten after this many times as much uptime.
 const UPTIME_PER_DOWNTIME: u32 = 100;
 

@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, SimEvent};
 use crate::failover::STEP;
 use crate::many;
 use crate::run::{Lean, Plan};
+use crate::trace::{Keep, Trace};
 
 const SECOND: u64 = 1_000 * MILLISECOND;
 const CHECK_INTERVAL: u64 = 2 * SECOND;
@@ -292,4 +293,36 @@ fn services_are_undisturbed_and_recover() {
     for seed in 0..FAULTS.len() as u64 + 3 {
         many::run_plan(&Plan::leaning(Lean::Services, seed)).unwrap_or_else(|it| many::fail(it));
     }
+}
+
+/// A holder that yielded before the transfer could pass its address to the slow host itself.
+#[test]
+fn a_virtual_ip_returns_to_its_holder_when_a_slow_leader_is_replaced() {
+    let mut moves = Vec::new();
+    for seed in 0..24 {
+        let plan = Plan::leaning(Lean::Services, seed).resolved();
+        let mut cluster = Cluster::new(plan, Trace::new(Keep::Nothing));
+        let holder = cluster.start_service(Service {
+            kind: WorkKind::Address,
+            ttl: Duration::from_millis(2_800),
+            has_address: true,
+            preference: Preference::default(),
+            check_interval: Duration::from_micros(CHECK_INTERVAL),
+        });
+        let lease = cluster.host(holder).work_lease;
+        let leader = cluster.leader().unwrap();
+        if leader == holder {
+            continue;
+        }
+
+        let delay = [300, 400, 500][seed as usize % 3];
+        cluster.delay_packets(leader, delay * MILLISECOND);
+        cluster.run_until(cluster.now + 10 * SECOND);
+
+        assert_ne!(cluster.leader(), Some(leader), "seed {seed}");
+        if !cluster.serves_clients(holder) || cluster.host(holder).work_lease != lease {
+            moves.push(format!("seed {seed}, {delay} ms"));
+        }
+    }
+    assert!(moves.is_empty(), "{moves:?}");
 }
