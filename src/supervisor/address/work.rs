@@ -33,6 +33,9 @@ const ANNOUNCE_EVERY_MAX: Duration = Duration::from_secs(10);
 const RESTORE_AFTER: Duration = Duration::from_millis(20);
 /// Pause between two searches for another machine with one of the addresses.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// After a late confirmation, the addresses are reported as up again only after this time. Behind a
+/// slow link every confirmation is late, and each would add two lines to the log.
+const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// The file in the runtime directory that names the addresses while this host has them.
 const NOTE: &str = "addresses.json";
 
@@ -71,6 +74,8 @@ struct Held {
     /// `None`: the lease is too short for a renewal, until it is confirmed again.
     renew_at: Option<BootInstant>,
     announce_at: BootInstant,
+    /// From when the addresses may be reported as up. `None` until they are first added.
+    steady_at: Option<BootInstant>,
 }
 
 /// Removes the addresses of a supervisor that has died. The kernel would do that only when the
@@ -160,6 +165,9 @@ impl<'a> AddressTask<'a> {
         let now = BootInstant::now();
         let Some(renewal) = Renewal::within(held.valid_until.since(now)) else {
             held.renew_at = None;
+            if let Some(steady_at) = &mut held.steady_at {
+                *steady_at = now + STEADY_AFTER;
+            }
             self.set_status(format!("{label} vanishes unless its lease is confirmed within 1s"));
             return Ok(());
         };
@@ -186,9 +194,12 @@ impl<'a> AddressTask<'a> {
         held.renew_at =
             Some((now + renewal.again_after).min(held.announce_at.max(now + RESTORE_AFTER)));
 
-        let on =
-            if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
-        self.set_status(format!("{label} is on this host{on}"));
+        let steady_at = *held.steady_at.get_or_insert(now);
+        if now >= steady_at {
+            let on =
+                if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
+            self.set_status(format!("{label} is on this host{on}"));
+        }
         if self.is_whole_service {
             self.listing.set(CandidateState::Running, "");
         }
@@ -337,6 +348,7 @@ impl Task for AddressTask<'_> {
             valid_until: hold.valid_until(),
             renew_at: Some(since + SUCCESSOR_WAITS),
             announce_at: since,
+            steady_at: None,
         });
         Ok(())
     }

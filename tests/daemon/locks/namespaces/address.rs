@@ -303,6 +303,29 @@ fn an_address_outlasts_a_flap_of_its_link_but_not_the_removal_of_its_interface()
     site.until_announced(1);
 }
 
+/// Behind a slow link, every confirmation is a little late, and each must not add two lines.
+#[test]
+fn a_late_confirmation_is_reported_as_over_only_after_a_second() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    let _supervisor = site.serve(0, V4, "");
+    let is_reported_up = || {
+        let log = site.log(0);
+        log.rfind("is on this host") > log.rfind("vanishes").max(log.rfind("gave up"))
+    };
+    site.until("the address is reported", |_| is_reported_up());
+
+    let paused_at = Instant::now();
+    site.signal_daemon(Signal::STOP);
+    site.until("the confirmation is late", |_| !is_reported_up());
+    site.signal_daemon(Signal::CONT);
+    site.until("the address is reported again", |_| is_reported_up());
+
+    assert!(paused_at.elapsed() >= Duration::from_secs(1), "{}", site.log(0));
+}
+
 #[test]
 fn an_address_for_which_another_machine_answers_is_a_problem() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
