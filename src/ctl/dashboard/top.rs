@@ -81,7 +81,17 @@ fn screen_lines(overview: &Overview, values: Values, size: Size) -> Vec<Line> {
     };
     let room = size.rows.saturating_sub(1);
     if page.lines.len() > room {
-        footer += &format!("    lines that do not fit: {}", page.lines.len() - room);
+        let total = page.lines.len();
+        page.lines.truncate(room);
+
+        // A heading without its rows would look like an empty list.
+        if let [.., gap, last] = &page.lines[..]
+            && gap.text.is_empty()
+            && last.style == Style::Heading
+        {
+            page.lines.pop();
+        }
+        footer += &format!("    lines that do not fit: {}", total - page.lines.len());
     }
 
     page.lines.resize(room, Line { style: Style::Plain, text: String::new() });
@@ -309,6 +319,19 @@ db       service  down   web1  2026-01-01T00:00:00Z  web2
 v: show values    q: quit    lines that do not fit: 8
 ";
         assert_eq!(joined(&screen_lines(&with_problems(problem), Values::Hidden, size)), wanted);
+    }
+
+    #[test]
+    fn the_screen_does_not_end_with_the_heading_of_a_list() {
+        let size = Size { rows: 5, columns: 80 };
+        let wanted = "\
+cluster c, seen by n1    leader none, term 0    revision 0
+problem: it fails
+
+
+v: show values    q: quit    lines that do not fit: 10
+";
+        assert_eq!(joined(&screen_lines(&with_problems("it fails"), Values::Hidden, size)), wanted);
     }
 
     #[test]
