@@ -184,7 +184,7 @@ pub enum MembersRefusal {
     #[error(
         "another membership change is in progress: wait for it (`quorumctl members list` shows \
          it). Until its new voters have been promoted, `quorumctl members cancel` ends it, and \
-         `supersede` replaces it"
+         `--supersede` (in the API, `supersede`) replaces it"
     )]
     UnderWay,
 }
