@@ -18,7 +18,7 @@ use crate::api::Api;
 use crate::host::Host;
 
 pub const TTL: Duration = Duration::from_secs(3);
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(300);
+const CONFIRM_INTERVAL: Duration = TTL.checked_div(10).expect("the divisor is not zero");
 /// A keepalive that takes longer is followed by a local read, as in the Rust client.
 const SLOW_KEEPALIVE: Duration = Duration::from_millis(50);
 
