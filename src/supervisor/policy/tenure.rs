@@ -13,10 +13,11 @@ const CARRIER_WAIT_MIN: Duration = Duration::from_millis(500);
 const CARRIER_PER_LOSS: u32 = 9;
 /// A holder yields when its virtual IPs have been missing for this long in total. A single gap
 /// between renewals ends the lease sooner, so only renewals that keep coming late get here.
-///
-/// The cause may be a slow Raft leader, so this outlasts its replacement (`replica/pings.rs`).
-/// Until then no other host can do better, and the successor could be the slow host itself.
-const DOWNTIME_MAX: Duration = Duration::from_secs(4);
+const DOWNTIME_MAX: Duration = Duration::from_secs(2);
+/// A holder does not yield within this time after its downtime began, in which a slow Raft leader
+/// is replaced (`replica/pings.rs`). Until then no other host could do better, and the successor
+/// could be the slow host itself.
+const LEADER_REPLACED_WITHIN: Duration = Duration::from_secs(4);
 /// Downtime is forgotten after this many times as much uptime.
 const UPTIME_PER_DOWNTIME: u32 = 100;
 
@@ -101,25 +102,42 @@ struct Uptime {
     expires_at: BootInstant,
     counted_until: BootInstant,
     downtime: Duration,
+    /// The last moment at which `downtime` was zero.
+    downtime_began_at: BootInstant,
 }
 
 impl Uptime {
     fn new(now: BootInstant) -> Self {
-        Self { expires_at: now, counted_until: now, downtime: Duration::ZERO }
+        Self {
+            expires_at: now,
+            counted_until: now,
+            downtime: Duration::ZERO,
+            downtime_began_at: now,
+        }
     }
 
     fn count_until(&mut self, now: BootInstant) {
         let up = self.expires_at.min(now).since(self.counted_until);
         let down = now.since(self.counted_until) - up;
-        self.downtime = self.downtime.saturating_sub(up / UPTIME_PER_DOWNTIME) + down;
+        let remembered = self.downtime.saturating_sub(up / UPTIME_PER_DOWNTIME);
+        if remembered.is_zero() {
+            self.downtime_began_at = now - down;
+        }
+        self.downtime = remembered + down;
         self.counted_until = now;
     }
 
-    fn next_deadline(&self) -> BootInstant {
+    /// Returns when the holder yields if no renewal comes, or `None` while it has the virtual IPs.
+    fn yield_at(&self) -> Option<BootInstant> {
         if self.counted_until < self.expires_at {
-            return self.expires_at;
+            return None;
         }
-        self.counted_until + DOWNTIME_MAX.saturating_sub(self.downtime)
+        let limit_reached_at = self.counted_until + DOWNTIME_MAX.saturating_sub(self.downtime);
+        Some(limit_reached_at.max(self.downtime_began_at + LEADER_REPLACED_WITHIN))
+    }
+
+    fn next_deadline(&self) -> BootInstant {
+        self.yield_at().unwrap_or(self.expires_at)
     }
 }
 
@@ -193,7 +211,7 @@ impl Tenure {
 
         if let Some(addresses) = &mut self.addresses {
             addresses.count_until(now);
-            if self.cause.is_none() && addresses.downtime >= DOWNTIME_MAX {
+            if self.cause.is_none() && addresses.yield_at().is_some_and(|at| now >= at) {
                 self.cause = Some(StopCause { text: ADDRESS_EXPIRED.into(), has_failed: true });
                 self.has_lost_addresses = true;
             }
