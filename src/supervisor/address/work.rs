@@ -74,8 +74,10 @@ struct Held {
     /// `None`: the lease is too short for a renewal, until it is confirmed again.
     renew_at: Option<BootInstant>,
     announce_at: BootInstant,
-    /// From when the addresses may be reported as up. `None` until they are first added.
-    steady_at: Option<BootInstant>,
+    /// When the last lifetime in the kernel ends. `None` until the addresses are first added.
+    expires_at: Option<BootInstant>,
+    /// From when the addresses may be reported as up again.
+    steady_at: BootInstant,
 }
 
 /// Removes the addresses of a supervisor that has died. The kernel would do that only when the
@@ -165,13 +167,20 @@ impl<'a> AddressTask<'a> {
         let now = BootInstant::now();
         let Some(renewal) = Renewal::within(held.valid_until.since(now)) else {
             held.renew_at = None;
-            if let Some(steady_at) = &mut held.steady_at {
-                *steady_at = now + STEADY_AFTER;
-            }
+            held.steady_at = now + STEADY_AFTER;
             self.set_status(format!("{label} vanishes unless its lease is confirmed within 1s"));
             return Ok(());
         };
         held.assignments.iter_mut().try_for_each(|it| it.renew(renewal.seconds))?;
+
+        // The warning above does not tell a late confirmation from an outage.
+        let lifetime = Duration::from_secs(renewal.seconds.into());
+        let previous_expiry = held.expires_at.replace(now + lifetime);
+        let missing_ms = previous_expiry.map_or(0, |expiry| now.since(expiry).as_millis());
+        if missing_ms > 0 && !self.addresses.is_empty() {
+            self.reporter
+                .print_note(&format!("restored {label}, {missing_ms} ms after it expired"));
+        }
 
         // The interface is looked up each time, because a bond may change its hardware address.
         let is_due = now >= held.announce_at;
@@ -194,8 +203,7 @@ impl<'a> AddressTask<'a> {
         held.renew_at =
             Some((now + renewal.again_after).min(held.announce_at.max(now + RESTORE_AFTER)));
 
-        let steady_at = *held.steady_at.get_or_insert(now);
-        if now >= steady_at {
+        if previous_expiry.is_none() || now >= held.steady_at {
             let on =
                 if self.addresses.is_empty() { String::new() } else { format!(", on {interface}") };
             self.set_status(format!("{label} is on this host{on}"));
@@ -348,7 +356,8 @@ impl Task for AddressTask<'_> {
             valid_until: hold.valid_until(),
             renew_at: Some(since + SUCCESSOR_WAITS),
             announce_at: since,
-            steady_at: None,
+            expires_at: None,
+            steady_at: since,
         });
         Ok(())
     }

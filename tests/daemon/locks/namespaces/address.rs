@@ -327,6 +327,26 @@ fn a_late_confirmation_is_reported_as_over_only_after_a_second() {
 }
 
 #[test]
+fn an_outage_of_an_address_leaves_a_line_in_the_log() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    let supervisor = site.serve(0, V4, "");
+    site.until("the address is up", |[owner, _]| owner.is_some());
+
+    signal(supervisor.0.id(), Signal::STOP);
+    site.until("the address has expired", |[owner, _]| owner.is_none());
+    signal(supervisor.0.id(), Signal::CONT);
+
+    // On a busy machine, the lease may have ended too.
+    site.until("the outage is logged", |_| {
+        let log = site.log(0);
+        log.contains("ms after it expired") || log.contains("gave up")
+    });
+}
+
+#[test]
 fn an_address_for_which_another_machine_answers_is_a_problem() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;
