@@ -102,27 +102,25 @@ struct Uptime {
     expires_at: BootInstant,
     counted_until: BootInstant,
     downtime: Duration,
-    /// The last moment at which `downtime` was zero.
-    downtime_began_at: BootInstant,
+    /// Until this time, the holder waits for another Raft leader.
+    waits_until: BootInstant,
 }
 
 impl Uptime {
     fn new(now: BootInstant) -> Self {
-        Self {
-            expires_at: now,
-            counted_until: now,
-            downtime: Duration::ZERO,
-            downtime_began_at: now,
-        }
+        Self { expires_at: now, counted_until: now, downtime: Duration::ZERO, waits_until: now }
     }
 
     fn count_until(&mut self, now: BootInstant) {
         let up = self.expires_at.min(now).since(self.counted_until);
         let down = now.since(self.counted_until) - up;
         let remembered = self.downtime.saturating_sub(up / UPTIME_PER_DOWNTIME);
-        if remembered.is_zero() {
-            self.downtime_began_at = now - down;
+
+        // Only a holder that has been healthy has a reason to blame the Raft leader.
+        if remembered.is_zero() && !up.is_zero() {
+            self.waits_until = now - down + LEADER_REPLACED_WITHIN;
         }
+
         self.downtime = remembered + down;
         self.counted_until = now;
     }
@@ -133,7 +131,7 @@ impl Uptime {
             return None;
         }
         let limit_reached_at = self.counted_until + DOWNTIME_MAX.saturating_sub(self.downtime);
-        Some(limit_reached_at.max(self.downtime_began_at + LEADER_REPLACED_WITHIN))
+        Some(limit_reached_at.max(self.waits_until))
     }
 
     fn next_deadline(&self) -> BootInstant {
