@@ -175,6 +175,14 @@ time_of() {
     [ -n "$time" ] || mismatch "$2 has no $3 on $1" || return
     date +%s.%6N -d "$time"
 }
+
+# unmounted_at MACHINE UNIT: reads the journal, because systemd forgets the timestamps of an inactive
+# unit that nothing refers to.
+unmounted_at() {
+    inside "$1" journalctl --quiet --output=short-unix UNIT="$2" JOB_TYPE=stop JOB_RESULT=done |
+        tail -n 1 | cut -d ' ' -f 1
+}
+
 is_before() { awk -v first="$1" -v second="$2" 'BEGIN { exit !(first > 0 && first < second) }'; }
 
 busy_service() {
@@ -187,7 +195,7 @@ busy_service() {
     ! is_off "$former" || failed "$former was reset"
     not_active "$former" shell || failed "the shell was not killed"
     not_mounted "$former" /srv/used || failed "two hosts have the mount"
-    is_before "$(time_of "$former" srv-used.mount InactiveEnterTimestamp)" \
+    is_before "$(unmounted_at "$former" srv-used.mount)" \
         "$(time_of "$holder" srv-used.mount InactiveExitTimestamp)"
     heal "$former"
     until_so 20 "$former is ready" ready "$former"
