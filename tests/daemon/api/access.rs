@@ -360,7 +360,13 @@ fn refusals_are_logged_rarely_and_without_secrets() {
 
 #[test]
 fn quorumctl_access_shows_which_rule_decides() {
-    let cluster = open_cluster(RULES);
+    // The daemon runs as the user of this test, who therefore has all rights.
+    let own_uid = rustix::process::geteuid().as_raw();
+    let unlike_own = |uid: u32| if uid == own_uid { uid + 1 } else { uid };
+    let web = unlike_own(WEB).to_string();
+    let other = unlike_own(OTHER).to_string();
+
+    let cluster = open_cluster(&RULES.replace(&OTHER.to_string(), &other));
     let socket = cluster.socket(0);
     reserve(socket, "ours", r#"{"nodes": ["n1"], "write": ["ours/*"]}"#);
     reserve(socket, "theirs", r#"{"nodes": ["n2"], "write": ["theirs/*"], "lock": ["l"]}"#);
@@ -371,17 +377,17 @@ fn quorumctl_access_shows_which_rule_decides() {
         (output.status.code(), text, errors)
     };
     for (arguments, status, word) in [
-        (&["check", "--uid", "4100", "write", "app/x"] as &[&str], 0, "by the rule web"),
-        (&["check", "--uid", "4100", "write", "other"], 4, "rules that apply: web"),
-        (&["check", "--uid", "4200", "write", "app/x"], 4, "rules that apply: none"),
-        (&["check", "--uid", "4200", "--gid", "4300", "admin"], 0, "by the rule both"),
+        (&["check", "--uid", &web, "write", "app/x"] as &[&str], 0, "by the rule web"),
+        (&["check", "--uid", &web, "write", "other"], 4, "rules that apply: web"),
+        (&["check", "--uid", &other, "write", "app/x"], 4, "rules that apply: none"),
+        (&["check", "--uid", &other, "--gid", "4300", "admin"], 0, "by the rule both"),
         (&["check", "--uid", "1", "--gid", "4300", "read", "--prefix", "a"], 0, "rule team"),
         (&["check", "--uid", "1", "--unit", "q-web-1.service", "write", "by-unit/x"], 0, "unit"),
-        (&["check", "--uid", "4100", "lock", "app/x"], 0, "web"),
-        (&["check", "--uid", "4100", "campaign", "leader"], 4, "no rule allows it"),
+        (&["check", "--uid", &web, "lock", "app/x"], 0, "web"),
+        (&["check", "--uid", &web, "campaign", "leader"], 4, "no rule allows it"),
         (&["check", "write", "anything"], 0, "by the rule"),
         (&["check", "--user", "root", "admin"], 0, "by the rule root"),
-        (&["check", "--uid", "4200", "--gid", "4300", "write", "a"], 0, "by the rule both"),
+        (&["check", "--uid", &other, "--gid", "4300", "write", "a"], 0, "by the rule both"),
         (&["check", "write", "_tokens/x"], 4, "are reserved"),
         (&["check", "write", "--prefix", "_access/"], 4, "are reserved"),
         (&["check", "write", "_access/a"], 0, "by the rule"),
