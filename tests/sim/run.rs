@@ -135,7 +135,7 @@ impl Plan {
     }
 
     /// Replaces the lean `Steps` by another lean with candidates.
-    pub(crate) fn resolved(&self) -> Self {
+    fn resolved(&self) -> Self {
         if self.lean != Lean::Steps {
             return self.clone();
         }

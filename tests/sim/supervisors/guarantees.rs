@@ -300,7 +300,7 @@ fn services_are_undisturbed_and_recover() {
 fn a_virtual_ip_returns_to_its_holder_when_a_slow_leader_is_replaced() {
     let mut moves = Vec::new();
     for seed in 0..24 {
-        let plan = Plan::leaning(Lean::Services, seed).resolved();
+        let plan = Plan::leaning(Lean::Services, seed);
         let mut cluster = Cluster::new(plan, Trace::new(Keep::Nothing));
         let holder = cluster.start_service(Service {
             kind: WorkKind::Address,
