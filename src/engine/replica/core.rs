@@ -485,12 +485,7 @@ impl Replica {
                 if reason == ForwardRefusal::NotLeader {
                     self.pause_forwarding(now);
                 }
-                for (sequence, attempt) in requests {
-                    if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason)
-                    {
-                        self.respond(ticket, Err(error));
-                    }
-                }
+                self.receive_refusal(requests, reason);
             }
             PeerMessage::Keepalive(request) => self.receive_keepalive(from, request, now),
             PeerMessage::KeepaliveAnswer(response) => {

@@ -25,6 +25,8 @@ mod removed_test;
 pub(super) mod reservations;
 #[cfg(test)]
 mod reservations_test;
+#[cfg(test)]
+mod revocation_test;
 pub(super) mod routing;
 #[cfg(test)]
 mod slow_link_test;
@@ -37,7 +39,7 @@ use crate::base::{Boot, Instant, NodeId, Priority, RequestId, Sequence, Span, li
 use crate::engine::raft::transfer_time;
 use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
 use crate::engine::state::{Command, IdempotencyKey, Operation};
-use crate::engine::wire::{ForwardRefusal, ForwardedCommand, encode_command};
+use crate::engine::wire::{ForwardRefusal, ForwardedCommand, decode_command, encode_command};
 
 /// A request that names this many leases is a *batch*.
 const BATCH_LEASES_MIN: usize = 100;
@@ -177,6 +179,12 @@ impl PendingRequests {
         {
             self.add(operation, None, None, Priority::System, submitted, None);
         }
+    }
+
+    /// Returns the operation of an unfinished request of the node itself.
+    fn own_operation(&self, sequence: Sequence) -> Option<Operation> {
+        let pending = self.pending.get(&sequence).filter(|it| it.ticket.is_none())?;
+        Some(decode_command(&pending.command).ok()?.operation)
     }
 
     /// Returns the id that the next request will get.

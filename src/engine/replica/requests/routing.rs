@@ -300,14 +300,41 @@ impl Replica {
             return;
         }
         if to == self.node {
-            for (sequence, attempt) in requests {
-                if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason) {
-                    self.respond(ticket, Err(error));
-                }
-            }
+            self.receive_refusal(requests, reason);
         } else {
             self.send(to, PeerMessage::ForwardRefused { requests, reason });
         }
+    }
+
+    /// Handles the leader's refusal of these attempts of this node.
+    pub(crate) fn receive_refusal(
+        &mut self,
+        requests: Vec<(Sequence, u32)>,
+        reason: ForwardRefusal,
+    ) {
+        for (sequence, attempt) in requests {
+            // A node may always end its own leases, but a leader whose state is wrong may take them
+            // for another node's. The request is then sent again like a lost one. If it were
+            // dropped, this node's keepalives would renew the leases forever.
+            if reason == ForwardRefusal::Forbidden && self.ends_own_leases(sequence) {
+                continue;
+            }
+
+            if let Some((ticket, error)) = self.requests.refused(sequence, attempt, reason) {
+                self.respond(ticket, Err(error));
+            }
+        }
+    }
+
+    /// Returns true if this node itself has asked to revoke leases, of which some still exist, and
+    /// all of those are its own.
+    fn ends_own_leases(&self, sequence: Sequence) -> bool {
+        let operation = self.requests.own_operation(sequence);
+        let Some(Operation::RevokeLeases { leases, .. }) = operation else { return false };
+
+        let view = self.view();
+        let mut existing = leases.iter().filter_map(|&id| view.machine.lease(id)).peekable();
+        existing.peek().is_some() && existing.all(|lease| lease.node == self.node)
     }
 
     pub(crate) fn pause_forwarding(&mut self, now: Instant) {
