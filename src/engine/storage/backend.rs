@@ -35,6 +35,8 @@ enum Operation {
     Other,
     Sync,
     Write,
+    /// A write for which the disk had no space.
+    WriteToFullDisk,
 }
 
 /// Gives a store access to the notes about its file, and converts errors of redb.
@@ -94,14 +96,19 @@ impl FileMonitor {
     /// Converts an error of redb, using the first operation that failed.
     pub(super) fn error(&self, error: impl Into<redb::Error>) -> StorageError {
         let file = self.file;
+        let failure = *self.notes.failure();
         match error.into() {
             redb::Error::DatabaseAlreadyOpen => StorageError::InUse { file },
+            // redb writes when a transaction is dropped, and can report that error only later.
+            redb::Error::PreviousIo if failure == Some(Operation::WriteToFullDisk) => {
+                StorageError::Full { file }
+            }
             redb::Error::PreviousIo | redb::Error::DatabaseClosed => {
                 StorageError::AlreadyFailed { file }
             }
-            redb::Error::Io(source) => match *self.notes.failure() {
+            redb::Error::Io(source) => match failure {
                 Some(Operation::Sync) => StorageError::Sync { file, source },
-                Some(Operation::Write) if is_full(&source) => StorageError::Full { file },
+                Some(Operation::WriteToFullDisk) if is_full(&source) => StorageError::Full { file },
                 None if source.kind() == io::ErrorKind::InvalidData => {
                     let what = format!("it is not a redb database ({source})");
                     StorageError::Format { file, what }
@@ -258,8 +265,10 @@ impl FileNotes {
 
 impl MonitoredBackend {
     fn note<T>(&self, operation: Operation, result: Result<T, io::Error>) -> Result<T, io::Error> {
-        if result.is_err() {
-            self.notes.failure().get_or_insert(operation);
+        if let Err(error) = &result {
+            let lacks_space = operation == Operation::Write && is_full(error);
+            let failed = if lacks_space { Operation::WriteToFullDisk } else { operation };
+            self.notes.failure().get_or_insert(failed);
         }
         result
     }

@@ -281,6 +281,31 @@ fn a_full_disk_at_any_point_of_an_install_keeps_the_old_state() {
     assert_eq!(started.log.cut, point(90));
 }
 
+/// redb writes to undo the growth of the file, and hides an error of that until the next operation.
+/// Any error but a full disk would end the daemon.
+#[test]
+fn a_snapshot_that_is_discarded_on_a_full_disk_is_no_fatal_error() {
+    let host = Host::behind(false);
+    let mut started = host.start().expect("the disks are sound");
+    let bytes_before = started.state.file_bytes();
+    for chunk in chunks(6_000) {
+        let received = started.state.receive(&chunk, |_, _| ());
+        assert_eq!(received.expect("the disks are sound"), Ok(()));
+    }
+    assert!(started.state.file_bytes() > bytes_before);
+
+    host.state.set_full(true);
+    started.state.discard_incoming();
+    let saved = started.state.save(&[]);
+    assert!(matches!(saved, Err(StorageError::Full { .. })), "{saved:?}");
+
+    host.state.set_full(false);
+    drop(started);
+    let mut started = host.start().expect("the old state is whole");
+    assert_eq!(meta(&started.rows).map(|meta| meta.applied_index), Some(Index(10)));
+    receive(&mut started.state, 90).expect("there is room again");
+}
+
 /// A transfer can end in the middle. Its rows must not become part of the own state, and must not
 /// block later saves.
 #[test]
