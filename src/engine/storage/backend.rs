@@ -16,7 +16,7 @@ use rustix::fs::{Advice, fadvise};
 use super::StorageError;
 use super::head_copy::{REDB_MAGIC, WithHeadCopy};
 
-/// A backend that notes length and first failure of its file.
+/// A backend that notes the length of its file, and which operation failed.
 #[derive(Debug)]
 struct MonitoredBackend {
     inner: Box<dyn StorageBackend>,
@@ -27,7 +27,8 @@ struct MonitoredBackend {
 #[derive(Debug)]
 struct FileNotes {
     bytes: AtomicU64,
-    first_failure: Mutex<Option<Operation>>,
+    /// The first operation that failed. A full disk counts only if nothing else has failed.
+    failure: Mutex<Option<Operation>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ impl FileMonitor {
         let io = |source| StorageError::Io { file, source };
         let notes = Arc::new(FileNotes {
             bytes: AtomicU64::new(backend.len().map_err(io)?),
-            first_failure: Mutex::new(None),
+            failure: Mutex::new(None),
         });
         let monitor = FileMonitor { file, notes: Arc::clone(&notes) };
         let failed = |error| monitor.error(redb::Error::Io(error));
@@ -93,7 +94,7 @@ impl FileMonitor {
         self.notes.bytes.load(Ordering::Relaxed)
     }
 
-    /// Converts an error of redb, using the first operation that failed.
+    /// Converts an error of redb, using the operation that failed.
     pub(super) fn error(&self, error: impl Into<redb::Error>) -> StorageError {
         let file = self.file;
         let failure = *self.notes.failure();
@@ -259,7 +260,7 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 
 impl FileNotes {
     fn failure(&self) -> MutexGuard<'_, Option<Operation>> {
-        self.first_failure.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -268,7 +269,13 @@ impl MonitoredBackend {
         if let Err(error) = &result {
             let lacks_space = operation == Operation::Write && is_full(error);
             let failed = if lacks_space { Operation::WriteToFullDisk } else { operation };
-            self.notes.failure().get_or_insert(failed);
+
+            // redb ignores the failure of an optional write. A full disk must then not hide a later
+            // failure, such as that of a sync, after which the file cannot be trusted.
+            let mut failure = self.notes.failure();
+            if matches!(*failure, None | Some(Operation::WriteToFullDisk)) {
+                *failure = Some(failed);
+            }
         }
         result
     }
@@ -317,4 +324,28 @@ impl StorageBackend for MonitoredBackend {
     }
 
     forward_locks!(inner);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_does_not_hide_a_failed_sync() {
+        for failures in [[Operation::Write, Operation::Sync], [Operation::Sync, Operation::Write]] {
+            let notes = Arc::new(FileNotes { bytes: AtomicU64::new(0), failure: Mutex::new(None) });
+            let monitor = FileMonitor { file: "state.redb", notes: Arc::clone(&notes) };
+            let backend = MonitoredBackend { inner: Box::new(InMemoryBackend::new()), notes };
+            let no_space = || io::Error::from(io::ErrorKind::StorageFull);
+
+            for operation in failures {
+                assert!(backend.note::<()>(operation, Err(no_space())).is_err());
+            }
+
+            let reported = monitor.error(redb::Error::Io(no_space()));
+            assert!(matches!(reported, StorageError::Sync { .. }), "{reported:?}");
+            let hidden = monitor.error(redb::Error::PreviousIo);
+            assert!(matches!(hidden, StorageError::AlreadyFailed { .. }), "{hidden:?}");
+        }
+    }
 }
