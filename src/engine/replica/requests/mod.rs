@@ -340,7 +340,8 @@ impl PendingRequests {
         };
         pending.refusal = Some(error);
 
-        // A forbidden request is not retried, not even one of the node itself.
+        // A forbidden request is not retried, not even one of the node itself. The one exception,
+        // the end of its own leases, never gets here: see `Replica::receive_refusal`.
         let must_succeed = is_own && error != RequestError::Forbidden;
         if !pending.open_attempts.is_empty() || must_succeed {
             // An earlier attempt may still be applied, or the node itself needs the request: retry

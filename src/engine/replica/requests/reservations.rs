@@ -207,6 +207,13 @@ fn needed_permissions(
         Operation::Manage(_) => vec![Permission::Admin],
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
+        // A name may be reserved for others while a caller waits. If its node could not remove the
+        // queue entry, the lock would go to a caller that has left.
+        Operation::CancelWait { queue, token } | Operation::Withdraw { queue, token }
+            if machine.entry_lease(queue, *token).is_some_and(|it| it.node == origin.node) =>
+        {
+            Vec::new()
+        }
         Operation::CancelWait { queue: name, .. }
         | Operation::Release { queue: name, .. }
         | Operation::Withdraw { queue: name, .. } => {

@@ -230,6 +230,26 @@ fn a_lease_with_reserved_names_is_ended_by_its_own_node_or_by_nodes_that_are_nam
 }
 
 #[test]
+fn a_node_removes_its_own_waiter_after_the_name_was_reserved_for_others() {
+    let mut store = Store::new(&[]);
+    let lock = queue(QueueKind::Lock, "nightly");
+    store.apply(1, acquire(QueueKind::Lock, "nightly"));
+    store.apply(2, acquire(QueueKind::Lock, "nightly"));
+    store.apply(1, put("_access/app", r#"{"nodes":["n1"],"lock":["nightly"]}"#));
+    let entries = store.machine.queue(&lock).expect("the lock is held");
+
+    for (entry, is_own) in [(&entries.waiters[0], true), (&entries.holders[0], false)] {
+        for operation in [
+            Operation::CancelWait { queue: lock.clone(), token: entry.token },
+            Operation::Withdraw { queue: lock.clone(), token: entry.token },
+        ] {
+            assert_eq!(store.allows(node(2, "n2"), &operation), is_own, "{operation:?}");
+            assert!(!store.allows(node(3, "n3"), &operation), "{operation:?}");
+        }
+    }
+}
+
+#[test]
 fn invalid_reservations_are_ignored() {
     for value in [
         "",

@@ -29,8 +29,8 @@ use super::machine::Effects;
 use super::queue::barrier::release_revision;
 use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
 use crate::engine::state::{
-    Acquire, EventKind, Holder, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView, Record,
-    Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key, queue_key,
+    Acquire, EventKind, Holder, Lease, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView,
+    Record, Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key, queue_key,
 };
 
 /// A lock, election or barrier that has queue entries.
@@ -528,6 +528,11 @@ impl StateMachine {
             Mode::Shared if queue.slots == 1 => rank >= queue.shared_at_head,
             _ => queue.ahead(rank) > 0,
         })
+    }
+
+    /// Returns the lease of the queue entry with this token, if there is one.
+    pub(crate) fn entry_lease(&self, name: &QueueName, token: Token) -> Option<&Lease> {
+        self.lease(self.entry_record(name, token)?.lease)
     }
 
     /// Returns the position of the queue entry with this token, if there is one.
