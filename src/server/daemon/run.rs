@@ -284,7 +284,10 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     let with_majority = async {
         // The cluster should have another leader before any part of this node stops.
         node.transfer_leadership(election.times(2)).await;
-        node.drain();
+
+        // The node must go on accepting requests. Those of connections that the server has already
+        // accepted cannot wait for the next daemon.
+        node.begin_draining();
         stop_server.as_mut().await
     };
     let served = tokio::select! {

@@ -316,13 +316,18 @@ impl Node {
         self.shared.renders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reports from now on that this node is stopping. It still accepts requests.
+    pub fn begin_draining(&self) {
+        self.shared.draining.store(true, Ordering::Relaxed);
+    }
+
     /// Rejects new requests from now on. Requests under way still get their responses.
     pub fn drain(&self) {
-        self.shared.draining.store(true, Ordering::Relaxed);
+        self.begin_draining();
         self.send_reliably(Event::Drain);
     }
 
-    /// Returns true if [`drain`](Self::drain) was called.
+    /// Returns true from [`begin_draining`](Self::begin_draining) on.
     pub fn is_draining(&self) -> bool {
         self.shared.draining.load(Ordering::Relaxed)
     }

@@ -1,6 +1,6 @@
 //! Tests that a planned stop of the daemon costs no request and no short lease.
 
-use std::io::BufReader;
+use std::io::{BufReader, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,6 +83,30 @@ fn stopped_leader_transfers_leadership_without_failed_writes() {
         cluster.restart_node(leader);
     }
     cluster.until_states_agree();
+}
+
+/// The daemon has accepted the connection, so the request cannot wait for the next daemon.
+#[test]
+fn stopping_daemon_completes_a_write_whose_value_is_still_on_its_way() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    for node in [cluster.others(leader)[0], leader] {
+        let key = format!("/v1/kv/late{node}");
+        let head = request(&format!("PUT {key}"), &[], b"1");
+        let (head, value) = head.split_at(head.len() - 1);
+        let mut writer = send(cluster.socket(node), head).unwrap();
+        // Connections are accepted in order, so the watch shows that the writer's was accepted.
+        let watch = Stream::open(cluster.socket(node), "GET /v1/watch?key=other", &[], b"");
+
+        cluster.nodes[node].signal(Signal::TERM);
+        watch.until("code", "shutting_down");
+        writer.write_all(value).unwrap();
+
+        read_answer(&mut BufReader::new(writer), false).unwrap().expect(201);
+        assert_eq!(cluster.nodes[node].until_ended().code(), Some(0));
+        assert_eq!(get(cluster.socket(cluster.others(node)[0]), &key).expect(200).text(), "1");
+        cluster.restart_node(node);
+    }
 }
 
 /// The daemon of the holder is away for longer than the lease lasts, and another node leads since.

@@ -20,7 +20,8 @@ use crate::base::{Span, limits};
 
 /// Longest time for which the peer may take no data from a full socket or of an unread response.
 const WRITE_TIMEOUT: Span = Span::from_secs(30);
-/// A connection that has waited for a request for this long can be closed in favour of a new one.
+/// A connection that has waited for a request for this long can be closed: in favour of a new one,
+/// or because the daemon stops before its first request.
 const SILENT_AFTER: Span = Span::from_secs(1);
 
 /// The current activity of a connection and its start.
@@ -42,6 +43,8 @@ pub struct Activity {
     killed: AtomicBool,
     is_dropped: AtomicBool,
     wake: Notify,
+    /// Has a permit from the first read on.
+    received: Notify,
 }
 
 /// A response that the peer must go on reading until this is dropped. A full socket does not show
@@ -92,7 +95,7 @@ pub enum Phase {
 /// A command to the task of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseCommand {
-    /// Finish the current request, then close the connection.
+    /// Finish the current request, or the first one of a new connection. Then close the connection.
     Close,
     /// Close the connection immediately.
     Kill,
@@ -112,6 +115,7 @@ impl Activity {
             killed: AtomicBool::new(false),
             is_dropped: AtomicBool::new(false),
             wake: Notify::new(),
+            received: Notify::new(),
         }
     }
 
@@ -175,6 +179,7 @@ impl Activity {
         let mut connection = pin!(connection);
         // Dropped before the connection, so that its requests can tell who has ended them.
         let serving = Serving(self);
+        let mut must_close = false;
         loop {
             tokio::select! {
                 biased;
@@ -182,15 +187,28 @@ impl Activity {
                     if let Err(error) = result {
                         tracing::debug!(%error, "a client connection failed");
                     }
+                    // The daemon has not dropped this connection, so `ReleaseGuard` releases its
+                    // locks at once instead of letting them expire (`shared/bound.rs`).
                     std::mem::forget(serving);
                     return;
                 }
                 command = self.next_command() => match command {
-                    CloseCommand::Close => connection.as_mut().graceful_shutdown(),
+                    CloseCommand::Close => must_close = true,
                     CloseCommand::Kill => return,
                 },
+                () = self.until_used_or_silent(), if must_close => {
+                    must_close = false;
+                    connection.as_mut().graceful_shutdown();
+                }
             }
         }
+    }
+
+    /// Gives a new connection the time to send its first request. hyper would close it at once, and
+    /// clients repeat a request only if a connection that they have used before is closed.
+    async fn until_used_or_silent(&self) {
+        let silent_at = self.started + SILENT_AFTER.as_duration();
+        let _ = tokio::time::timeout_at(silent_at.into(), self.received.notified()).await;
     }
 
     /// Waits for the next command.
@@ -216,6 +234,7 @@ impl Activity {
     }
 
     fn record_read(&self) {
+        self.received.notify_one();
         if self.phase.load(Ordering::Relaxed) == Phase::Idle as u8 {
             self.enter(Phase::Head);
         }
@@ -308,12 +327,19 @@ impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
     use std::sync::Arc;
     use std::sync::atomic::Ordering;
     use std::task::Poll;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
-    use super::{Activity, Phase, UnreadResponse, WRITE_TIMEOUT};
+    use hyper::server::conn::http1;
+    use hyper::service::service_fn;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+    use super::{
+        Activity, CloseCommand, MonitoredSocket, Phase, SILENT_AFTER, UnreadResponse, WRITE_TIMEOUT,
+    };
     use crate::base::{Span, limits};
 
     fn aged(phase: Phase, span: Span) -> Activity {
@@ -323,6 +349,44 @@ mod tests {
         activity.phase.store(phase as u8, Ordering::Relaxed);
         activity.since_millis.store(1, Ordering::Relaxed);
         activity
+    }
+
+    /// Serves a connection that has been told to close before it has received anything.
+    async fn serve_closing(activity: Activity, socket: DuplexStream) {
+        let activity = Arc::new(activity);
+        let service =
+            service_fn(|_| async { Ok::<_, Infallible>(http::Response::new(String::new())) });
+        let socket = MonitoredSocket::new(socket, activity.clone());
+
+        activity.command(CloseCommand::Close);
+        let served = activity.serve(http1::Builder::new().serve_connection(socket, service));
+        tokio::time::timeout(Duration::from_secs(20), served).await.expect("it is still open");
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_closes_only_after_its_first_request() {
+        // The connection stays new, however slowly the test runs.
+        let started = Instant::now() + Duration::from_secs(3_600);
+        let (mut client, socket) = duplex(1024);
+        let request = async {
+            // The connection sees the command before the request.
+            tokio::task::yield_now().await;
+            client.write_all(b"GET / HTTP/1.1\r\nHost: q\r\n\r\n").await.unwrap();
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            response
+        };
+
+        let server = serve_closing(Activity { started, ..Activity::new() }, socket);
+        let ((), response) = tokio::join!(server, request);
+        assert!(response.starts_with("HTTP/1.1 200"), "{response:?}");
+    }
+
+    #[tokio::test]
+    async fn a_silent_connection_closes_without_a_request() {
+        let (mut client, socket) = duplex(1024);
+        serve_closing(aged(Phase::Idle, SILENT_AFTER), socket).await;
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
     }
 
     /// A client that sends its head very slowly (slowloris) is disconnected early. An idle
