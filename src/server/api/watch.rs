@@ -155,7 +155,7 @@ struct Stream {
     require_leader: bool,
     /// What the reader was last told about the leader. At first, it assumes that there is one.
     reported_leader: bool,
-    /// True after the first message about keys. No other message may come before it.
+    /// True after the first message about keys. Only an error may come before it.
     live: bool,
     opened: crate::base::Instant,
 }
@@ -336,10 +336,6 @@ impl Stream {
 
     /// Tells the reader if this node has lost or regained its leader, or was removed.
     fn report_leader(&mut self) -> Output {
-        if !self.live {
-            return Output::Nothing;
-        }
-
         let status = self.context.node.status();
         if let Some(removal) = status.replica.removed {
             return self.end_with(removal.into());
@@ -347,17 +343,17 @@ impl Stream {
 
         // To a reader, a leader whose changes do not arrive is the same as none.
         let outdated = status.replica.why_outdated();
-        let present = outdated.is_none();
-        if present == self.reported_leader {
-            return Output::Nothing;
-        }
-
-        self.reported_leader = present;
         if self.require_leader
             && let Some(error) = outdated
         {
             return self.end_with(error.into());
         }
+
+        let present = outdated.is_none();
+        if !self.live || present == self.reported_leader {
+            return Output::Nothing;
+        }
+        self.reported_leader = present;
         Output::Message(self.framing.encode(None, &WatchMessage::Leader { present }))
     }
 

@@ -112,6 +112,22 @@ fn isolated_node_answers_as_documented_and_catches_up() {
     check_isolated_node(&cluster, cluster.leader());
 }
 
+/// The revision can never arrive, and the silence until then is all that the reader would see.
+#[test]
+fn watch_from_a_future_revision_ends_when_it_requires_a_leader_and_has_none() {
+    let cluster = proxied();
+    let follower = cluster.others(cluster.leader())[0];
+    cluster.nodes[follower].until_readable();
+    let target = "GET /v1/watch?key=k&from=1000000&require_leader=true";
+    let watch = Stream::open(cluster.socket(follower), target, &[], b"");
+
+    cluster.network.as_ref().unwrap().isolate(follower);
+
+    let message = watch.next();
+    assert_eq!((&message["type"], &message["code"]), (&"error".into(), &"no_leader".into()));
+    assert!(watch.line().is_none(), "the error is the last message");
+}
+
 /// A follower receives nothing from the leader, but the leader still receives its messages. The
 /// follower must not become leader or disturb the others. After the cut is healed, it serves again.
 #[test]
