@@ -140,7 +140,8 @@ pub enum RequestError {
     #[error(
         "this node is not allowed to do this, and nothing was applied: the names are reserved for \
          other nodes (_access/), or this node is a learner and only voters administer the \
-         cluster; run the command on a voter (`quorumctl members list`)"
+         cluster; for a reserved name, use a node that its reservation lists, and otherwise \
+         run the command on a voter (`quorumctl members list`)"
     )]
     Forbidden,
     /// Not applied: no leader was found in time.
