@@ -267,7 +267,8 @@ impl Acquiring {
         }
     }
 
-    /// Requests the queue entry. With the same lease, the caller gets the same entry as before.
+    /// Requests the queue entry. With the same lease, the caller gets the same entry as before,
+    /// unless the daemon has withdrawn a waiter's entry after a disconnect or before a stop.
     async fn send(&mut self) -> Result<(), Error> {
         let wait = self.wait_left().map(DurationText);
         let lease = Some(self.lease().await?);

@@ -72,8 +72,8 @@ pub struct Published {
     pub queues: Vec<QueueName>,
     /// True if the status (role, leader, members) changed, or a bound lease was lost.
     pub status: bool,
-    /// The revision of a snapshot that replaced the state, if one was installed. Every watcher of
-    /// the view must then read it again.
+    /// The new revision, if a snapshot has replaced the state or an epoch has begun. Every watcher
+    /// of the view must then read it again.
     pub installed: Option<Revision>,
 }
 

@@ -1,9 +1,9 @@
 //! The replica: records events, and turns them into actions once per batch.
 //!
-//! `handle` only records what happened; `poll` acts on all of it at once. Under load, many requests
-//! therefore share one append, one disk write and one round of heartbeats. Requests are routed in
-//! `routing.rs`, the output of the core is carried out in `output.rs`, and entries are applied in
-//! `apply.rs`.
+//! `handle` updates the replica, but returns no actions; `poll` returns those of all events at
+//! once. Under load, many requests therefore share one append, one disk write and one round of
+//! heartbeats. Requests are routed in `requests/routing.rs`, the output of the core is carried out
+//! in `output.rs`, and entries are applied in `apply.rs`.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -307,7 +307,7 @@ impl Replica {
         next
     }
 
-    /// Returns the state that others may read. It changes only within [`poll`](Self::poll).
+    /// Returns the state that others may read. Only the thread of the replica changes it.
     pub fn shared_view(&self) -> Arc<RwLock<View>> {
         Arc::clone(&self.view)
     }

@@ -139,6 +139,8 @@ impl Replica {
         let (last_term, last_index) = writes.written_last;
         let durable = (writes.written_term, last_term, last_index);
 
+        // After an installed snapshot, the log begins anew. `cut` is different: it trims the log
+        // after the state was saved (`write_cut`).
         let begin = start.map(|LogStart { index, term, membership }| {
             Box::new(Cut { index, term, membership: Some(membership) })
         });

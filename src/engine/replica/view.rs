@@ -6,8 +6,7 @@ use crate::base::LeaseId;
 use crate::engine::state::StateMachine;
 use crate::engine::watch::History;
 
-/// The view of a replica: readers see it under a lock. Its content changes only within
-/// [`Replica::poll`](crate::engine::replica::Replica::poll).
+/// The view of a replica: readers see it under a lock. Only the replica's thread changes it.
 #[derive(Debug)]
 pub struct View {
     /// The applied state: keys, leases and queues.

@@ -9,7 +9,7 @@
 //! of a process that has died in between.
 //!
 //! The leader decides in `replica/` which leases are overdue. This file only ends them, or finds
-//! that the decision is void. `keys.rs` keeps the key sets of the leases up to date.
+//! that the decision is void. `keys/` keeps the key sets of the leases up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -418,6 +418,8 @@ impl StateMachine {
     /// Applies `Operation::NodeBooted`. The earlier boots of this daemon can no longer keep leases
     /// alive, so the children of their host leases end. Only those stay that are bound to a process
     /// that can be identified again: the new boot adopts them.
+    ///
+    /// Only released versions submit this operation. Today those leases expire instead.
     pub(super) fn node_booted(&mut self, request: RequestId, effects: &mut Effects) -> Outcome {
         let mut ends = BTreeSet::new();
         for host in self.leases.hosts_of_earlier_boots(request) {

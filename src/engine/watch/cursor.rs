@@ -247,6 +247,7 @@ impl Cursor {
                 self.next_part(history, machine, budget_bytes)
             }
             Phase::Snapshot { .. } => self.next_part(history, machine, budget_bytes),
+            // The remaining phases continue from `position`, so the history must reach back to it.
             _ if self.has_missed(&unread, history) => {
                 mutant!(WatchLosesAtCompaction, {
                     self.position = history.floor();
@@ -259,6 +260,7 @@ impl Cursor {
                 self.synced = true;
                 Delivery::Synced { revision: self.position }
             }
+            // Only `Live` is left.
             _ => self.next_changes(unread, history),
         }
     }
@@ -316,7 +318,8 @@ impl Cursor {
         // No revision up to `quiet_up_to` matches the filter, so none of them is read.
         self.position = self.position.max(quiet_up_to);
         if self.position < history.floor() {
-            // The registry is about to see these revisions.
+            // The registry learns of revisions only after they are applied, and the history has
+            // already dropped some that it has not seen. It wakes this watcher if one matches.
             return Delivery::Idle;
         }
 

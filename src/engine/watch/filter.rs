@@ -1,7 +1,7 @@
 //! Selects the keys that a watcher requested, and their events in a revision.
 //!
-//! `host/` decides if the caller may read the keys, when the watch is opened and again for each
-//! event.
+//! `host/` decides if the caller may read the keys, when the watch is opened and again whenever
+//! the access rules change.
 
 use std::ops::Range;
 

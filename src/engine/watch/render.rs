@@ -60,12 +60,6 @@ impl MessageCache {
         }
     }
 
-    /// Drops all messages: in another epoch the same revisions have other changes.
-    pub fn clear(&mut self) {
-        self.messages.clear();
-        self.bytes = 0;
-    }
-
     /// Returns the bytes of all stored messages.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -40,8 +40,9 @@ impl Backlog {
         Self { position, kept: VecDeque::new(), bytes: 0, rest: None }
     }
 
-    /// Adds a revision that concerns the watcher, and takes `weight` bytes. It is set aside if less
-    /// than `room` bytes are.
+    /// Adds a revision that concerns the watcher, and takes `weight` bytes. Its events are kept
+    /// here while fewer than `room` bytes are kept. Otherwise only its number is noted, and the
+    /// watcher reads it from the history.
     pub(super) fn add(&mut self, events: &Arc<RevisionEvents>, weight: u64, room: u64) {
         let has_room = self.bytes < room && weight <= limits::WATCH_UNREAD_REVISION_BYTES_MAX;
         if has_room && self.rest.is_none() && events.revision > self.position {

@@ -176,7 +176,7 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
 pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.conditional_params(&["lease"])?;
-    reservation::check_key(context, &key)?;
+    reservation::check_writable_key(context, &key)?;
     let lease = params.lease("lease")?;
     let timeout = params.timeout()?;
     let is_reservation = reservation::name(&key).is_some();
@@ -194,7 +194,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
 
-    // The claims count against the user's quota until the store itself counts the value.
+    // The claims count against the user's quota while this request waits for its outcome.
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
     let _claims = context.claim_quotas(&requester, &operation).await?;
     let outcome =
@@ -223,7 +223,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
 pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let timeout = request.conditional_params(&[])?.timeout()?;
-    reservation::check_key(context, &key)?;
+    reservation::check_writable_key(context, &key)?;
     if request.parts.headers.contains_key(http::header::IF_NONE_MATCH) {
         return Err(ApiError::invalid("a deletion does not accept \"If-None-Match\""));
     }

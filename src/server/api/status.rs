@@ -263,7 +263,7 @@ fn health(status: &NodeStatus) -> Vec<HealthNote> {
 
     let storage = &status.storage;
     if status.draining {
-        note("draining", "this daemon is stopping and accepts no new requests".to_owned());
+        note("draining", "this daemon is stopping and accepts no new connections".to_owned());
     }
     if let Some(removal) = status.replica.removed {
         note("removed", removal.to_string());

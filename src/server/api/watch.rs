@@ -53,6 +53,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let permit = context.permit(&request.subject, vec![wanted])?;
     let framing = Framing::of(&request.parts.headers);
 
+    // This does not wait. It refuses the watch if this node was removed or has no state yet.
     context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
     if watch_request.epoch > Some(context.node.view().machine.epoch()) {
         // This node may lag behind the entry that began this epoch.
@@ -85,6 +86,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         opened: Clock.instant(),
     };
 
+    // No task is spawned: the connection polls this future, and drops it when the reader leaves.
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         if begins_with_snapshot {
@@ -155,7 +157,7 @@ struct Stream {
     require_leader: bool,
     /// What the reader was last told about the leader. At first, it assumes that there is one.
     reported_leader: bool,
-    /// True after the first message about keys. Only an error may come before it.
+    /// True after the first delivery, which may be `Synced`. Only an error may come before it.
     live: bool,
     opened: crate::base::Instant,
 }

@@ -280,20 +280,23 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     let stop_reason = node.announce_restart(election).await;
     let deadline = Instant::now() + config.shutdown_grace.as_duration();
 
+    // This does nothing until it is polled, so callers are served as usual during the transfer.
     let mut stop_server = pin!(timeout_at(deadline, stop_server));
     let with_majority = async {
         // The cluster should have another leader before any part of this node stops.
         node.transfer_leadership(election.times(2)).await;
 
-        // The node must go on accepting requests. Those of connections that the server has already
-        // accepted cannot wait for the next daemon.
-        node.begin_draining();
+        // The server now stops accepting connections, and ends all waits and streams. The node is
+        // not drained, because requests on accepted connections cannot wait for the next daemon.
+        node.mark_as_stopping();
         stop_server.as_mut().await
     };
     let served = tokio::select! {
         served = with_majority => served,
         () = node.until_stop_is_urgent(stop_reason) => {
             tracing::info!("no majority is reachable: ending open requests, to restart in time");
+            // Stopping the node ends the requests that the server waits for. The outcome of a
+            // pending write is then reported as unknown.
             node.drain();
             tokio::join!(stop_server, timeout_at(deadline, node.stop())).0
         }

@@ -317,17 +317,17 @@ impl Node {
     }
 
     /// Reports from now on that this node is stopping. It still accepts requests.
-    pub fn begin_draining(&self) {
+    pub fn mark_as_stopping(&self) {
         self.shared.draining.store(true, Ordering::Relaxed);
     }
 
     /// Rejects new requests from now on. Requests under way still get their responses.
     pub fn drain(&self) {
-        self.begin_draining();
+        self.mark_as_stopping();
         self.send_reliably(Event::Drain);
     }
 
-    /// Returns true from [`begin_draining`](Self::begin_draining) on.
+    /// Returns true from [`mark_as_stopping`](Self::mark_as_stopping) on.
     pub fn is_draining(&self) -> bool {
         self.shared.draining.load(Ordering::Relaxed)
     }

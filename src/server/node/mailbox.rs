@@ -41,7 +41,7 @@ pub(super) enum Mail {
     Shrink { log_bytes_min: u64 },
     /// Begin the planned pass of `defragment.rs`.
     Defragment,
-    /// Stop after everything before this item was handled.
+    /// Stop when no request can complete any more, at the latest after `LAST_REQUESTS_WAIT`.
     Stop,
     /// An event without a response.
     OneWay(Event),

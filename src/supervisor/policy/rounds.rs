@@ -240,6 +240,7 @@ impl Rounds {
             }
             Input::Waiting => vec![list(CandidateState::Standby), Step::AwaitTurn],
             Input::Acquired if self.settings.preference.is_none() => vec![Step::Start],
+            // The sleep is zero in a failover. It applies only after a suspension (`GATHER_FOR`).
             Input::Acquired => vec![Step::Sleep(self.wait.gather_until.since(now)), Step::Survey],
             Input::Declined => vec![leave()],
             Input::Surveyed(survey) if survey.has_obstacle || survey.is_outranked => vec![leave()],

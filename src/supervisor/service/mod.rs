@@ -58,6 +58,7 @@ pub(crate) async fn run_service(
         return Err(invalid(NO_SYSTEMD.to_owned()));
     }
     if id.kind == ServiceKind::Service {
+        // This refuses units that another service of this host already runs.
         claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
     }
     let reporter = &Reporter::start();

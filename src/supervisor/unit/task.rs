@@ -384,6 +384,7 @@ impl Task for UnitTask<'_> {
         let check = self.check.clone();
         report(reporter, &format!("{held}; starting {}", units.name()));
 
+        // This only builds the future. The units start when the runner polls it through `ended`.
         self.phase = Phase::Running(Box::pin(async move {
             sleep(delay).await;
 

@@ -28,12 +28,17 @@ impl Replica {
         // This node has applied every grant, so the leases that it has only heard of have ended.
         self.leases.times.follow_unapplied(&[], now);
         let own = ReportedTimes::of(&self.leases.times.ages(now), now);
+
+        // The latest time among the granted votes is always safe. The last step lowers it if
+        // another quorum knows more accurate times.
         let votes = self.leases.votes.iter().filter(|((of, _), it)| *of == term && it.is_granted);
         self.leases.times.merge_votes(votes.map(|(_, vote)| &vote.times), last_led);
+
         // After a restart of this node, only its voters know that there was a leader.
         let leaderless = now.since(self.leases.leader_seen.max(last_led));
         mutant!(RestartAssumesOutage, let leaderless = now.since(self.leases.leader_seen));
         self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
+
         let own = Vote { is_granted: true, members: self.settled_members(), times: own };
         self.leases.votes.insert((term, self.node), own);
         // This leader has renewed nothing yet.

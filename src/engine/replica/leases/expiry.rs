@@ -13,8 +13,9 @@ use crate::base::{Instant, LeaseId, Span};
 use crate::engine::state::{Bind, StateMachine};
 use crate::engine::wire::KeepaliveRequest;
 
-/// A new leader gives each lease as much time as the cluster was without a leader, at most its TTL
-/// divided by this number. Otherwise the leases of living holders would all end after an outage.
+/// After an election, holders need time to renew their leases. No lease expires before the election
+/// plus a grace period: the time without a leader, but at most the lease's TTL divided by this
+/// number. A lease that ends later anyway is not extended.
 const PART_LEFT_BY_NEW_LEADER: u64 = 3;
 
 /// When to look at each lease, by the clock of one leader during one term.

@@ -4,11 +4,15 @@
 //! |---|---|---|
 //! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
 //! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
+//! | the holder's node | `waiter.rs` | what a waiter or lock holder is told |
+//! | the holder's node | `guards.rs` | what is released when a request ends |
 //! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
 //! | the voters | `elections.rs` | how these times reach the next leader |
 //! | the leader | `expiry.rs` | which leases are overdue |
+//!
+//! `propose_leader_commands` in `requests/routing.rs` proposes the entry that ends overdue leases.
 
 pub(super) mod elections;
 pub(super) mod entries;

@@ -179,6 +179,9 @@ impl Replica {
                     command.priority = Priority::Application;
                 }
             }
+
+            // The leader responds only to refuse. This node learns the outcome when it applies the
+            // entry (`complete_own_request` in `apply.rs`).
             self.send(leader, PeerMessage::Forward { commands, applied: self.forwarded_index() });
         }
     }
@@ -191,6 +194,8 @@ impl Replica {
         commands: &[ForwardedCommand],
         applied: Index,
     ) {
+        // A membership change can make the state forget which requests of a node were applied. This
+        // call and `detects_duplicates` keep those from being applied twice (`removed.rs`).
         self.return_outdated_requests();
 
         // A leader uses `NotLeader` too, for "not yet": this refusal makes the sender retry.

@@ -510,7 +510,7 @@ impl From<WatchError> for ApiError {
 }
 
 /// Returns the error for an outcome that does not fit the operation: the `Idempotency-Key` was used
-/// for another request before.
+/// for another request before, or an earlier entry has applied the request.
 pub fn idempotency_conflict(outcome: &Outcome) -> ApiError {
     match outcome {
         Outcome::Duplicate => RequestError::OutcomeUnknown.into(),

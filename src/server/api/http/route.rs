@@ -214,6 +214,7 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
 
 /// Makes the checks that all routes share, and then calls the handler.
 async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &Route) -> ApiResult {
+    // After a restart, this adopts the leases of a process that the daemon could not find itself.
     if let Some(process) = &request.caller.process {
         context.services.host.bindings().recognize(process);
     }

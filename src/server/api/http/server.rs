@@ -174,7 +174,8 @@ pub async fn serve(
         }
     }
 
-    // Nothing accepts connections any more, so their number can only fall.
+    // Nothing accepts connections any more, so their number can only fall. New ones wait in the
+    // backlog, where the next daemon finds them if the socket belongs to systemd.
     let grace = options.borrow().grace.as_duration();
     stopping.send_replace(true);
     connections.command(CloseCommand::Close);

@@ -125,6 +125,7 @@ impl MessageSender {
     /// Sends a message, and waits until the connection has taken it.
     pub async fn send(&self, message: Bytes) {
         let mut message = Some(message);
+        // No waker is needed: the connection takes the message, and polls again when it has room.
         std::future::poll_fn(|_| {
             let mut slot = self.slot.lock().expect("no code panics while it holds this lock");
             if slot.is_some() {

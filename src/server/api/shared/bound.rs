@@ -98,7 +98,7 @@ impl Future for Submission {
 
 impl Drop for Submission {
     fn drop(&mut self) {
-        // Without a runtime, the process ends, and with it all that its connections held.
+        // Without a runtime, the process is ending. Nothing renews the lease, so it expires.
         if let (Some(request), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(request);
         }
@@ -145,6 +145,8 @@ impl Drop for ReleaseGuard {
         // connection itself.
         let end = match &self.connection {
             Some(connection) if !connection.is_dropped_by_daemon() => RequestEnd::CallerLeft,
+            // This includes a waiter that has disconnected. It was told no lease deadline, so
+            // `Guards::end` still removes its queue entry at once.
             _ => RequestEnd::ByDaemon,
         };
         self.end(end);

@@ -25,7 +25,7 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Refuses keys that callers must not write. Reservations, pauses, moves and drains are allowed.
-pub fn check_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
+pub fn check_writable_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     let is_below = |prefix: &str| key.len() > prefix.len() && key.starts_with(prefix.as_bytes());
     let places_services = is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes();
     if places_services && !Feature::Services.is_in(context.node.status().replica.format) {
@@ -58,7 +58,7 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
         RequiredRight::Admin => Operation::AbortRestore { id: 0 },
         RequiredRight::Campaign(name) => release(QueueKind::Election, name),
         RequiredRight::Lock(name) => release(QueueKind::Lock, name),
-        RequiredRight::Write(KeyRange::Key(key)) if check_key(context, key).is_ok() => {
+        RequiredRight::Write(KeyRange::Key(key)) if check_writable_key(context, key).is_ok() => {
             delete(Selection::Key(key.clone()))
         }
         RequiredRight::Write(KeyRange::Prefix(prefix)) if !is_reserved_prefix(prefix) => {

@@ -1,9 +1,12 @@
 //! Joins the queue of a lock, an election or a barrier, waits there, and serves the holder.
 //!
-//! `state/` decides who the holders are, and `replica/leases/waiter.rs` what a caller is told. A
-//! caller that binds its queue entry to a process, or names an existing lease, receives one
-//! response when its request is granted. Every other caller receives a stream, and its queue entry
-//! ends with the connection.
+//! `state/` decides who the holders are, and `replica/leases/waiter.rs` what a caller is told.
+//!
+//! | the caller | receives | a granted queue entry |
+//! |---|---|---|
+//! | by default | a stream | ends with the connection |
+//! | binds to its process | one response | outlives the request |
+//! | names a lease, as the supervisor does | one response, or a stream by `Accept` | outlives it |
 
 mod stream;
 
@@ -43,7 +46,8 @@ use crate::server::node::{Clock, Consistency, Topic};
 
 /// The longest time for which a request sleeps without looking at its queue entry.
 const SLEEP_MAX: Span = Span::from_secs(3_600);
-/// The reason for a queue entry that is gone while its lease lives.
+/// The reason for a queue entry that is gone while its lease lives. Released clients compare this
+/// text (`client/acquire.rs`), so it must not change.
 const RELEASED: &str = "the place was released";
 
 /// The queue entry that a caller requests.
@@ -118,6 +122,7 @@ pub async fn acquire(
         let _slot = slot;
         let mut guard = guard;
         waiting.stream(&sender, framing, &connection, &mut guard).await;
+        // Only the daemon ends a stream here. A disconnect continues in `ReleaseGuard::drop`.
         guard.end(RequestEnd::ByDaemon);
     });
     let mut response = framing.response(StatusCode::OK, body);

@@ -41,6 +41,7 @@ impl Waiting {
         let mut changes = self.subscribe(Topic::Queue(self.waiter.queue.clone()));
         let mut seen = match self.stream_wait(sender, framing, &mut changes).await {
             Ok(seen) => seen,
+            // For example, the daemon stops. The guard then removes the queue entry.
             Err(failure) => return sender.send(error(failure, framing)).await,
         };
 
