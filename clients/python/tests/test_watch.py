@@ -1,7 +1,10 @@
 """Watches deliver every change once and in order, whatever happens to their connection."""
 
+import contextlib
+import logging
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from unittest import mock
 
 import quorumd
@@ -17,6 +20,14 @@ def next_event(watch: quorumd.Watch[quorumd.WatchMessage]) -> quorumd.WatchEvent
     return event
 
 
+def has_logged(
+    watch: quorumd.Watch[quorumd.WatchMessage], records: list[logging.LogRecord], count: int
+) -> bool:
+    with contextlib.suppress(TimeoutError):
+        watch.next(0.05)
+    return len(records) >= count
+
+
 class Watches(Case):
     def test_a_watch_continues_after_restarts(self) -> None:
         with self.client.watch(self.name, prev=True) as watch:
@@ -30,6 +41,17 @@ class Watches(Case):
             self.other.delete(self.name)
             event = next_event(watch)
             self.assertEqual((event.kind, some(event.prev).text), ("delete", "SIGKILL"))
+
+    def test_each_long_interruption_logs_one_warning(self) -> None:
+        with self.client.watch(self.name) as watch, mock.patch("quorumd._watch._WARN_AFTER", 0):
+            for value in "first", "second":
+                with self.assertLogs("quorumd", "INFO") as logs:
+                    with self.node.down():
+                        self.other.put(self.name, value)
+                        until(partial(has_logged, watch, logs.records, 3))
+                    self.assertEqual(next_event(watch).text, value)
+                levels = [record.levelname for record in logs.records]
+                self.assertEqual(levels.count("WARNING"), 1, logs.output)
 
     def test_no_change_is_missed_wherever_the_connection_breaks(self) -> None:
         for length in range(150, 700, 70):

@@ -34,6 +34,8 @@ _log = logging.getLogger("quorumd")
 
 # The daemon sends a message at least every 10 s.
 _SILENCE_MAX = 15.0
+# A restart of the daemon or an election takes less time.
+_WARN_AFTER = 10.0
 _KINDS: dict[str, type[WatchMessage]] = {
     "changes": Changes,
     "leader": Leader,
@@ -51,6 +53,8 @@ class AsyncWatch(AsyncStream[T]):
         self._daemon = daemon
         self._pauses = pauses()
         self._connect_at = 0.0
+        self._interrupted_at = NEVER
+        self._has_warned = False
 
     async def step(self, timeout: Duration | None = None) -> T | Interrupted | None:
         """As `next`, but also returns every interruption."""
@@ -81,8 +85,17 @@ class AsyncWatch(AsyncStream[T]):
 
     async def _next(self, deadline: float) -> T | None:
         while isinstance(step := await self._step(deadline), Interrupted):
-            _log.info("a watch was interrupted and will continue: %s", step.error)
+            self._log_interruption(step.error)
         return step
+
+    def _log_interruption(self, error: Error) -> None:
+        """Warns once about a long interruption, which a loop over the watch would never notice."""
+        _log.info("a watch was interrupted and will continue: %s", error)
+        self._interrupted_at = min(self._interrupted_at, now())
+        lasted = now() - self._interrupted_at
+        if lasted >= _WARN_AFTER and not self._has_warned:
+            self._has_warned = True
+            _log.warning("a watch has been interrupted for %.0f s: %s", lasted, error)
 
     async def _step(self, deadline: float) -> T | Interrupted | None:
         while not self._is_closed:
@@ -103,6 +116,9 @@ class AsyncWatch(AsyncStream[T]):
         while True:
             lines = self._lines or await self._reconnect(deadline)
             await lines.accepted(deadline)
+            self._interrupted_at = NEVER
+            self._has_warned = False
+
             connection = lines.response.connection
             try:
                 document = await lines.expect(min(deadline, connection.used_at + _SILENCE_MAX))
