@@ -43,23 +43,30 @@ extern crate self as quorumd;
 
 #[doc(hidden)]
 #[macro_use]
+#[path = "base/lib.rs"]
 pub mod base;
 
+#[path = "client/lib.rs"]
 pub mod client;
 pub use client::messages;
 
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
+#[path = "ctl/lib.rs"]
 pub mod ctl;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
+#[path = "engine/lib.rs"]
 pub mod engine;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
+#[path = "server/lib.rs"]
 pub mod server;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
+#[path = "supervisor/lib.rs"]
 pub mod supervisor;
+#[path = "support/lib.rs"]
 mod support;
 
 // The paths that released programs import.

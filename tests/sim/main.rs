@@ -19,6 +19,7 @@ mod candidates;
 mod clocks;
 mod cluster;
 mod damage;
+#[path = "../kit/disk.rs"]
 mod disk;
 mod disks;
 mod diverged;

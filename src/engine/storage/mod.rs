@@ -56,7 +56,7 @@ mod corruption_test;
 #[cfg(test)]
 mod crash_test;
 #[cfg(test)]
-#[path = "../../../tests/sim/disk.rs"]
+#[path = "../../../tests/kit/disk.rs"]
 mod disk;
 #[cfg(test)]
 mod head_copy_test;

@@ -7,8 +7,11 @@
 //! Logs and metrics never contain what callers store: no values, tokens or key material. Keys of
 //! the store appear in debug lines only.
 
+#[path = "../../support/logging/journal.rs"]
 mod journal;
+#[path = "../../support/logging/log_writer.rs"]
 mod log_writer;
+#[path = "../../support/logging/mod.rs"]
 mod logging;
 mod metrics;
 

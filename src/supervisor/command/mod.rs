@@ -22,11 +22,14 @@ pub(super) mod channel;
 pub(crate) mod guard;
 pub(crate) mod guarded;
 #[cfg(test)]
+#[path = "../../ctl/commands/lock/lock_scene.rs"]
 mod lock_scene;
 #[cfg(test)]
+#[path = "../../ctl/commands/lock/lock_test.rs"]
 mod lock_test;
 pub(super) mod processes;
 #[cfg(test)]
+#[path = "../../ctl/commands/lock/running_test.rs"]
 mod running_test;
 
 use std::convert::Infallible;

@@ -11,6 +11,7 @@ pub mod mutation;
 mod duration;
 mod feature;
 #[cfg(test)]
+#[path = "../../tests/kit/fuzz.rs"]
 pub(crate) mod fuzz_test;
 mod ids;
 pub mod limits;
@@ -19,6 +20,7 @@ mod names;
 mod priority;
 mod rng;
 #[cfg(test)]
+#[path = "../../tests/kit/scripts.rs"]
 pub(crate) mod scripts_test;
 mod time;
 

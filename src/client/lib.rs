@@ -51,6 +51,7 @@ mod watch;
 #[cfg(test)]
 mod client_test;
 #[cfg(test)]
+#[path = "../../tests/kit/scripted_daemon.rs"]
 mod scripted_daemon;
 
 pub use crate::client::messages::{
