@@ -1,6 +1,8 @@
 """Holds work under gevent and eventlet, and in a thread that outlives the main thread."""
 
 import os
+import subprocess
+import sys
 from unittest import mock
 
 from harness import PATIENCE, Case, needs, until
@@ -34,6 +36,12 @@ class Runtimes(Case):
         self.assertEqual([self.said(process) for _ in range(3)], ["0", "released", "sleeps"])
         until(lambda: not self.leases())
         self.assertIsNone(process.poll())
+
+    def test_other_systems_are_told_to_use_linux(self) -> None:
+        for missing in ["time.CLOCK_BOOTTIME", "os.register_at_fork"]:
+            code = f"import os, time; del {missing}; import quorumd; quorumd.Client().get('a')"
+            ended = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
+            self.assertIn(b"needs Linux", ended.stderr.splitlines()[-1])
 
     @needs("gevent")
     def test_gevent(self) -> None:

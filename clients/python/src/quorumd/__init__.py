@@ -7,7 +7,7 @@
 `AsyncClient` has the same methods for asyncio. `quorumd.messages` has the types of all responses.
 """
 
-from . import messages
+from . import _linux, messages  # noqa: F401 (the first import checks the system)
 from ._acquire import AsyncAcquiring, HoldOptions
 from ._blocking import Acquiring, Candidate, Client, Hold, Registration, Stream, Watch
 from ._call import ReadOptions, WriteOptions

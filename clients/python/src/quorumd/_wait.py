@@ -16,6 +16,8 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Literal, TypeVar, cast
 
+from ._linux import NEEDS_LINUX
+
 from ._threads import is_green, native_select, start_native
 
 T = TypeVar("T")
@@ -37,6 +39,8 @@ class DeadlinePassed(TimeoutError):
 
 def now() -> float:
     """Returns the seconds since the host booted, including suspend: the clock of `valid_until`."""
+    if not hasattr(time, "CLOCK_BOOTTIME"):
+        raise NotImplementedError(NEEDS_LINUX)
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
