@@ -21,57 +21,23 @@
 //! two modules are supported. To build them without the daemon, turn the default features off and
 //! the feature `client` on.
 
-// docs/architecture.md is the map of the other modules.
+// This package only joins those in the folders beside this file. docs/architecture.md is their map.
 
-// Only `server/node/heap.rs` has an exception.
-#![deny(unsafe_code)]
-#![warn(missing_docs)]
-#![warn(
-    clippy::unwrap_used,
-    clippy::dbg_macro,
-    clippy::todo,
-    clippy::unimplemented,
-    clippy::print_stdout
-)]
-#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
-#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
-
-// The simulator's disk (`tests/sim/disk.rs`) imports this library as `quorumd`. The unit tests of
-// `storage/` include the same file, so the name must also resolve inside the library.
-#[cfg(test)]
-extern crate self as quorumd;
+#[doc(inline)]
+pub use quorumd_client::{self as client, messages};
 
 #[doc(hidden)]
-#[macro_use]
-#[path = "base/lib.rs"]
-pub mod base;
-
-#[path = "client/lib.rs"]
-pub mod client;
-pub use client::messages;
-
+pub use quorumd_base as base;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
-#[path = "ctl/lib.rs"]
-pub mod ctl;
-#[cfg(feature = "daemon")]
-#[doc(hidden)]
-#[path = "engine/lib.rs"]
-pub mod engine;
-#[cfg(feature = "daemon")]
-#[doc(hidden)]
-#[path = "server/lib.rs"]
-pub mod server;
-#[cfg(feature = "daemon")]
-#[doc(hidden)]
-#[path = "supervisor/lib.rs"]
-pub mod supervisor;
-#[path = "support/lib.rs"]
-mod support;
+pub use {
+    quorumd_ctl as ctl, quorumd_engine as engine, quorumd_server as server,
+    quorumd_supervisor as supervisor,
+};
 
 // The paths that released programs import.
 #[doc(hidden)]
-pub use support::os;
+pub use quorumd_support::os;
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub use {

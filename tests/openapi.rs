@@ -6,7 +6,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use quorumd::messages;
+use quorumd_client::messages;
 use schemars::generate::{Contract, SchemaSettings};
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
@@ -54,7 +54,7 @@ const ANSWERS: &[Root] = roots! {
 
 #[test]
 fn the_schemas_are_those_of_the_types() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/openapi.yaml");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.yaml");
     let present = std::fs::read_to_string(&path).unwrap();
     let description: Value = serde_yaml::from_str(&present).unwrap();
 

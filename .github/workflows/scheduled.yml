@@ -49,7 +49,7 @@ jobs:
           persist-credentials: false
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3
       - run: >-
-          cargo test --locked --all-features --test faults services_stay_up --
+          cargo test --locked --profile sim --features faults --test faults services_stay_up --
           --ignored --nocapture
       # A run that passes with an inconclusive round leaves its files too.
       - if: always()
@@ -59,6 +59,20 @@ jobs:
           path: target/tmp/availability-*
           if-no-files-found: ignore
           retention-days: 7
+
+  # The instructions and allocations of each request, in the packaged build.
+  work:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3 valgrind
+      - run: python3 -B benches/work --check
 
   # Builds once what all groups install.
   programs:
@@ -83,7 +97,7 @@ jobs:
           mkdir -p target/programs
           cp "$(tests/systemd/released-package)" target/programs/released.deb
           export QUORUMD_VERSION
-          cargo build --locked --release --bins
+          cargo build --locked --release --package quorumd --bins
           cp target/release/{quorumd,quorumctl} target/programs
           packaging/build-static target/programs/static release
           tar --create --file programs.tar target/programs

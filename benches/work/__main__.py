@@ -29,18 +29,14 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--only", action="append", metavar="TEXT", help="select rows by name")
     parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep callgrind's profiles")
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--build", action="store_true", help="only build the daemon")
     mode.add_argument("--check", action="store_true", help="fail if a count has changed by 5 %%")
     mode.add_argument("--record", action="store_true", help="update recorded.json")
-    arguments = parser.parse_args()
-    if arguments.build and arguments.quorumd:
-        parser.error("--build and --quorumd exclude each other")
-    return arguments
+    return parser.parse_args()
 
 
 def build() -> Path:
     """Builds the daemon as for the package, but with the symbols that callgrind needs."""
-    command = ["cargo", "build", "--locked", "--profile", "dist", "--bin", "quorumd"]
+    command = ["packaging/build-program", "quorumd", "dist"]
     environment = {**os.environ, "CARGO_PROFILE_DIST_STRIP": "none"}
     subprocess.run(command, cwd=ROOT, env=environment, check=True)
     return TARGET / "dist" / "quorumd"
@@ -93,9 +89,6 @@ def main() -> None:
     if (arguments.check or arguments.record) and not repeatable_rows:
         raise Failure("the wake-ups of an idle daemon are neither checked nor recorded")
 
-    if arguments.build:
-        print(build())
-        return
     if arguments.check and (obstacle := obstacle_to_check()):
         print(f"NOT TESTED: the work per request: {obstacle}")
         return

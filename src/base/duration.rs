@@ -29,7 +29,7 @@ impl Span {
     }
 
     /// Returns true if [`parse`](Self::parse) refuses `text` only because the duration is too long.
-    pub(crate) fn overflows(text: &str) -> bool {
+    pub fn overflows(text: &str) -> bool {
         micros(text).is_some_and(|micros| micros > u128::from(u64::MAX))
     }
 }
@@ -86,7 +86,7 @@ fn digits(text: &str) -> impl Iterator<Item = u128> {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::Span;
+    use crate::Span;
 
     #[test]
     fn parse_accepts_the_time_spans_of_systemd() {

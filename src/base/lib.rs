@@ -1,27 +1,32 @@
 //! Types that all layers share: identifiers, positions in the log, time, seeded randomness, limits.
 //!
-//! A type belongs here when two folders need it that may not import each other. Nothing here
+//! A type belongs here when two packages need it that may not import each other. Nothing here
 //! decides anything: there is no protocol rule, no encoding, no input or output.
+//!
+//! Start at `ids.rs` and `time.rs`. [`limits`] has every bound, and [`Feature`] says what each
+//! format adds.
 
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
-#[macro_use]
-pub mod mutation;
+// All other packages wait for this one, so the build prints no other error.
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "quorumd and its client need Linux: on this system, run them in containers, as in \
+     examples/compose/README.md"
+);
 
 mod duration;
 mod feature;
-#[cfg(test)]
-#[path = "../../tests/kit/fuzz.rs"]
-pub(crate) mod fuzz_test;
 mod ids;
 pub mod limits;
+#[cfg(feature = "log")]
+pub mod log;
 mod maintenance;
+pub mod mutation;
 mod names;
 mod priority;
 mod rng;
-#[cfg(test)]
-#[path = "../../tests/kit/scripts.rs"]
-pub(crate) mod scripts_test;
 mod time;
 
 pub use feature::Feature;
@@ -37,9 +42,8 @@ pub use names::{
 };
 pub use priority::{Priority, RESERVE_HEADER};
 pub use rng::Rng;
-#[cfg(feature = "daemon")]
-pub(crate) use rng::{mix, unmix};
-pub(crate) use time::age_ms;
+pub use rng::{mix, unmix};
+pub use time::age_ms;
 pub use time::{Instant, KernelClocks, Span, WallMillis};
 
 /// The version that the programs print. That of a package names its commit (`packaging/version`).

@@ -190,9 +190,9 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 /// Minimum time to live of a lease.
 pub const TTL_MIN: Span = Span::from_secs(1);
 /// The Rust client renews a lease below this time to live more often, to outlast an election.
-pub(crate) const SHORT_TTL: Span = Span::from_secs(3);
+pub const SHORT_TTL: Span = Span::from_secs(3);
 /// The time between two renewals of such a lease.
-pub(crate) const SHORT_TTL_RENEWAL_INTERVAL: Span = Span::from_millis(100);
+pub const SHORT_TTL_RENEWAL_INTERVAL: Span = Span::from_millis(100);
 /// Maximum time to live of a lease.
 pub const TTL_MAX: Span = Span::from_secs(24 * 60 * 60);
 /// Maximum time to live of a lease from the port for etcd, and so of any stored one in format 2.

@@ -1,7 +1,8 @@
 //! Deliberate errors, which show that the tests would find such errors.
 //!
 //! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
-//! is compiled only with the feature `mutants`. A test switches on one error at a time, for its own
+//! is compiled only with debug assertions or the feature `mutants`, so the tests share the debug
+//! build, and a release has no trace of it. A test switches on one error at a time, for its own
 //! thread or for a whole process. `docs/testing.md` says how to list the check that finds each.
 //!
 //! Some test must catch each error. The simulator searches for all of them except `RARE_ERRORS` in
@@ -12,45 +13,27 @@ use std::sync::OnceLock;
 
 /// Breaks a rule while a deliberate error is switched on: `mutant!(Name, let x = wrong)` replaces
 /// the value of `x`, and `mutant!(Name, statement)` adds a statement.
+#[cfg(any(debug_assertions, feature = "mutants"))]
+#[macro_export]
 macro_rules! mutant {
     ($name:ident, let $variable:ident = $wrong:expr) => {
-        #[cfg(feature = "mutants")]
         let $variable = if mutant!($name) { $wrong } else { $variable };
     };
     ($name:ident, $wrong:expr) => {
-        #[cfg(feature = "mutants")]
         if mutant!($name) {
             $wrong;
         }
     };
     ($name:ident) => {
-        $crate::base::mutation::active($crate::base::mutation::Mutation::$name)
+        $crate::mutation::active($crate::mutation::Mutation::$name)
     };
 }
 
-/// `caught_by!(Name, check())` declares the test `Name::is_caught`, in which `check()` must pass
-/// without the deliberate error, and panic with it.
-#[cfg(test)]
-macro_rules! caught_by {
-    ($name:ident, $check:expr) => {
-        #[allow(non_snake_case, reason = "the test is named after the error")]
-        mod $name {
-            use super::*;
-
-            #[test]
-            #[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
-            fn is_caught() {
-                fn check() {
-                    $check;
-                }
-                check();
-
-                let mutation = $crate::base::mutation::Mutation::$name;
-                let result = std::panic::catch_unwind(|| mutation.with(check));
-                assert!(result.is_err(), "the check also passes with {mutation:?}");
-            }
-        }
-    };
+/// Expands to nothing, because this build has no deliberate errors.
+#[cfg(not(any(debug_assertions, feature = "mutants")))]
+#[macro_export]
+macro_rules! mutant {
+    ($($unused:tt)*) => {};
 }
 
 macro_rules! mutations {
@@ -343,7 +326,7 @@ mutations! {
 }
 
 /// True if this build can switch errors on.
-pub const AVAILABLE: bool = cfg!(feature = "mutants");
+pub const AVAILABLE: bool = cfg!(any(debug_assertions, feature = "mutants"));
 
 thread_local! {
     static SWITCHED: Cell<Option<Mutation>> = const { Cell::new(None) };

@@ -141,7 +141,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::{KeyRange, NamePattern};
-    use crate::base::Rng;
+    use crate::Rng;
 
     fn key(text: &'static str) -> KeyRange {
         KeyRange::Key(Bytes::from_static(text.as_bytes()))

@@ -53,15 +53,14 @@ impl Rng {
 }
 
 /// The output function of SplitMix64: a bijection of 64-bit numbers that maps neighbours far apart.
-pub(crate) const fn mix(value: u64) -> u64 {
+pub const fn mix(value: u64) -> u64 {
     let z = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
 /// Returns the value of which `mixed` is the [`mix`].
-#[cfg(feature = "daemon")]
-pub(crate) const fn unmix(mixed: u64) -> u64 {
+pub const fn unmix(mixed: u64) -> u64 {
     let z = (mixed ^ (mixed >> 31) ^ (mixed >> 62)).wrapping_mul(0x3196_42b2_d24d_8ec3);
     let z = (z ^ (z >> 27) ^ (z >> 54)).wrapping_mul(0x96de_1b17_3f11_9089);
     z ^ (z >> 30) ^ (z >> 60)

@@ -7,6 +7,8 @@ use core::time::Duration;
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 
+use crate::mutant;
+
 /// A point in time on one node's monotonic clock, in microseconds since an arbitrary start. See
 /// [`KernelClocks`] for the clock. Instants of different nodes cannot be compared.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -194,7 +196,7 @@ impl WallMillis {
 
 /// Returns how long ago something was recorded. A time far in the future was recorded under a wrong
 /// clock, and counts as long ago: it would otherwise stay recent for weeks.
-pub(crate) fn age_ms(recorded_ms: u64, now_ms: u64) -> u64 {
+pub fn age_ms(recorded_ms: u64, now_ms: u64) -> u64 {
     const CLOCK_DIFFERENCE_MAX_MS: u64 = 5 * 60_000;
 
     if recorded_ms.saturating_sub(now_ms) > CLOCK_DIFFERENCE_MAX_MS {

@@ -1,19 +1,30 @@
 //! The `quorumd` program: parses the command line. The code of its commands is in
-//! `quorumd::server::daemon`.
+//! `quorumd_server::daemon`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-
-use quorumd::server::daemon;
+use quorumd_server::daemon;
 
 #[global_allocator]
 static ALLOCATOR: daemon::Allocator = daemon::Allocator;
 
+/// The loader calls this before mimalloc's constructor, which already touches the heap.
+// SAFETY: the function makes one system call, and needs neither the heap nor Rust's runtime.
+#[used]
+#[unsafe(link_section = ".init_array.00100")]
+static BEFORE_ALLOCATOR: extern "C" fn() = disable_huge_pages;
+
+/// Where transparent huge pages are always on, as in Debian, they double an idle daemon's memory.
+extern "C" fn disable_huge_pages() {
+    // A refusal costs only memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// Cluster coordination as a sidecar: one daemon per host.
 #[derive(Parser)]
-#[command(name = "quorumd", version = quorumd::ctl::VERSION)]
+#[command(name = "quorumd", version = quorumd_base::VERSION)]
 enum Command {
     /// Run one node in the foreground
     Run {
@@ -55,6 +66,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    #[cfg(any(feature = "faults", feature = "mutants"))]
+    quorumd_base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
+
     match Command::parse() {
         Command::Run { config, exit_with_parent } => daemon::run(&config, exit_with_parent),
         Command::Check { config, user } => daemon::check(&config, user.as_deref()),

@@ -151,11 +151,13 @@ impl Client {
 }
 
 impl Acquiring {
-    pub(crate) fn for_lock(client: &Client, name: &[u8], options: &AcquireOptions) -> Self {
+    #[doc(hidden)]
+    pub fn for_lock(client: &Client, name: &[u8], options: &AcquireOptions) -> Self {
         Self::new(client, name, Wanted::Lock(options.clone()))
     }
 
-    pub(crate) fn for_election(client: &Client, name: &[u8], options: &CampaignOptions) -> Self {
+    #[doc(hidden)]
+    pub fn for_election(client: &Client, name: &[u8], options: &CampaignOptions) -> Self {
         Self::new(client, name, Wanted::Election(options.clone()))
     }
 
@@ -223,7 +225,8 @@ impl Acquiring {
     }
 
     /// `cause` is for the history, in case this waiter has just become the holder.
-    pub(crate) async fn leave_for(self, cause: Option<&StopCause>) {
+    #[doc(hidden)]
+    pub async fn leave_for(self, cause: Option<&StopCause>) {
         if let Some(lease) = self.lease {
             // After a failure, the revocation continues in the background.
             let _ = timeout(LEAVE_WITHIN, lease.revoke(cause)).await;
@@ -238,7 +241,8 @@ impl Acquiring {
     }
 
     /// Returns the lease for the queue entry, after granting one if there is none.
-    pub(crate) async fn lease(&mut self) -> Result<HexId, Error> {
+    #[doc(hidden)]
+    pub async fn lease(&mut self) -> Result<HexId, Error> {
         if let Some(own) = &self.lease {
             return Ok(own.lease().id);
         }
@@ -249,14 +253,15 @@ impl Acquiring {
     }
 
     /// Renews the lease that [`lease`](Self::lease) has returned. Returns its TTL and its deadline.
-    #[cfg(feature = "daemon")]
-    pub(crate) async fn renew(&self) -> Result<(Duration, BootInstant), Error> {
+    #[doc(hidden)]
+    pub async fn renew(&self) -> Result<(Duration, BootInstant), Error> {
         let lease = self.lease.as_ref().expect("a lease was granted").lease();
         Ok((lease.ttl, lease.confirm().await?))
     }
 
     /// Begins to wait. Once there is a lease, a daemon that goes away does not end the wait.
-    pub(crate) async fn enter(&mut self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn enter(&mut self) -> Result<(), Error> {
         self.lease().await?;
         self.since = Instant::now();
         match self.send().await {

@@ -51,7 +51,7 @@ pub struct BarrierWait {
 
 impl Client {
     /// Waits until `count` participants have arrived, and returns the token of this opening. Fails
-    /// with [`Code::BarrierIncomplete`](crate::client::Code::BarrierIncomplete) when the wait times
+    /// with [`Code::BarrierIncomplete`](crate::Code::BarrierIncomplete) when the wait times
     /// out.
     pub async fn wait_at_barrier(
         &self,

@@ -10,6 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Method, Request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use quorumd_base::{Priority, RESERVE_HEADER};
+use quorumd_support::os::random_bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -19,8 +21,6 @@ use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
 use super::messages::{Applied, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
-use crate::base::{Priority, RESERVE_HEADER};
-use crate::support::os::random_bytes;
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
 const ESCAPED: &AsciiSet =
@@ -287,8 +287,8 @@ impl Client {
     }
 
     /// Returns a client whose requests claim this much of the reserve above the daemon's limits.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn with_priority(self, priority: Priority) -> Self {
+    #[doc(hidden)]
+    pub fn with_priority(self, priority: Priority) -> Self {
         Self { priority, ..self }
     }
 
@@ -406,8 +406,9 @@ pub(super) fn message<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
+
     use super::*;
-    use crate::client::{Reply, ScriptedDaemon};
 
     #[tokio::test]
     async fn retries_end_before_the_cluster_forgets_their_key() {

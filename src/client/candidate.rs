@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorumd_support::os::random_bytes;
 
 use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::messages::{Code, DurationText, LeadAnswer, LeaveAnswer};
-use crate::support::os::random_bytes;
 
 /// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);

@@ -4,11 +4,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorumd_testkit::scripted_daemon::{
+    Reply, ScriptedDaemon, Seen, StreamHandle, lease_granted, lease_revoked,
+};
+
 use super::{
     AcquireOptions, Applied, BootInstant, Client, Code, Condition, Error, GetOptions,
-    IdempotencyKey, ListOptions, Loss, PutCondition, PutOptions, ReadOptions, Reply,
-    ScriptedDaemon, StreamHandle, Target, Turn, WatchMessage, WatchOptions, WatchStep,
-    WriteOptions, lease_granted, lease_revoked,
+    IdempotencyKey, ListOptions, Loss, PutCondition, PutOptions, ReadOptions, Target, Turn,
+    WatchMessage, WatchOptions, WatchStep, WriteOptions,
 };
 
 const PUT_ANSWER: &str =
@@ -16,7 +19,7 @@ const PUT_ANSWER: &str =
 
 /// Returns a script that responds to the requests with these replies in turn, and repeats the last
 /// one.
-fn in_turn(replies: Vec<fn() -> Reply>) -> impl Fn(&super::Seen) -> Reply + Send + Sync {
+fn in_turn(replies: Vec<fn() -> Reply>) -> impl Fn(&Seen) -> Reply + Send + Sync {
     let asked = AtomicUsize::new(0);
     move |_| {
         let at = asked.fetch_add(1, Ordering::Relaxed).min(replies.len() - 1);
@@ -435,7 +438,7 @@ async fn release_returns_after_the_lease_is_revoked() {
     stream.line(HELD);
     let hold = client.lock("l", &AcquireOptions::default()).await.unwrap();
     assert_eq!(hold.release().await.unwrap().revision, 9);
-    let revoked = |seen: &&super::Seen| seen.line() == "DELETE /v1/leases/a1";
+    let revoked = |seen: &&Seen| seen.line() == "DELETE /v1/leases/a1";
     assert_eq!(daemon.seen().iter().filter(revoked).count(), 1, "dropping sends no request");
 }
 
@@ -445,7 +448,7 @@ async fn a_hold_outlives_its_connection_and_ends_when_the_daemon_says_so() {
     stream.line(HELD);
     let hold = client.lock("l", &AcquireOptions::default()).await.unwrap();
     stream.break_off();
-    let asked = |seen: &&super::Seen| seen.line() == "POST /v1/locks/l";
+    let asked = |seen: &&Seen| seen.line() == "POST /v1/locks/l";
     while daemon.seen().iter().filter(asked).count() < 4 {
         assert_eq!(hold.state().condition, Condition::Held);
         tokio::time::sleep(Duration::from_millis(5)).await;

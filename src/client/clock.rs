@@ -7,12 +7,11 @@ use std::io;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use quorumd_support::os::watch_readable;
 use rustix::time::{
     ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
     timerfd_create, timerfd_settime,
 };
-
-use crate::support::os::watch_readable;
 
 /// A point in time, as the time since the host booted, including suspend. Instants of different
 /// hosts or boots cannot be compared.

@@ -92,11 +92,13 @@ pub struct HoldNote {
 }
 
 impl HoldNote {
-    pub(crate) fn ttl(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
     }
 
-    pub(crate) fn valid_until(&self) -> BootInstant {
+    #[doc(hidden)]
+    pub fn valid_until(&self) -> BootInstant {
         BootInstant::from_since_boot(Duration::from_micros(self.valid_until_us))
     }
 }
@@ -183,8 +185,8 @@ impl Hold {
     }
 
     /// Returns a flag. While it is true, dropping this guard does not release the lock.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn keep_flag(&self) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
+    #[doc(hidden)]
+    pub fn keep_flag(&self) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
         self.lease.is_kept.clone()
     }
 

@@ -35,9 +35,9 @@ pub type LeaseEvents = Messages<LeaseMessage>;
 pub type ElectionWatch = Messages<ElectionMessage>;
 
 /// Whether revoking a user's leases includes those that hold or wait for a lock or an election.
-#[cfg(feature = "daemon")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RevokeScope {
+#[doc(hidden)]
+pub enum RevokeScope {
     WithLocks,
     WithoutLocks,
 }
@@ -67,7 +67,7 @@ impl Client {
         &self,
         request: &GrantLeaseRequest,
     ) -> Result<LeaseEvents, Error> {
-        let bind = Some(crate::client::messages::Bind::Connection);
+        let bind = Some(crate::messages::Bind::Connection);
         let request = GrantLeaseRequest { bind, ..request.clone() };
         let call = Call::new(Method::POST, "/v1/leases").json(&request)?;
         self.messages(&call).await
@@ -92,8 +92,8 @@ impl Client {
     }
 
     /// Revokes the leases of a user, except those of supervised work.
-    #[cfg(feature = "daemon")]
-    pub(crate) async fn revoke_user_leases(
+    #[doc(hidden)]
+    pub async fn revoke_user_leases(
         &self,
         uid: u32,
         scope: RevokeScope,

@@ -1,4 +1,4 @@
-//! An asynchronous client of the daemon on this host.
+//! An asynchronous client of the daemon on this host. Start at [`Client`].
 //!
 //! Programs can also use the HTTP API directly. The client handles the parts that are easy to get
 //! wrong:
@@ -21,6 +21,8 @@
 //!
 //! The client shares no code with the daemon, except the types of the JSON (`messages`).
 
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
+
 mod access;
 mod acquire;
 mod backup;
@@ -35,7 +37,6 @@ mod hold;
 mod key_log;
 mod kv;
 mod lease;
-#[cfg(feature = "daemon")]
 mod management;
 pub mod messages;
 mod node;
@@ -50,11 +51,8 @@ mod watch;
 
 #[cfg(test)]
 mod client_test;
-#[cfg(test)]
-#[path = "../../tests/kit/scripted_daemon.rs"]
-mod scripted_daemon;
 
-pub use crate::client::messages::{
+pub use crate::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
     AccessSubject, AcquireRequest, Applied, BarrierLeaveAnswer, BarrierView, BarriersAnswer, Bind,
     CampaignRequest, ChangeDone, ChangePhase, Code, CompactAnswer, Compare, CompareOp,
@@ -67,17 +65,17 @@ pub use crate::client::messages::{
     RoleAfterChange, StatusAnswer, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
     WantedMember, WatchEvent, WatchEventKind, WatchMessage,
 };
-pub use crate::client::messages::{CaAnswer, CaMemberView, CaPhase};
-pub use crate::client::messages::{
+pub use crate::messages::{CaAnswer, CaMemberView, CaPhase};
+pub use crate::messages::{
     CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
     ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
 };
-pub use crate::client::messages::{
+pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::client::messages::{JoinView, JoinsAnswer};
-pub use crate::client::messages::{KeyChange, KeyChangeKind, LogAnswer};
-pub use crate::client::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
+pub use crate::messages::{JoinView, JoinsAnswer};
+pub use crate::messages::{KeyChange, KeyChangeKind, LogAnswer};
+pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};
 pub use backup::Backup;
 pub use barrier::{BarrierOptions, BarrierState, BarrierWait};
@@ -88,13 +86,9 @@ pub use error::Error;
 pub use hold::{Condition, Hold, HoldNote, HoldState, Loss, StopCause};
 pub use key_log::{LogOptions, UndoOptions, Undone};
 pub use kv::{DeleteOptions, GetOptions, ListOptions, PutCondition, PutOptions};
-#[cfg(feature = "daemon")]
-pub(crate) use lease::RevokeScope;
+#[doc(hidden)]
+pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;
-#[cfg(test)]
-pub(crate) use scripted_daemon::{
-    Reply, ScriptedDaemon, Seen, StreamHandle, lease_granted, lease_revoked,
-};
 pub use stream::Messages;
 pub use watch::{Watch, WatchOptions, WatchStep};

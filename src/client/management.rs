@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hyper::Method;
+use quorumd_base::{LeaseId, Maintenance, ManageStep, Revision};
 use serde::de::IgnoredAny;
 
 use super::call::{Call, Client};
@@ -11,11 +12,11 @@ use super::error::Error;
 use super::hold::Hold;
 use super::messages::{CampaignRequest, Code, HexId, ServiceId};
 use super::own_lease::OwnLease;
-use crate::base::{LeaseId, Maintenance, ManageStep, Revision};
 
 impl Client {
     /// Returns the record of a service that is unmanaged, or about to be.
-    pub(crate) async fn maintenance(&self, id: &ServiceId) -> Result<Option<Maintenance>, Error> {
+    #[doc(hidden)]
+    pub async fn maintenance(&self, id: &ServiceId) -> Result<Option<Maintenance>, Error> {
         let record = match self.get(Maintenance::key(id.to_string().as_bytes())).await {
             // A key that is too long cannot exist.
             Err(error) if error.code() == Some(Code::TooLarge) => None,
@@ -28,13 +29,15 @@ impl Client {
     }
 
     /// Takes the step [`ManageStep::Unmanage`].
-    pub(crate) async fn unmanage(&self, id: &ServiceId, reason: Option<&str>) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn unmanage(&self, id: &ServiceId, reason: Option<&str>) -> Result<(), Error> {
         let call = call(id, ManageStep::Unmanage).query_some("reason", reason);
         self.json(&call).await.map(|_: IgnoredAny| ())
     }
 
     /// Takes a step, unless the record has changed since it was read.
-    pub(crate) async fn manage_step(
+    #[doc(hidden)]
+    pub async fn manage_step(
         &self,
         id: &ServiceId,
         step: ManageStep,
@@ -46,7 +49,8 @@ impl Client {
 
     /// Renews the pinned lease of a service, and follows its queue entry again. The result has its
     /// [`keep_flag`](Hold::keep_flag) set, because the service runs whatever the caller does next.
-    pub(crate) async fn adopt_pinned(
+    #[doc(hidden)]
+    pub async fn adopt_pinned(
         &self,
         id: &ServiceId,
         lease: HexId,

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorumd_base::limits;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -15,7 +16,6 @@ use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{Applied, Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 use super::tether::Tether;
-use crate::base::limits;
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use quorumd_support::os::Backoff;
+
 use super::clock::BootInstant;
 use super::error::Error;
 use super::messages::Applied;
-use crate::support::os::Backoff;
 
 /// All attempts end within this time from the first one that may have been applied. The cluster
 /// remembers a key for ten minutes, which leaves a minute for an attempt that is delayed.

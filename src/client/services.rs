@@ -28,7 +28,8 @@ impl Client {
         Ok(self.put_full_report(id, &report.clone().into()).await?.answer)
     }
 
-    pub(crate) async fn put_full_report(
+    #[doc(hidden)]
+    pub async fn put_full_report(
         &self,
         id: &ServiceId,
         report: &FullReport,

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorumd_support::os::Backoff;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -16,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 use super::call::Client;
 use super::messages::HexId;
-use crate::support::os::Backoff;
 
 /// How long a new lease waits for the daemon's first response.
 const FIRST_RESPONSE_WITHIN: Duration = Duration::from_secs(1);

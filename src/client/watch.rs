@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use hyper::Method;
+use quorumd_support::os::Backoff;
 
 use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
 use super::messages::{Code, Target, WatchMessage};
-use crate::support::os::Backoff;
 
 /// Maximum time without a message before the client reconnects. The daemon sends a message at least
 /// every 10 s.

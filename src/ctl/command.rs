@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use quorumd_base::Priority;
+use quorumd_client::Client;
+use quorumd_supervisor::OwnProgram;
+use quorumd_supervisor::command::guard::{exec, guard};
+use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use quorumd_support::terminal::print_note;
 
 use super::VERSION;
 use super::commands::access::AccessCommand;
@@ -46,12 +52,6 @@ use super::generator::command::Generator;
 use super::output::Output;
 use super::session::{Session, duration};
 use super::{habits, yaml};
-use crate::base::Priority;
-use crate::client::Client;
-use crate::supervisor::OwnProgram;
-use crate::supervisor::command::guard::{exec, guard};
-use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use crate::support::terminal::print_note;
 
 const EXIT_STATUS: &str = "\
 Exit status: 0 success; 1 error; 2 usage error; 3 not found; 4 condition not met, lock not free, \
@@ -259,7 +259,11 @@ pub(super) fn definition() -> clap::Command {
 
 /// Runs a command line, whose first argument is the name of the program. Returns the exit status.
 pub fn run(own: OwnProgram, arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    run_collected(own, arguments.into_iter().collect())
+}
+
+/// Not generic, because each caller would otherwise compile the futures of all commands again.
+fn run_collected(own: OwnProgram, mut arguments: Vec<OsString>) -> u8 {
     let line = match parse(&mut arguments) {
         Ok(Ok(line)) => line,
         Ok(Err(error)) => return print_help_or_error(error, &arguments),

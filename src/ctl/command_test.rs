@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::sync::{Arc, Mutex};
 
 use clap::{CommandFactory, Parser};
-
-use super::command::{CommandLine, SECTIONS, definition, run};
-use crate::client::{Reply, ScriptedDaemon};
-use crate::supervisor::OwnProgram;
-use crate::supervisor::exit::{
+use quorumd_supervisor::OwnProgram;
+use quorumd_supervisor::exit::{
     CONDITION_FAILED, FAILED, NOT_FOUND, OUTCOME_UNKNOWN, SUCCESS, UNAVAILABLE, USAGE,
 };
+use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
+
+use super::command::{CommandLine, SECTIONS, definition, run};
 
 fn parses(line: &str) -> Result<(), String> {
     let words = line.split_whitespace();

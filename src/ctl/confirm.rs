@@ -2,8 +2,8 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use crate::supervisor::exit::{FAILED, Failure};
-use crate::support::terminal::print_note;
+use quorumd_supervisor::exit::{FAILED, Failure};
+use quorumd_support::terminal::print_note;
 
 /// Returns true if a person can see a question and respond to it.
 pub(super) fn has_terminal() -> bool {

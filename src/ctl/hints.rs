@@ -4,7 +4,7 @@
 
 use std::io::{self, IsTerminal};
 
-use crate::support::terminal::{escaped, print_note};
+use quorumd_support::terminal::{escaped, print_note};
 
 /// Says what to type instead of a key or prefix that looks like a glob, such as `secrets/*`.
 pub(crate) fn glob_advice(name: &[u8]) -> Option<String> {

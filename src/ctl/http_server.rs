@@ -10,10 +10,9 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorumd_support::accept::next_connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-
-use crate::support::accept::next_connection;
 
 /// Maximum number of open connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumd_client::{Client, Code, PutCondition, PutOptions, WriteOptions};
+use quorumd_supervisor::exit::{FAILED, Failure};
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::client::{Client, Code, PutCondition, PutOptions, WriteOptions};
-use crate::supervisor::exit::{FAILED, Failure};
-use crate::support::terminal::escaped;
 
 /// How long a write is retried until its outcome is known.
 const RETRY_FOR: Duration = Duration::from_secs(10);

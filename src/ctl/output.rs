@@ -7,11 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use quorumd_client::Record;
+use quorumd_support::terminal::{escaped, for_terminal, visible_json};
 use serde::Serialize;
 
 use super::yaml;
-use crate::client::Record;
-use crate::support::terminal::{escaped, for_terminal, visible_json};
 
 /// The format of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

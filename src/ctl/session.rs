@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::{Client, DurationText, IdempotencyKey, WriteOptions};
+use quorumd_supervisor::OwnProgram;
 
 use super::output::Output;
-use crate::client::{Client, DurationText, IdempotencyKey, WriteOptions};
-use crate::supervisor::OwnProgram;
 
 /// The election of an address has its name after this prefix.
 pub(crate) const ADDRESS_PREFIX: &str = "address/";

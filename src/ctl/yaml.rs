@@ -3,10 +3,9 @@
 //! All texts are quoted. `serde_yaml` would leave `no` and `12:30` bare, which readers of YAML 1.1,
 //! such as Ansible, take for a boolean and a number.
 
+use quorumd_support::os::is_invisible;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::support::os::is_invisible;
 
 /// Returns one document. It begins with `---`, so that several can follow each other.
 pub(super) fn document(response: &impl Serialize) -> serde_json::Result<String> {

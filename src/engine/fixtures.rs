@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{ClusterId, Index, NodeId, Term};
+
 use super::raft::{HardState, Member, Membership, MembershipError, Restored};
 use super::wire::{ClaimedState, Genesis};
-use crate::base::{ClusterId, Index, NodeId, Term};
 
 /// Returns a configuration whose members are called `n1`, `n2`, and so on.
 pub(crate) fn members(
@@ -50,7 +51,7 @@ pub(crate) fn restored(membership: Membership) -> Restored {
 /// Panics unless the golden script at `path`, below `src/engine`, prints its expected output. Never
 /// updates the script, because a deliberate error may be switched on.
 pub(crate) fn assert_script(mut runner: impl goldenscript::Runner, path: &str) {
-    let path = format!("{}/src/engine/{path}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/{path}", env!("CARGO_MANIFEST_DIR"));
     let script = std::fs::read_to_string(&path).expect("the script exists");
     let printed = goldenscript::generate(&mut runner, &script).expect("the commands succeed");
     assert_eq!(printed, script, "{path}");

@@ -12,7 +12,10 @@
 //! | [`wire`] | the encoding of everything that is stored or sent to another daemon |
 //! | [`storage`] | the write-ahead log and the saved state |
 //! | [`replica`] | one member of the cluster, which connects all of these |
+//!
+//! Start at [`replica`], then read [`raft`] and [`state::StateMachine::apply`].
 
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 #[cfg(test)]

@@ -13,11 +13,17 @@
 //! | [`api`] | the HTTP API and the etcd-compatible API |
 //! | [`config`] | the configuration file |
 //! | [`daemon`] | starts, reloads and stops the process |
+//!
+//! Start at `daemon/run.rs`, and at `api/http/route.rs`, which lists the whole API.
+
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 
 pub mod api;
 pub mod config;
 pub mod daemon;
 pub mod enroll;
+#[cfg(test)]
+mod fixtures;
 pub mod host;
 pub mod node;
 pub mod peer;

@@ -5,42 +5,48 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::path::Path;
 
+use quorumd_client::{Applied, Code, Error};
+use quorumd_support::os::script_fault;
 use serde::Serialize;
 
-use crate::client::{Applied, Code, Error};
-use crate::support::os::script_fault;
-
-pub(crate) const SUCCESS: u8 = 0;
-pub(crate) const FAILED: u8 = 1;
-pub(crate) const USAGE: u8 = 2;
-pub(crate) const NOT_FOUND: u8 = 3;
-pub(crate) const CONDITION_FAILED: u8 = 4;
-pub(crate) const UNAVAILABLE: u8 = 5;
-pub(crate) const OUTCOME_UNKNOWN: u8 = 6;
-pub(crate) const HOLD_LOST: u8 = 7;
-pub(crate) const CANNOT_RUN: u8 = 126;
-pub(crate) const COMMAND_NOT_FOUND: u8 = 127;
+pub const SUCCESS: u8 = 0;
+pub const FAILED: u8 = 1;
+pub const USAGE: u8 = 2;
+pub const NOT_FOUND: u8 = 3;
+pub const CONDITION_FAILED: u8 = 4;
+pub const UNAVAILABLE: u8 = 5;
+pub const OUTCOME_UNKNOWN: u8 = 6;
+pub const HOLD_LOST: u8 = 7;
+pub const CANNOT_RUN: u8 = 126;
+pub const COMMAND_NOT_FOUND: u8 = 127;
 
 /// An error that ends `quorumctl`. If the message is empty, nothing is printed.
 #[derive(Debug, Serialize)]
-pub(crate) struct Failure {
-    pub(crate) status: u8,
+pub struct Failure {
+    pub status: u8,
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
     #[serde(skip_serializing_if = "Option::is_none")]
     applied: Option<Applied>,
     #[serde(rename = "detail")]
-    pub(crate) message: String,
+    pub message: String,
 }
 
 impl Failure {
-    pub(crate) fn new(status: u8, message: impl Into<String>) -> Self {
+    /// Names the file that the failure is about.
+    pub fn about(mut self, file: &Path) -> Self {
+        self.message = format!("{}: {}", file.display(), self.message);
+        self
+    }
+
+    pub fn new(status: u8, message: impl Into<String>) -> Self {
         Self { status, code: None, applied: None, message: message.into() }
     }
 
     /// Returns the failure of execve(2), with the status that a shell would give it.
-    pub(crate) fn cannot_run(program: &OsStr, error: &io::Error) -> Self {
+    pub fn cannot_run(program: &OsStr, error: &io::Error) -> Self {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let status = if is_missing { COMMAND_NOT_FOUND } else { CANNOT_RUN };
         let reason = script_fault(program).unwrap_or_else(|| error.to_string());
@@ -48,17 +54,17 @@ impl Failure {
     }
 
     /// Returns true if the same request may succeed later, when the daemon has a leader again.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self.status, UNAVAILABLE | OUTCOME_UNKNOWN)
     }
 
     /// Returns true if the caller, or its host, lacks the right.
-    pub(crate) fn is_refused(&self) -> bool {
+    pub fn is_refused(&self) -> bool {
         self.code == Some(Code::Forbidden)
     }
 
     /// Returns the failure of a request that only reads: its outcome is never unknown.
-    pub(crate) fn into_read_failure(mut self) -> Self {
+    pub fn into_read_failure(mut self) -> Self {
         self.applied = None;
         if self.status == OUTCOME_UNKNOWN {
             self.status = UNAVAILABLE;

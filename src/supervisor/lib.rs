@@ -1,10 +1,12 @@
 //! Runs a command, a systemd unit, a virtual IP or a job while this host holds a lock or leads an
 //! election, and releases the lock only after the last of that work has ended.
 //!
-//! `machine.rs` decides when work starts and stops, without any I/O. `runner.rs` carries its
-//! decisions out. Around them, `rounds.rs` waits for the lock and repeats, and `single_run.rs` runs
-//! a job once. `policy/` decides when a host queues and yields, also without I/O. `service/`
-//! puts units, virtual IPs and a check under one lease, and `listing.rs` reports to the cluster.
+//! Start at `machine.rs`, which decides when work starts and stops, without any I/O. `runner.rs`
+//! carries its decisions out. Around them, `rounds.rs` waits for the lock and repeats, and
+//! `single_run.rs` runs a job once. `policy/` decides when a host queues and yields, also without
+//! I/O. `service/` puts units, virtual IPs and a check under one lease, and `listing.rs` reports to
+//! the cluster.
+//!
 //! `kernel/` finds out whether units have really stopped, and `fence/` resets the host if not.
 //! `management/` suspends all this while a service is unmanaged.
 //!
@@ -19,26 +21,29 @@
 //! | `unit/` | `unit-stop`, which systemd runs | a file (`notes.rs`) |
 //! | `address/` | the kernel, which only removes it | its lifetime |
 
-pub(crate) mod address;
-pub(crate) mod candidate;
-pub(crate) mod command;
-pub(crate) mod exit;
-pub(crate) mod fence;
+#![allow(missing_docs, reason = "most items are public only for the other packages")]
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
+
+pub mod address;
+pub mod candidate;
+pub mod command;
+pub mod exit;
+pub mod fence;
 mod kernel;
-pub(crate) mod listing;
+pub mod listing;
 mod machine;
-pub(crate) mod management;
+pub mod management;
 mod needed_ttl;
 pub mod policy;
-pub(crate) mod reporter;
-pub(crate) mod retry;
+pub mod reporter;
+pub mod retry;
 mod rounds;
 mod runner;
-pub(crate) mod service;
-pub(crate) mod signals;
+pub mod service;
+pub mod signals;
 mod single_run;
 mod timing;
-pub(crate) mod unit;
+pub mod unit;
 mod watchdog;
 
 #[cfg(test)]
@@ -47,12 +52,12 @@ mod machine_test;
 mod slew_test;
 
 pub use address::Renewal;
-pub(crate) use candidate::queue::Queue;
-pub(crate) use command::guarded::GuardedCommand;
+pub use candidate::queue::Queue;
+pub use command::guarded::GuardedCommand;
 pub use command::guarded::OwnProgram;
 pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub use service::health::{Health, Verdict};
-pub(crate) use single_run::{Program, RunEnd, SingleRun};
+pub use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};
 pub use unit::lifecycle::{CheckPolicy, CleanEnd, Lifecycle, UnitCondition, UnitStep};
 pub use unit::state::UnitState;

@@ -7,6 +7,11 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use quorumd_client::messages::{FileReport, FullReport};
+use quorumd_client::{
+    CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId, ServiceReport,
+};
+use quorumd_support::os::millis_since_1970;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -15,11 +20,6 @@ use super::needed_ttl::needed_ttl;
 use super::reporter::Reporter;
 use super::timing::WorkKind;
 use super::unit::systemctl;
-use crate::client::messages::{FileReport, FullReport};
-use crate::client::{
-    CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId, ServiceReport,
-};
-use crate::support::os::millis_since_1970;
 
 const REPEAT_EVERY: Duration = Duration::from_secs(10);
 /// How soon a supervisor without work learns that another host has some.
@@ -33,7 +33,7 @@ const TEXT_BYTES_MAX: usize = 500;
 
 /// The report of this process. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listing(Arc<Shared>);
+pub struct Listing(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -50,7 +50,7 @@ struct Shared {
 }
 
 /// Sends the reports of a [`Listing`].
-pub(crate) struct Publisher {
+pub struct Publisher {
     listing: Listing,
     /// Receives true if the last report stays.
     end: oneshot::Sender<bool>,
@@ -58,7 +58,7 @@ pub(crate) struct Publisher {
 }
 
 impl Listing {
-    pub(crate) fn set(&self, state: CandidateState, detail: &str) {
+    pub fn set(&self, state: CandidateState, detail: &str) {
         let since_ms = millis_since_1970(SystemTime::now());
         self.update(|report| {
             if report.state != state {
@@ -70,14 +70,14 @@ impl Listing {
     }
 
     /// Notes a failure of the work, which the list shows until the next one on this host.
-    pub(crate) fn note_failure(&self, detail: &str) {
+    pub fn note_failure(&self, detail: &str) {
         let at_ms = millis_since_1970(SystemTime::now());
         self.update(|report| {
             report.failure = Some(ServiceFailure { at_ms, detail: clipped(detail) })
         });
     }
 
-    pub(crate) fn update(&self, change: impl FnOnce(&mut ServiceReport)) {
+    pub fn update(&self, change: impl FnOnce(&mut ServiceReport)) {
         self.0.report.send_if_modified(|report| {
             let before = report.clone();
             change(report.get_or_insert_with(|| ServiceReport {
@@ -137,7 +137,7 @@ impl Listing {
         let measured = self.0.timing.borrow().zip(*self.0.renewal_delay.borrow());
         let needed = measured.and_then(|((ttl, kind), delay)| needed_ttl(ttl, kind, delay));
         let file = self.0.file.borrow().clone();
-        Some(FullReport { report, file, needed_ttl: needed.map(DurationText) })
+        Some(FullReport::new(report, file, needed.map(DurationText)))
     }
 
     async fn send_once(&self, client: &Client, id: &ServiceId) -> Result<(), Error> {
@@ -163,7 +163,7 @@ impl Listing {
     }
 
     /// Sends each change from now on.
-    pub(crate) fn publish(&self, client: &Client, id: ServiceId) -> Publisher {
+    pub fn publish(&self, client: &Client, id: ServiceId) -> Publisher {
         let (end, ended) = oneshot::channel();
         let task = tokio::spawn(send(client.clone(), id, self.clone(), ended));
         Publisher { listing: self.clone(), end, task }
@@ -172,12 +172,12 @@ impl Listing {
 
 impl Publisher {
     /// Sends the last report, which stays in the list.
-    pub(crate) async fn finish(self) {
+    pub async fn finish(self) {
         self.end(true).await;
     }
 
     /// Removes this host from the list, unless it only stops because it shuts down.
-    pub(crate) async fn withdraw(self) {
+    pub async fn withdraw(self) {
         let will_return = is_under_systemd() && systemctl::is_shutting_down().await;
         if will_return {
             self.listing.set(CandidateState::Rebooting, "");
@@ -193,7 +193,7 @@ impl Publisher {
 }
 
 /// Lists a unit that cannot begin its work, which would otherwise be missing without a trace.
-pub(crate) async fn report_invalid(client: &Client, id: ServiceId, error: &str) {
+pub async fn report_invalid(client: &Client, id: ServiceId, error: &str) {
     if is_under_systemd() {
         let listing = Listing::default();
         listing.set(CandidateState::Unfit, error);
@@ -272,8 +272,9 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
 
 #[cfg(test)]
 mod tests {
+    use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
+
     use super::*;
-    use crate::client::{Reply, ScriptedDaemon};
 
     #[tokio::test]
     async fn an_older_daemon_gets_a_report_that_it_can_read() {

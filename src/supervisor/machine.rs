@@ -9,12 +9,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorumd_base::mutant;
+use quorumd_client::{BootInstant, Condition, HoldState, Loss, ServiceView};
 use rustix::process::Signal;
 
 use super::exit::SUCCESS;
 use super::signals::asks_to_end;
 use super::timing::{KILL_AGAIN_AFTER, Validity, WorkKind};
-use crate::client::{BootInstant, Condition, HoldState, Loss, ServiceView};
 
 /// How long a command that yields may take after SIGTERM: as long as systemd gives a service.
 const YIELD_WITHIN: Duration = Duration::from_secs(90);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, Condition, HoldState, Loss};
 use rustix::process::Signal;
 
 use super::machine::{Action, Cause, Event, Outcome, Supervisor};
 use super::timing::{COMMAND_TTL, Validity, WorkKind, units_ttl};
-use crate::client::{BootInstant, Condition, HoldState, Loss};
 
 const TTL: Duration = Duration::from_secs(10);
 const TERMINATE: Action = Action::Terminate(Cause::LeaseEnding);

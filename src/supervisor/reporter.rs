@@ -12,13 +12,13 @@ const LINES_MAX: usize = 64;
 /// How long to wait for the last lines at the end.
 const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 
-pub(crate) struct Reporter {
+pub struct Reporter {
     lines: Option<SyncSender<String>>,
     finished: Receiver<()>,
 }
 
 impl Reporter {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         let (lines, inbox) = sync_channel::<String>(LINES_MAX);
         let (done, finished) = sync_channel(1);
         // The thread ends when `lines` is dropped.
@@ -31,7 +31,7 @@ impl Reporter {
     }
 
     /// Writes a line, unless too many wait.
-    pub(crate) fn print_note(&self, line: &str) {
+    pub fn print_note(&self, line: &str) {
         if let Some(lines) = &self.lines {
             let _ = lines.try_send(format!("quorumctl: {line}\n"));
         }

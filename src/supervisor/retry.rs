@@ -3,16 +3,16 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use quorumd_support::terminal::print_note;
 use tokio::time::sleep;
 
 use super::exit::Failure;
 use super::signals::{Signals, ends_waiting, status_of};
-use crate::support::terminal::print_note;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Repeats `attempt` while the cluster does not respond, for `limit` from the first failure on.
-pub(crate) async fn retry_unavailable<T>(
+pub async fn retry_unavailable<T>(
     limit: Duration,
     attempt: impl AsyncFn() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -34,7 +34,7 @@ pub(crate) async fn retry_unavailable<T>(
 }
 
 /// Waits for `done`, and fails if a signal ends the wait.
-pub(crate) async fn unless_signalled<T>(
+pub async fn unless_signalled<T>(
     signals: &mut Signals,
     done: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {

@@ -5,6 +5,9 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorumd_client::{
+    Acquiring, BootInstant, CandidateState, Code, Error, HexId, Hold, Place, StopCause, Turn,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -20,9 +23,6 @@ use super::policy::{
 use super::runner::{Runner, Work, granted, reached};
 use super::signals::status_of;
 use super::timing::{Validity, WorkKind};
-use crate::client::{
-    Acquiring, BootInstant, CandidateState, Code, Error, HexId, Hold, Place, StopCause, Turn,
-};
 
 /// Work that this process starts itself, each time it acquires the lock.
 pub(super) trait Task: Work {

@@ -5,6 +5,9 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorumd_client::{
+    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldState, StopCause, WriteOptions,
+};
 use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -17,9 +20,6 @@ use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use super::watchdog::Watchdog;
-use crate::client::{
-    BootInstant, CandidateState, Client, Condition, HexId, Hold, HoldState, StopCause, WriteOptions,
-};
 
 /// How long to wait for the daemon to confirm a release. Without one, the lease expires.
 const RELEASE_WITHIN: Duration = Duration::from_secs(3);

@@ -28,17 +28,17 @@ pub(crate) fn asks_to_end(signal: Signal) -> bool {
 }
 
 /// Returns true if the signal ends a `quorumctl` that waits.
-pub(crate) fn ends_waiting(signal: Signal) -> bool {
+pub fn ends_waiting(signal: Signal) -> bool {
     signal == Signal::HUP || asks_to_end(signal)
 }
 
 /// Returns the exit status by which a shell reports that a signal ended a program.
-pub(crate) fn status_of(signal: Signal) -> u8 {
+pub fn status_of(signal: Signal) -> u8 {
     u8::try_from(128 + signal.as_raw()).unwrap_or(u8::MAX)
 }
 
 /// The signals that arrive at this process.
-pub(crate) struct Signals {
+pub struct Signals {
     arrivals: Vec<(Signal, Arrivals)>,
     is_ending: watch::Sender<bool>,
     /// Received and ignored: a supervisor that the terminal's stop key has stopped could not stop
@@ -49,7 +49,7 @@ pub(crate) struct Signals {
 impl Signals {
     /// Starts to receive the signals, so that they no longer end this process. A signal that was
     /// ignored when the process started (nohup(1)) stays ignored.
-    pub(crate) fn listen() -> io::Result<Self> {
+    pub fn listen() -> io::Result<Self> {
         let ignored = ignored_mask();
         let mut arrivals = Vec::new();
         for forwarded in FORWARDED {
@@ -72,7 +72,7 @@ impl Signals {
     }
 
     /// Waits for the next signal. This future may be dropped at any time.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             for (which, arrivals) in &mut self.arrivals {
                 if let Poll::Ready(Some(())) = arrivals.poll_recv(context) {

@@ -7,6 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorumd_client::{AcquireOptions, Acquiring, Client, Error, Hold, StopCause, Turn};
 use rustix::process::Signal;
 
 use super::command::CommandTask;
@@ -21,17 +22,16 @@ use super::timing::WorkKind;
 use super::unit::group::{Job, UnitGroup};
 use super::unit::single_run::UnitRun;
 use super::watchdog::Watchdog;
-use crate::client::{AcquireOptions, Acquiring, Client, Error, Hold, StopCause, Turn};
 
 /// What runs.
-pub(crate) enum Program {
+pub enum Program {
     Command(Vec<OsString>),
     Unit { unit: String, notes: PathBuf },
 }
 
 /// How a run ended.
 #[derive(Clone, Copy)]
-pub(crate) enum RunEnd {
+pub enum RunEnd {
     /// It has ended by itself with this status.
     Exited(u8),
     /// It was stopped, so this status says nothing about its work.
@@ -40,14 +40,14 @@ pub(crate) enum RunEnd {
     NotStarted,
 }
 
-pub(crate) struct SingleRun<'a> {
+pub struct SingleRun<'a> {
     runner: Runner<'a>,
     own: &'a OwnProgram,
     ttl: Option<Duration>,
 }
 
 impl<'a> SingleRun<'a> {
-    pub(crate) fn new(
+    pub fn new(
         client: &'a Client,
         own: &'a OwnProgram,
         reporter: &'a Reporter,
@@ -57,12 +57,12 @@ impl<'a> SingleRun<'a> {
         Ok(Self { runner, own, ttl })
     }
 
-    pub(crate) fn lost_before_start() -> Failure {
+    pub fn lost_before_start() -> Failure {
         Failure::new(HOLD_LOST, "the lock was lost before anything was started")
     }
 
     /// Waits for `done`, and fails if a signal ends the wait.
-    pub(crate) async fn unless_signalled<T>(
+    pub async fn unless_signalled<T>(
         &mut self,
         done: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
@@ -70,7 +70,7 @@ impl<'a> SingleRun<'a> {
     }
 
     /// Waits for the lock. Once the caller is in the queue, the wait survives any outage.
-    pub(crate) async fn lock(&mut self, name: &[u8], retry_for: Duration) -> Result<Hold, Failure> {
+    pub async fn lock(&mut self, name: &[u8], retry_for: Duration) -> Result<Hold, Failure> {
         let client = self.runner.client;
         let options =
             AcquireOptions { ttl: self.ttl, outlives_process: true, ..Default::default() };
@@ -86,7 +86,7 @@ impl<'a> SingleRun<'a> {
 
     /// Runs the program with one more environment variable, and stops it in time if the lock is
     /// lost.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         hold: Hold,
         program: &Program,
@@ -128,7 +128,7 @@ impl<'a> SingleRun<'a> {
         Ok((hold, end(status)))
     }
 
-    pub(crate) async fn release(&self, hold: Hold, cause: Option<StopCause>) {
+    pub async fn release(&self, hold: Hold, cause: Option<StopCause>) {
         self.runner.release(hold, cause).await;
     }
 }

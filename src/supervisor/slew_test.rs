@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use quorumd_base::Span;
+use quorumd_base::limits::{RESTART_TTL, promise_margin};
+use quorumd_client::{BootInstant, Client, HexId};
+use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
+
 use super::address::{Renewal, SUCCESSOR_WAITS};
 use super::machine::{Action, Event, Supervisor};
 use super::timing::{Validity, WorkKind};
-use crate::base::Span;
-use crate::base::limits::{RESTART_TTL, promise_margin};
-use crate::client::{BootInstant, Client, HexId, Reply, ScriptedDaemon};
 
 /// Returns the time on the hardware clock while the slewed clock advances by `slewed`.
 fn on_hardware(slewed: Duration) -> Duration {

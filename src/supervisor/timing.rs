@@ -14,10 +14,11 @@
 
 use std::time::Duration;
 
+use quorumd_base::mutant;
+use quorumd_client::{BootInstant, Hold};
 use rustix::process::Signal;
 
 use super::signals::{asks_to_end, ends_waiting};
-use crate::client::{BootInstant, Hold};
 
 /// Pause between two rounds of killing. Each round also finds the processes that were forked during
 /// the round before.

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+use quorumd_support::systemd::{
+    NotifyState, feed_watchdog, notify, watchdog_limit, watchdog_limit_of,
+};
 use rustix::process::Pid;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -10,10 +14,6 @@ use tokio::time::timeout;
 use super::reporter::Reporter;
 use super::timing::{UNITS_TTL_MAX, Validity, WorkKind};
 use super::unit::notes::RuntimeDir;
-use crate::client::BootInstant;
-use crate::support::systemd::{
-    NotifyState, feed_watchdog, notify, watchdog_limit, watchdog_limit_of,
-};
 
 /// Longest pause between two watchdog messages.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

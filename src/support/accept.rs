@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use quorumd_base::log;
 use rustix::io::Errno;
 
 /// Pause during a shortage, in which an immediate retry would fail too.
@@ -10,7 +11,7 @@ const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Calls `accept` until it returns a connection. `on_shortage` learns that descriptors or memory
 /// have run out. This future may be dropped at any time.
-pub(crate) async fn next_connection<T, F: Future<Output = io::Result<T>>>(
+pub async fn next_connection<T, F: Future<Output = io::Result<T>>>(
     accept: impl Fn() -> F,
     on_shortage: impl Fn(&io::Error),
 ) -> T {
@@ -23,7 +24,7 @@ pub(crate) async fn next_connection<T, F: Future<Output = io::Result<T>>>(
             Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => on_shortage(&error),
             // The connection ended before it was accepted (accept(2)). The next one may succeed.
             Some(Errno::CONNABORTED) => continue,
-            _ => tracing::debug!(%error, "a connection could not be accepted"),
+            _ => log::debug!(%error, "a connection could not be accepted"),
         }
         tokio::time::sleep(SHORTAGE_PAUSE).await;
     }

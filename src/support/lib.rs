@@ -1,15 +1,25 @@
-//! Small helpers that several groups share, and that know nothing of the cluster.
+//! Helpers for the operating system, logging and YAML, which know nothing of the cluster.
+//!
+//! Each module stands alone, so start at the one that you need. The client uses only [`os`], and
+//! the others need the feature `daemon`.
+
+#![allow(missing_docs, reason = "most items are public only for the other packages")]
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 
 #[cfg(feature = "daemon")]
-pub(crate) mod accept;
+pub mod accept;
 #[cfg(feature = "daemon")]
-pub(crate) mod file_watch;
+pub mod file_watch;
+#[cfg(feature = "daemon")]
+pub mod logging;
 pub mod os;
 #[cfg(feature = "daemon")]
-pub(crate) mod systemd;
+pub mod socket_owner;
 #[cfg(feature = "daemon")]
-pub(crate) mod terminal;
+pub mod systemd;
 #[cfg(feature = "daemon")]
-pub(crate) mod when_woken;
+pub mod terminal;
 #[cfg(feature = "daemon")]
-pub(crate) mod yaml;
+pub mod when_woken;
+#[cfg(feature = "daemon")]
+pub mod yaml;

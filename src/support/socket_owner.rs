@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::netlink::{SOCK_DIAG, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+use tokio::net::TcpStream;
 
 /// `SOCK_DIAG_BY_FAMILY`: the type of the request and of its response.
 const BY_FAMILY: u16 = 20;
@@ -23,11 +24,19 @@ const STATE: usize = HEAD_BYTES + 1;
 const UID: usize = HEAD_BYTES + 64;
 const INODE: usize = HEAD_BYTES + 68;
 
+/// Returns the user that made a connection to a loopback port.
+pub fn loopback_user(socket: &TcpStream) -> io::Result<u32> {
+    let uid = socket_owner(socket.peer_addr()?, socket.local_addr()?)?;
+    // If the connection is closed by now, another user's socket may have the same port.
+    socket.peer_addr()?;
+    Ok(uid)
+}
+
 /// Returns the user that owns the socket at `client`, which is connected with `server`.
 ///
 /// Fails if the socket is not open any more. The kernel reports user 0 for a closed socket, and a
 /// process could close its socket directly after sending a request.
-pub(super) fn socket_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
+fn socket_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
     let flags = SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(
         AddressFamily::NETLINK,

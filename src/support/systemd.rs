@@ -8,18 +8,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use quorumd_base::log;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::Pid;
-pub(crate) use sd_notify::NotifyState;
+pub use sd_notify::NotifyState;
 
 /// Sends states to systemd. Does nothing outside systemd. A failure is only logged, because the
 /// process works without these notifications.
-pub(crate) fn notify(states: &[NotifyState<'_>]) {
+pub fn notify(states: &[NotifyState<'_>]) {
     try_notify(states);
 }
 
 /// Does the same as [`notify()`], and returns true if the states were sent.
-pub(crate) fn try_notify(states: &[NotifyState<'_>]) -> bool {
+pub fn try_notify(states: &[NotifyState<'_>]) -> bool {
     let Some(socket) = connect() else { return false };
 
     // The queue of a systemd that hangs with its disk fills up. Recurring messages are then
@@ -35,19 +36,19 @@ pub(crate) fn try_notify(states: &[NotifyState<'_>]) -> bool {
 }
 
 /// Makes systemd kill this process unless the next watchdog message arrives within `limit`.
-pub(crate) fn feed_watchdog(limit: Duration) {
+pub fn feed_watchdog(limit: Duration) {
     // The variant of `sd-notify` ends at 71 minutes.
     let limit = format!("WATCHDOG_USEC={}", limit.as_micros());
     notify(&[NotifyState::Watchdog, NotifyState::Custom(&limit)]);
 }
 
 /// Returns the time within which systemd expects each watchdog message, if it does.
-pub(crate) fn watchdog_limit() -> Option<Duration> {
+pub fn watchdog_limit() -> Option<Duration> {
     sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())
 }
 
 /// Returns the [`watchdog_limit`] of the main process of a unit, which its other processes lack.
-pub(crate) fn watchdog_limit_of(main: Pid) -> Option<Duration> {
+pub fn watchdog_limit_of(main: Pid) -> Option<Duration> {
     let environment = std::fs::read(format!("/proc/{}/environ", main.as_raw_pid())).ok()?;
     let environment = String::from_utf8_lossy(&environment);
     let micros = environment.split('\0').find_map(|entry| entry.strip_prefix("WATCHDOG_USEC="))?;
@@ -55,7 +56,7 @@ pub(crate) fn watchdog_limit_of(main: Pid) -> Option<Duration> {
 }
 
 /// Connects to systemd. The crate `sd-notify` would not understand an abstract address.
-pub(crate) fn connect() -> Option<UnixDatagram> {
+pub fn connect() -> Option<UnixDatagram> {
     let address = std::env::var_os("NOTIFY_SOCKET")?;
     let connected = UnixDatagram::unbound().and_then(|socket| {
         match address.as_bytes().split_first() {
@@ -68,11 +69,7 @@ pub(crate) fn connect() -> Option<UnixDatagram> {
 }
 
 /// Sends states with at most one file descriptor. Returns true if they were sent.
-pub(crate) fn send(
-    socket: &UnixDatagram,
-    states: &[NotifyState<'_>],
-    fds: &[BorrowedFd<'_>],
-) -> bool {
+pub fn send(socket: &UnixDatagram, states: &[NotifyState<'_>], fds: &[BorrowedFd<'_>]) -> bool {
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
@@ -83,5 +80,5 @@ pub(crate) fn send(
 }
 
 fn log(error: &io::Error) {
-    tracing::debug!(%error, "cannot notify systemd");
+    log::debug!(%error, "cannot notify systemd");
 }

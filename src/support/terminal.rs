@@ -6,23 +6,23 @@ use std::io::{self, Write as _};
 use super::os::is_invisible;
 
 /// Writes a message to standard error. If standard error is closed, the message is lost.
-pub(crate) fn print_note(line: &str) {
+pub fn print_note(line: &str) {
     let _ = writeln!(io::stderr(), "quorumctl: {}", for_terminal(line.as_bytes()));
 }
 
 /// Formats bytes on one line. Control characters, invisible ones and invalid UTF-8 become escapes
 /// (`\n`, `\u{202e}`, `\xff`).
-pub(crate) fn escaped(bytes: &[u8]) -> String {
+pub fn escaped(bytes: &[u8]) -> String {
     escaped_except(bytes, &[])
 }
 
 /// Does the same as [`escaped`], but keeps lines, tabs and backslashes.
-pub(crate) fn for_terminal(bytes: &[u8]) -> String {
+pub fn for_terminal(bytes: &[u8]) -> String {
     escaped_except(bytes, &['\n', '\t', '\\'])
 }
 
 /// Escapes the control characters and invisible ones that JSON allows in its strings.
-pub(crate) fn visible_json(json: &str) -> String {
+pub fn visible_json(json: &str) -> String {
     let mut line = String::with_capacity(json.len());
     for character in json.chars() {
         if is_hidden_after(&line, character) {

@@ -24,7 +24,7 @@ impl Wake for Relay {
 
 /// Runs `future`, but polls it only if its own waker was used. This costs two allocations, so it
 /// pays for a long wait in a busy task.
-pub(crate) fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
+pub fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
     // An `async fn` would have room for the future twice: as its argument, and pinned.
     let mut future = Box::pin(future);
     let mut current: Option<(Arc<Relay>, Waker)> = None;

@@ -12,7 +12,6 @@ mod checks;
 mod clients;
 mod cluster;
 mod history;
-#[cfg(feature = "mutants")]
 mod known_errors;
 mod machine;
 mod nemesis;

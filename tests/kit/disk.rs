@@ -1,8 +1,6 @@
 //! Simulates a disk with one file. After a crash, only some of the unsynced writes are there.
 //!
-//! This file needs only redb, std and the seeded generator, so that the crash tests of
-//! `src/engine/storage/` and the simulator can both include it. The tests decide when the disk
-//! crashes, fails or is full.
+//! The tests decide when the disk crashes, fails or is full.
 //!
 //! A write changes the live image and is remembered. `sync_data` makes all earlier writes durable.
 //! A crash returns the durable image with any subset of the remembered writes on top, each possibly
@@ -13,12 +11,10 @@
 //! A killed process loses nothing: the next process reads the unsynced writes from the page cache,
 //! and a later crash can still lose them.
 
-#![allow(dead_code, reason = "each of the programs that include this file uses a part of it")]
-
 use std::io::{Error, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorumd::base::Rng;
+use quorumd_base::Rng;
 use redb::StorageBackend;
 
 const SECTOR_BYTES: usize = 512;

@@ -7,15 +7,9 @@
 //! QUORUMD_FUZZ_SEED=93 cargo test --lib wire::hostile_test
 //! ```
 
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "the clock only limits the duration of a test; the code under test does not see it"
-)]
-
 use std::time::{Duration, Instant};
 
-use super::Rng;
+use quorumd_base::Rng;
 
 /// Name and seed of the running case. Prints them when the case panics.
 struct Case<'a>(&'a str, u64);
@@ -31,7 +25,7 @@ impl Drop for Case<'_> {
 
 /// Runs `case` with `default_cases` fixed seeds. If `QUORUMD_FUZZ_SECONDS` is set, runs it with new
 /// seeds for that time instead; if `QUORUMD_FUZZ_SEED` is set, runs it with that seed only.
-pub(crate) fn run_cases(name: &str, default_cases: u64, mut case: impl FnMut(&mut Rng)) {
+pub fn run_cases(name: &str, default_cases: u64, mut case: impl FnMut(&mut Rng)) {
     let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let mut run = |seed: u64| {
         let _case = Case(name, seed);
@@ -60,7 +54,7 @@ fn fresh_seed() -> u64 {
 /// Changes `bytes` in one to four places. A change flips a bit, replaces a byte, sets bytes to an
 /// extreme value, removes or repeats a piece, replaces a piece by one of `other`, cuts the end off,
 /// or appends random bytes.
-pub(crate) fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
+pub fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     for _ in 0..rng.between(1, 4) {
         if bytes.is_empty() {
             bytes.push(rng.next_u64() as u8);
@@ -95,7 +89,7 @@ pub(crate) fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 }
 
 /// Returns `text` with one to four changes, as [`mutate`] makes them.
-pub(crate) fn mutate_text(rng: &mut Rng, text: &str, other: &str) -> String {
+pub fn mutate_text(rng: &mut Rng, text: &str, other: &str) -> String {
     let mut bytes = text.as_bytes().to_vec();
     mutate(rng, &mut bytes, other.as_bytes());
     String::from_utf8_lossy(&bytes).into_owned()

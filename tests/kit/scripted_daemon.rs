@@ -11,29 +11,29 @@ use tokio::sync::mpsc;
 
 /// A request that the daemon has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub struct Seen {
     /// The number of the connection, from 0.
-    pub(crate) connection: usize,
-    pub(crate) method: String,
-    pub(crate) target: String,
+    pub connection: usize,
+    pub method: String,
+    pub target: String,
     /// Names and values. The names are in lower case.
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: String,
+    pub headers: Vec<(String, String)>,
+    pub body: String,
 }
 
 impl Seen {
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(at, _)| at == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns the method and the target, such as `GET /v1/status`.
-    pub(crate) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         format!("{} {}", self.method, self.target)
     }
 }
 
 /// The daemon's reaction to a request.
-pub(crate) enum Reply {
+pub enum Reply {
     /// Close the connection without a response.
     Drop,
     /// Respond with this status, these headers and this body.
@@ -47,11 +47,11 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    pub(crate) fn json(status: u16, body: impl ToString) -> Self {
+    pub fn json(status: u16, body: impl ToString) -> Self {
         Self::Full(status, vec![("content-type", "application/json".into())], body.to_string())
     }
 
-    pub(crate) fn problem(status: u16, code: &str, applied: &str) -> Self {
+    pub fn problem(status: u16, code: &str, applied: &str) -> Self {
         Self::json(
             status,
             format!(
@@ -63,34 +63,34 @@ impl Reply {
 }
 
 /// Returns the response to `POST /v1/leases`.
-pub(crate) fn lease_granted() -> Reply {
+pub fn lease_granted() -> Reply {
     let lease =
         r#"{"lease":"a1","ttl_ms":10000,"valid_for_ms":9000,"bind":"process","revision":6}"#;
     Reply::json(201, lease)
 }
 
 /// Returns the response to `DELETE /v1/leases/a1`.
-pub(crate) fn lease_revoked() -> Reply {
+pub fn lease_revoked() -> Reply {
     Reply::json(200, r#"{"lease":"a1","revision":9}"#)
 }
 
 /// The test's end of a stream. An empty text breaks the connection. Dropping the handle ends the
 /// stream properly.
 #[derive(Clone)]
-pub(crate) struct StreamHandle(mpsc::UnboundedSender<String>);
+pub struct StreamHandle(mpsc::UnboundedSender<String>);
 
 impl StreamHandle {
-    pub(crate) fn new() -> (Self, Reply) {
+    pub fn new() -> (Self, Reply) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (Self(sender), Reply::Stream(receiver))
     }
 
-    pub(crate) fn line(&self, line: impl ToString) {
+    pub fn line(&self, line: impl ToString) {
         // This fails if the client has closed the connection.
         let _ = self.0.send(format!("{}\n", line.to_string()));
     }
 
-    pub(crate) fn break_off(&self) {
+    pub fn break_off(&self) {
         let _ = self.0.send(String::new());
     }
 }
@@ -98,14 +98,14 @@ impl StreamHandle {
 type Script = dyn Fn(&Seen) -> Reply + Send + Sync;
 
 /// A daemon that follows a script. It ends with the runtime of the test.
-pub(crate) struct ScriptedDaemon {
-    pub(crate) socket: PathBuf,
+pub struct ScriptedDaemon {
+    pub socket: PathBuf,
     seen: Arc<Mutex<Vec<Seen>>>,
     _directory: tempfile::TempDir,
 }
 
 impl ScriptedDaemon {
-    pub(crate) fn start(script: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+    pub fn start(script: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("d.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -125,7 +125,7 @@ impl ScriptedDaemon {
         Self { socket, seen, _directory: directory }
     }
 
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap().clone()
     }
 }

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-/// Runs the scripts in `folder`, a path from the root of the repository, in the order of their
+/// Runs the scripts in `folder`, a path from the root of the tested package, in the order of their
 /// names. `runner` makes a new runner for each. Returns the number of scripts.
 ///
 /// Prints the name of each script first, so that the output of a failure shows which one failed.
-pub(crate) fn run_all<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) -> usize {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-    let mut paths: Vec<_> = folder
+pub fn run_all<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) -> usize {
+    let mut paths: Vec<_> = Path::new(folder)
         .read_dir()
         .expect("the folder of the scripts exists")
         .map(|entry| entry.expect("the folder of the scripts can be listed").path())

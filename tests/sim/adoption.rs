@@ -1,8 +1,8 @@
 //! Simulates what a daemon does for leases after its restart. As in `host/adopt.rs`, a lease that
 //! an earlier boot bound to a process is adopted if the process still runs, and ended otherwise.
 
-use quorumd::base::LeaseId;
-use quorumd::engine::replica::{Event, Ticket};
+use quorumd_base::LeaseId;
+use quorumd_engine::replica::{Event, Ticket};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::workload::read;

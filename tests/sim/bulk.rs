@@ -3,8 +3,8 @@
 //! amount of work (`invariants/entry_bounded.rs`).
 
 use bytes::Bytes;
-use quorumd::base::Rng;
-use quorumd::engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
+use quorumd_base::Rng;
+use quorumd_engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
 
 /// Number of keys that one transaction writes.
 const KEYS_AT_ONCE: u64 = 100;
@@ -26,7 +26,7 @@ impl Bulk {
     }
 
     /// Returns the next operation to submit.
-    pub fn next(&mut self, rng: &mut Rng, newest: quorumd::base::Revision) -> Operation {
+    pub fn next(&mut self, rng: &mut Rng, newest: quorumd_base::Revision) -> Operation {
         if self.written < self.keys {
             let numbers = self.written..self.written + KEYS_AT_ONCE;
             self.written += KEYS_AT_ONCE;

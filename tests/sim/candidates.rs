@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, Span, Token};
-use quorumd::engine::replica::{StepRequest, Ticket, ttl_for_step};
-use quorumd::engine::state::Candidacy;
+use quorumd_base::{LeaseId, Span, Token};
+use quorumd_engine::replica::{StepRequest, Ticket, ttl_for_step};
+use quorumd_engine::state::Candidacy;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::lead_requests::{LeadRequest, Method, Submitted};

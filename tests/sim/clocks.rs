@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quorumd::base::{Instant, KernelClocks, Rng, Span, WallMillis};
-use quorumd::client::BootInstant;
-use quorumd::engine::replica::Now;
+use quorumd_base::{Instant, KernelClocks, Rng, Span, WallMillis};
+use quorumd_client::BootInstant;
+use quorumd_engine::replica::Now;
 
 /// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
 /// shortened by a sixteenth to allow for the difference of two clocks. Real clocks have a hundredth

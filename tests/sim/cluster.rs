@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use quorumd::base::{NodeId, Rng, Span};
-use quorumd::engine::replica::{Action, Event, Options, Ticket};
-use quorumd::engine::storage::LogBatch;
-use quorumd::engine::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
+use quorumd_base::{NodeId, Rng, Span};
+use quorumd_engine::replica::{Action, Event, Options, Ticket};
+use quorumd_engine::storage::LogBatch;
+use quorumd_engine::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
 
 use crate::candidates::Candidates;
 use crate::clocks::Clock;
@@ -507,7 +507,7 @@ impl Cluster {
         process.poll_planned = false;
         let actions = host.state.poll(&mut process.replica, now);
         if !self.oracle.committed_only {
-            quorumd::engine::raft::check(process.replica.raft());
+            quorumd_engine::raft::check(process.replica.raft());
         }
         let nodes = &self.nodes;
         let wiped_logs = &self.operator.wiped_logs;

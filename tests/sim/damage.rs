@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::Term;
-use quorumd::engine::replica::Event;
-use quorumd::engine::wire::MembersAction;
+use quorumd_base::Term;
+use quorumd_engine::replica::Event;
+use quorumd_engine::wire::MembersAction;
 
 use crate::cluster::{Cluster, SimEvent};
 

@@ -2,10 +2,10 @@
 //! the process. As in `node/`, the process waits while the disk is full, and then opens the file
 //! again. Any other disk error ends the process.
 
-use quorumd::base::{Index, Term};
-use quorumd::engine::replica::{Event, SnapshotDone, SnapshotJob, SnapshotStatus};
-use quorumd::engine::state::{Row, RowChange};
-use quorumd::engine::storage::{Identity, RaftStore, StateStore, StorageError};
+use quorumd_base::{Index, Term};
+use quorumd_engine::replica::{Event, SnapshotDone, SnapshotJob, SnapshotStatus};
+use quorumd_engine::state::{Row, RowChange};
+use quorumd_engine::storage::{Identity, RaftStore, StateStore, StorageError};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::node::{CLUSTER, Node};

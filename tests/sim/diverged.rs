@@ -5,11 +5,11 @@
 //! Until the member stops, the checks ignore its responses and events. `replica/divergence.rs`
 //! decides how members compare their states.
 
-use quorumd::base::Index;
-use quorumd::base::mutation::{self, Mutation};
-use quorumd::engine::raft::Role;
-use quorumd::engine::replica::{Action, Divergence, Event, Now, Replica, SnapshotJob};
-use quorumd::engine::state::Outcome;
+use quorumd_base::Index;
+use quorumd_base::mutation::{self, Mutation};
+use quorumd_engine::raft::Role;
+use quorumd_engine::replica::{Action, Divergence, Event, Now, Replica, SnapshotJob};
+use quorumd_engine::state::Outcome;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::disks::StateWork;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, Term};
-use quorumd::engine::raft::{Entry, HardState};
-use quorumd::engine::storage::{LogBatch, RecoveredLog};
+use quorumd_base::{Index, Term};
+use quorumd_engine::raft::{Entry, HardState};
+use quorumd_engine::storage::{LogBatch, RecoveredLog};
 
 /// The log that a sequence of batches produces.
 #[derive(Clone, Debug, Default, PartialEq)]

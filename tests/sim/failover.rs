@@ -2,8 +2,8 @@
 //! its lease ends in time, and no other host loses its lease, although one of them is busy or its
 //! disk hangs.
 
-use quorumd::base::{LeaseId, Span};
-use quorumd::engine::state::{Bind, NewLease, Operation};
+use quorumd_base::{LeaseId, Span};
+use quorumd_engine::state::{Bind, NewLease, Operation};
 
 use crate::clocks::DRIFT_PPM_MAX;
 use crate::cluster::{Cluster, SimEvent};

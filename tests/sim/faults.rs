@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::Rng;
-use quorumd::engine::replica::Event;
+use quorumd_base::Rng;
+use quorumd_engine::replica::Event;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::run::Lean;
@@ -336,7 +336,7 @@ impl Cluster {
     pub fn leader(&self) -> Option<usize> {
         let raft = |node: usize| self.nodes[node].process.as_ref().map(|p| p.replica.raft());
         let leads = |node: &usize| {
-            raft(*node).is_some_and(|raft| raft.role() == quorumd::engine::raft::Role::Leader)
+            raft(*node).is_some_and(|raft| raft.role() == quorumd_engine::raft::Role::Leader)
         };
         let all = (0..self.nodes.len()).filter(leads);
         all.max_by_key(|&node| raft(node).map(|raft| raft.term()))

@@ -2,7 +2,7 @@
 //! megabytes through any host, and no host loses the lease of its virtual IP.
 
 use bytes::Bytes;
-use quorumd::engine::state::{Condition, Operation};
+use quorumd_engine::state::{Condition, Operation};
 
 use crate::cluster::Cluster;
 use crate::failover::{PROMISE_LEFT_MIN, STEP};

@@ -1,8 +1,8 @@
 //! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
 
-use quorumd::base::{Feature, Instant, LeaseId, Priority};
-use quorumd::engine::replica::{Event, Handover, RequestError, StepAction, StepRequest, Ticket};
-use quorumd::engine::state::{Operation, Outcome};
+use quorumd_base::{Feature, Instant, LeaseId, Priority};
+use quorumd_engine::replica::{Event, Handover, RequestError, StepAction, StepRequest, Ticket};
+use quorumd_engine::state::{Operation, Outcome};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::histories::Requested;

@@ -4,8 +4,8 @@
 //! the start and the end of a connection later than its peer. `network.rs` decides which messages
 //! then arrive.
 
-use quorumd::engine::replica::Event;
-use quorumd::engine::wire::{
+use quorumd_engine::replica::Event;
+use quorumd_engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, decode_hello, decode_hello_answer, encode_hello,
     encode_hello_answer,
 };
@@ -77,7 +77,7 @@ impl Cluster {
     pub(crate) fn known_peers(
         &self,
         node: usize,
-    ) -> std::sync::MutexGuard<'_, quorumd::engine::replica::KnownPeers> {
+    ) -> std::sync::MutexGuard<'_, quorumd_engine::replica::KnownPeers> {
         let process = self.nodes[node].process.as_ref().expect("the process runs");
         process.known_peers.lock().expect("no thread panics with this lock")
     }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Boot, ClusterId, Index, NodeId};
-use quorumd::engine::replica::{Bootstrap, BootstrapStep, Seed};
-use quorumd::engine::state::EpochStart;
-use quorumd::engine::wire::{Claim, ClaimedState, HelloAnswer};
+use quorumd_base::{Boot, ClusterId, Index, NodeId};
+use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
+use quorumd_engine::state::EpochStart;
+use quorumd_engine::wire::{Claim, ClaimedState, HelloAnswer};
 
 use crate::cluster::Cluster;
 use crate::oracle::Oracle;

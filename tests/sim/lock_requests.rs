@@ -1,11 +1,11 @@
 //! Simulates the requests with which clients wait for locks and hold them. The daemon's own code
 //! decides what each request reports (`Waiter`) and what its end cleans up (`Guards`).
 
-use quorumd::base::{Span, Token, limits};
-use quorumd::engine::replica::{
+use quorumd_base::{Span, Token, limits};
+use quorumd_engine::replica::{
     Creates, Event, Guarded, Loss, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
-use quorumd::engine::state::{Bind, Outcome, QueueKind};
+use quorumd_engine::state::{Bind, Outcome, QueueKind};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::lockers::Session;

@@ -5,9 +5,9 @@
 //! exits, or when the run forces a takeover. `lock_requests.rs` has the daemon's side.
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, Span, Token};
-use quorumd::engine::replica::{Event, RequestEnd, Standing};
-use quorumd::engine::state::{
+use quorumd_base::{LeaseId, Span, Token};
+use quorumd_engine::replica::{Event, RequestEnd, Standing};
+use quorumd_engine::state::{
     Acquire, Bind, Condition, Holder, Mode, NewLease, Operation, Outcome, QueueKind, QueueName,
     WaitPolicy,
 };

@@ -10,17 +10,12 @@
     reason = "a test program reads its seeds from the environment and measures time"
 )]
 
-#[path = "invariants/mod.rs"]
-mod invariants;
-
 mod adoption;
 mod bulk;
 mod candidates;
 mod clocks;
 mod cluster;
 mod damage;
-#[path = "../kit/disk.rs"]
-mod disk;
 mod disks;
 mod diverged;
 mod event_queue;
@@ -28,6 +23,7 @@ mod expected_log;
 mod failover;
 mod faults;
 mod flood;
+mod invariants;
 mod lead_requests;
 mod links;
 mod lives;
@@ -35,7 +31,6 @@ mod lock_requests;
 mod lockers;
 mod many;
 mod measure;
-#[cfg(feature = "mutants")]
 mod mutants;
 mod network;
 mod node;
@@ -54,14 +49,15 @@ mod workload;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use quorumd::base::mutation::Mutation;
+use quorumd_base::mutation::Mutation;
+
 use run::{Lean, Report};
 use trace::{Keep, Trace};
 
 /// A run allocates and frees many small objects. With libc's allocator this takes a quarter more
 /// time.
 #[global_allocator]
-static ALLOCATOR: quorumd::server::daemon::Allocator = quorumd::server::daemon::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Panics with the name of the invariant if the condition is false.
 #[macro_export]
@@ -134,7 +130,7 @@ fn fixed_seeds() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
 fn fixed_seeds_reach_divergence() {
     let diverged = FIXED_RUNS.get("diverged");
     assert!(diverged > 1, "diverged: only {diverged} in all runs");

@@ -7,7 +7,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorumd::base::mutation;
+use quorumd_base::mutation;
 
 use crate::run::{self, Lean, Plan, Report};
 use crate::shrink;

@@ -5,8 +5,8 @@
 //! the whole table. `docs/benchmarks.md` shows its numbers.
 
 use bytes::Bytes;
-use quorumd::engine::raft::Role;
-use quorumd::engine::state::{Condition, Operation};
+use quorumd_engine::raft::Role;
+use quorumd_engine::state::{Condition, Operation};
 
 use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use quorumd::base::mutation::Mutation;
+use quorumd_base::mutation::Mutation;
 
 use crate::many::{self, Failure};
 use crate::run::{Lean, Plan};

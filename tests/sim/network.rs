@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::Rng;
-use quorumd::engine::wire::PeerMessage;
+use quorumd_base::Rng;
+use quorumd_engine::wire::PeerMessage;
 
 use crate::run::Lean;
 

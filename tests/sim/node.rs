@@ -3,20 +3,20 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, RwLock};
 
-use quorumd::base::{ClusterId, Index, Instant, NodeId, Rng};
-use quorumd::engine::raft::{Membership, PersistToken};
-use quorumd::engine::replica::{
+use quorumd_base::{ClusterId, Index, Instant, NodeId, Rng};
+use quorumd_engine::raft::{Membership, PersistToken};
+use quorumd_engine::replica::{
     Event, KnownPeers, LastMember, OpenSnapshots, Options, Polls, Recovery, Replica, Steps, Ticket,
     View,
 };
-use quorumd::engine::state::{EpochStart, RestoreError, Row, StateMachine};
-use quorumd::engine::storage::{
+use quorumd_engine::state::{EpochStart, RestoreError, Row, StateMachine};
+use quorumd_engine::storage::{
     LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
 };
-use quorumd::engine::wire::Genesis;
+use quorumd_engine::wire::Genesis;
+use quorumd_testkit::disk::Disk;
 
 use crate::clocks::Clock;
-use crate::disk::Disk;
 use crate::disks::StateWork;
 use crate::diverged::StateHealth;
 use crate::expected_log::ExpectedLog;

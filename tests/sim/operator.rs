@@ -7,16 +7,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{Index, NodeId, Rng};
-use quorumd::engine::raft::{Member, Membership};
-use quorumd::engine::replica::{Event, Ticket};
-use quorumd::engine::wire::{
+use quorumd_base::{Index, NodeId, Rng};
+use quorumd_engine::raft::{Member, Membership};
+use quorumd_engine::replica::{Event, Ticket};
+use quorumd_engine::wire::{
     Claim, ClaimedState, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply, WantedMembers,
     decode_hello, decode_hello_answer, encode_hello, encode_hello_answer,
 };
+use quorumd_testkit::disk::Disk;
 
 use crate::cluster::{Cluster, SimEvent};
-use crate::disk::Disk;
 use crate::expected_log::ExpectedLog;
 use crate::node::CLUSTER;
 use crate::run::Lean;

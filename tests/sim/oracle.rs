@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{Index, LeaseId, NodeId, Term};
-use quorumd::engine::raft::{Body, Entry, Membership, Payload, Raft, Role};
-use quorumd::engine::replica::Published;
-use quorumd::engine::state::StateMachine;
-use quorumd::engine::state::{Applied, LeaseChange};
-use quorumd::engine::storage::LogBatch;
-use quorumd::engine::wire::PeerMessage;
+use quorumd_base::{Index, LeaseId, NodeId, Term};
+use quorumd_engine::raft::{Body, Entry, Membership, Payload, Raft, Role};
+use quorumd_engine::replica::Published;
+use quorumd_engine::state::StateMachine;
+use quorumd_engine::state::{Applied, LeaseChange};
+use quorumd_engine::storage::LogBatch;
+use quorumd_engine::wire::PeerMessage;
 
 use crate::expected_log::ExpectedLog;
 use crate::invariants::catches_up::CatchesUp;

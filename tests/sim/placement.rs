@@ -1,11 +1,11 @@
 //! Simulates an operator who drains hosts and moves the work of `supervisors/`. The real
 //! [`Placement`] decides which host obeys.
 
-use quorumd::base::{DRAINED_KEY, MOVE_PREFIX, Priority, Token};
-use quorumd::client::ServiceKind;
-use quorumd::engine::replica::{Event, Ticket};
-use quorumd::engine::state::{Condition, Operation, Selection};
-use quorumd::supervisor::policy::Placement;
+use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, Priority, Token};
+use quorumd_client::ServiceKind;
+use quorumd_engine::replica::{Event, Ticket};
+use quorumd_engine::state::{Condition, Operation, Selection};
+use quorumd_supervisor::policy::Placement;
 
 use crate::cluster::Cluster;
 use crate::workload::read;

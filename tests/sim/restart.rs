@@ -1,8 +1,8 @@
 //! Stops daemons by the real [`PlannedRestart`], and checks that a planned restart loses no lease.
 
-use quorumd::base::{Instant, LeaseId, Priority, Span};
-use quorumd::engine::replica::{Event, PlannedRestart, RestartStep, Ticket};
-use quorumd::engine::state::{Bind, NewLease, Operation};
+use quorumd_base::{Instant, LeaseId, Priority, Span};
+use quorumd_engine::replica::{Event, PlannedRestart, RestartStep, Ticket};
+use quorumd_engine::state::{Bind, NewLease, Operation};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::failover::STEP;

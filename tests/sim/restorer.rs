@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd::base::{Epoch, Revision, Rng, WallMillis};
-use quorumd::engine::state::{
+use quorumd_base::{Epoch, Revision, Rng, WallMillis};
+use quorumd_engine::state::{
     BackupRecord, EpochStart, Operation, Outcome, Record, Refusal, StateMachine,
 };
 

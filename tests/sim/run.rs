@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{NodeId, Rng};
-use quorumd::engine::raft::Role;
-use quorumd::engine::state::{Bind, Condition, Operation, QueueKind};
-use quorumd::engine::wire::FORMAT;
+use quorumd_base::{NodeId, Rng};
+use quorumd_engine::raft::Role;
+use quorumd_engine::state::{Bind, Condition, Operation, QueueKind};
+use quorumd_engine::wire::FORMAT;
 
 use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;
@@ -411,7 +411,7 @@ impl Cluster {
                 host.id
             );
         }
-        let end = self.oracle.truth.value_at(b"kend", quorumd::base::Revision(u64::MAX));
+        let end = self.oracle.truth.value_at(b"kend", quorumd_base::Revision(u64::MAX));
         crate::ensure!(end.0.is_some(), "converges", "no fresh write was committed");
         let machine = self.oracle.truth.machine();
         let kept = machine.leases().find(|lease| lease.bind != Bind::Node);

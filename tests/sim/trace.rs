@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use quorumd::engine::raft::{Body, Message};
-use quorumd::engine::wire::{PeerMessage, SnapshotMessage};
+use quorumd_engine::raft::{Body, Message};
+use quorumd_engine::wire::{PeerMessage, SnapshotMessage};
 
 /// Number of lines that `Keep::Last` keeps.
 const LINES_KEPT: usize = 250;

@@ -2,8 +2,8 @@
 //! which can read the newest format. Nodes of the old version stop if they find the new format
 //! (`Action::Fatal`), which fails the run.
 
-use quorumd::base::{Feature, Priority, Rng};
-use quorumd::engine::wire::{FORMAT, PeerMessage};
+use quorumd_base::{Feature, Priority, Rng};
+use quorumd_engine::wire::{FORMAT, PeerMessage};
 
 use crate::cluster::{Cluster, SimEvent};
 
@@ -65,7 +65,7 @@ impl Cluster {
 
     /// Restarts a node with the next version, unless it runs that already.
     pub(crate) fn upgrade(&mut self, node: usize) {
-        let is_old = |claim: quorumd::engine::wire::Claim| claim.format < self.readable_format();
+        let is_old = |claim: quorumd_engine::wire::Claim| claim.format < self.readable_format();
         if self.nodes[node].process.is_some() && is_old(self.known_peers(node).claim()) {
             self.log(|| format!("n{} is upgraded", self.nodes[node].id));
             self.stop(node);

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, Priority, Revision, Rng, Span};
-use quorumd::engine::raft::Membership;
-use quorumd::engine::replica::{Event, Guards, RequestError, Ticket, View};
-use quorumd::engine::state::{
+use quorumd_base::{LeaseId, Priority, Revision, Rng, Span};
+use quorumd_engine::raft::Membership;
+use quorumd_engine::replica::{Event, Guards, RequestError, Ticket, View};
+use quorumd_engine::state::{
     Compare, CompareField, CompareOp, Condition, IdempotencyKey, Operation, Outcome, Selection,
     Txn, TxnOperation,
 };
@@ -364,7 +364,7 @@ impl Cluster {
     }
 
     /// Draws the time at which a request to this node expires, on the node's clock.
-    pub fn deadline(&mut self, node: usize) -> quorumd::base::Instant {
+    pub fn deadline(&mut self, node: usize) -> quorumd_base::Instant {
         let patience = Span::from_millis(self.rng.between(200, 3_000));
         self.nodes[node].clock.instant(self.now) + patience
     }

@@ -1,14 +1,16 @@
-//! Checks which folder may import which.
+//! Checks which folder inside a package may import which. Cargo checks this between the packages.
 //!
-//! The table `LAYERS` is the architecture. It is ordered bottom-up: a folder may import only
-//! folders that are listed before it. A new entry is a commit of its own, with its reason.
+//! The table `LAYERS` is ordered bottom-up: a folder may import only folders that are listed before
+//! it. A new entry is a commit of its own, with its reason.
 
 use crate::Violation;
 use crate::paths::{NamedPath, named};
 use crate::source::{Source, line_of};
 
-/// Each folder below `src/`, and what it may import besides `base`: groups, modules, single items,
-/// or items with a beginning (`Backup*`) or an ending (`*Options`).
+const PACKAGES: [&str; 7] = ["base", "client", "ctl", "engine", "server", "supervisor", "support"];
+
+/// Each folder below `src/`, and what it may import besides `base`: packages, modules, single
+/// items, or items with a beginning (`Backup*`) or an ending (`*Options`).
 #[rustfmt::skip]
 const LAYERS: &[(&str, &str)] = &[
     ("base", ""),
@@ -27,20 +29,17 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/peer", "support engine::raft engine::wire server::pki"),
     ("server/node", "support engine server::pki server::peer"),
     ("server/enroll", "support engine server::pki server::peer server::node"),
-    ("server/host", "support::os support::systemd engine::state engine::watch engine::replica \
-        server::node"),
-    ("server/telemetry", "engine::raft engine::replica server::node"),
+    ("server/host", "support::os support::socket_owner support::systemd engine::state \
+        engine::watch engine::replica server::node"),
+    ("server/telemetry", "support::logging engine::raft engine::replica server::node"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
         server::node server::enroll server::host server::telemetry"),
     ("server/config", "support::yaml engine::*::*Options server::*::*Options \
         server::telemetry::Log*"),
-    // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads,
-    // identifies who connects to its ports, and logs like the daemon.
-    ("ctl", "support client supervisor engine::wire::Backup* server::host::Caller \
-        server::telemetry::LogOptions server::telemetry::flush_log \
-        server::telemetry::init_logging"),
-    ("server/daemon", "support engine client server ctl::VERSION"),
+    // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads.
+    ("ctl", "support client supervisor engine::wire::Backup*"),
+    ("server/daemon", "support engine client server"),
 ];
 
 /// The code that may not use clocks, threads, files, sockets, floats, unordered maps or unseeded
@@ -60,7 +59,11 @@ const PURE: &[&str] = &[
 ];
 
 /// The programs outside of the library, and what they may import from it.
-const PROGRAMS: &[(&str, &str)] = &[("src/bin/", "ctl server::daemon"), ("examples/", "client")];
+const PROGRAMS: &[(&str, &str)] = &[
+    ("src/bin/quorumctl.rs", "ctl"),
+    ("src/bin/quorumd.rs", "base server::daemon"),
+    ("examples/", "client"),
+];
 
 pub fn is_pure(path: &str) -> bool {
     PURE.iter().any(|pure| path.starts_with(pure))
@@ -73,21 +76,19 @@ pub fn check(source: &Source) -> Vec<Violation> {
         return Vec::new();
     }
     let layer = LAYERS.iter().find(|(folder, _)| path.starts_with(&format!("src/{folder}/")));
-    let (root, allowed) = match (PROGRAMS.iter().find(|(it, _)| path.starts_with(it)), layer) {
-        (Some((_, allowed)), _) => ("quorumd", (*allowed).to_owned()),
+    let allowed = match (PROGRAMS.iter().find(|(it, _)| path.starts_with(it)), layer) {
+        (Some((_, allowed)), _) => (*allowed).to_owned(),
         (_, Some((own, allowed))) => {
-            ("crate", format!("base {} {allowed}", own.replace('/', "::")))
+            format!("base {} {allowed}", own.replace('/', "::"))
         }
-        _ if path == "src/lib.rs"
-            || path.matches('/').count() == 2 && path.ends_with("/mod.rs") =>
-        {
+        _ if path.ends_with("/lib.rs") => {
             return Vec::new();
         }
         _ => return vec![Violation::new(path, 1, "its folder is not in tests/tidy/layers.rs")],
     };
     let is_allowed =
         |it: &NamedPath| allowed.split_whitespace().any(|one| permits(one, &it.segments));
-    let forbidden = imports(code, root).into_iter().filter(|import| !is_allowed(import));
+    let forbidden = imports(code, path).into_iter().filter(|import| !is_allowed(import));
     let forbidden =
         forbidden.map(|it| (it.position, format!("may not import `{}`", it.segments.join("::"))));
     // The table does not cover paths that leave the folder through `super`.
@@ -100,9 +101,20 @@ pub fn check(source: &Source) -> Vec<Violation> {
         .collect()
 }
 
-/// Returns the paths below `root` that the code names. A module that is imported as a whole (`use
-/// crate::engine::raft;`) stands for the items that are named through it (`raft::Options`).
-fn imports(code: &str, root: &str) -> Vec<NamedPath> {
+/// Returns our own paths that the code of `file` names, each beginning with its package's folder. A
+/// module that is imported as a whole (`use quorumd_engine::raft;`) stands for the items that are
+/// named through it (`raft::Options`).
+fn imports(code: &str, file: &str) -> Vec<NamedPath> {
+    let mut paths = named(code, "quorumd");
+    for package in PACKAGES {
+        let is_own = file.starts_with(&format!("src/{package}/"));
+        let root = if is_own { "crate".to_owned() } else { format!("quorumd_{package}") };
+        for mut path in named(code, &root) {
+            path.segments.insert(0, package.to_owned());
+            paths.push(path);
+        }
+    }
+
     let expand = |import: NamedPath| {
         let items = import.segments.get(1).filter(|_| import.segments.len() == 2);
         let items = items.map(|module| named(code, module)).unwrap_or_default().into_iter();
@@ -114,7 +126,7 @@ fn imports(code: &str, root: &str) -> Vec<NamedPath> {
         let items: Vec<NamedPath> = items.map(full).collect();
         if items.is_empty() { vec![import] } else { items }
     };
-    named(code, root).into_iter().filter(|it| !it.segments.is_empty()).flat_map(expand).collect()
+    paths.into_iter().filter(|it| !it.segments.is_empty()).flat_map(expand).collect()
 }
 
 /// Returns true if an entry of the table allows a path.
@@ -130,19 +142,20 @@ fn permits(allowed: &str, segments: &[String]) -> bool {
 #[test]
 fn only_the_imports_of_the_table_are_allowed() {
     for (path, code, violations) in [
-        ("src/engine/raft/x.rs", "use crate::engine::state::Record;", 1),
-        ("src/engine/watch/x.rs", "use crate::{base::Span, engine::state::Record};", 0),
-        ("src/base/x.rs", "fn f(x: crate::engine::raft::Entry) {}", 1),
         ("src/engine/raft/x.rs", "use crate::state::Record;", 1),
-        ("src/engine/raft/x.rs", "//! See crate::engine::state::Record.", 0),
-        ("src/engine/raft/x_test.rs", "use crate::engine::state::Record;", 0),
+        ("src/engine/watch/x.rs", "use quorumd_base::Span; use crate::{state::Record};", 0),
+        ("src/base/x.rs", "fn f(x: quorumd_engine::raft::Entry) {}", 1),
+        ("src/engine/raft/x.rs", "use quorumd_support::os::Backoff;", 1),
+        ("src/engine/raft/x.rs", "//! See crate::state::Record.", 0),
+        ("src/engine/raft/x_test.rs", "use crate::state::Record;", 0),
         ("src/utils/x.rs", "", 1),
-        ("src/supervisor/x.rs", "use crate::ctl::Session;", 1),
-        ("src/server/config/x.rs", "use crate::engine::raft; fn f(x: raft::Options) {}", 0),
-        ("src/server/config/x.rs", "use crate::engine::raft; fn f(x: raft::Raft) {}", 1),
+        ("src/supervisor/x.rs", "use quorumd_ctl::Session;", 1),
+        ("src/server/config/x.rs", "use quorumd_engine::raft; fn f(x: raft::Options) {}", 0),
+        ("src/server/config/x.rs", "use quorumd_engine::raft; fn f(x: raft::Raft) {}", 1),
         ("src/engine/raft/x.rs", "use super::super::state::A;", 1),
         ("src/engine/raft/mod.rs", "use super::state::A;", 1),
-        ("src/bin/quorumd.rs", "quorumd::server::node::run();", 1),
+        ("src/bin/quorumd.rs", "quorumd_server::node::run();", 1),
+        ("src/bin/quorumctl.rs", "quorumd_server::daemon::run();", 1),
         ("examples/a.rs", "use quorumd::{client::Client, base::Span};", 1),
     ] {
         assert_eq!(check(&Source::new(path, code)).len(), violations, "{path}: {code}");

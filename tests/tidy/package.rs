@@ -35,16 +35,17 @@ pub fn check_dependencies(lock: &str, doc: &str) -> Vec<Violation> {
     violations
 }
 
-/// Returns the direct dependencies of this package in the lock file, including dev-dependencies.
+/// Returns the direct dependencies of our packages in the lock file, including dev-dependencies.
 fn direct_dependencies(lock: &str) -> BTreeSet<String> {
-    let package = lock.split("[[package]]").find(|part| part.contains("name = \"quorumd\"\n"));
-    let package = package.expect("the lock file lists the package itself");
-    let list = package.split_once("dependencies = [").map_or("", |(_, rest)| rest);
-    let list = list.split(']').next().unwrap_or(list);
+    // `quorumd-features` names only crates that others pull in.
+    let is_ours = |part: &&str| {
+        part.contains("name = \"quorumd") && !part.contains("name = \"quorumd-features")
+    };
+    let lines = lock.split("[[package]]").filter(is_ours).flat_map(str::lines);
+
     // A name is followed by its version if the lock file has several versions of the crate.
-    let names =
-        list.split(',').filter_map(|entry| entry.trim().trim_matches('"').split(' ').next());
-    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    let names = lines.filter_map(|line| line.strip_prefix(" \"")?.split([' ', '"']).next());
+    names.filter(|name| !name.starts_with("quorumd")).map(str::to_owned).collect()
 }
 
 /// Checks that the README names each example, because readers would not find it otherwise.
@@ -74,6 +75,12 @@ name = "quorumd"
 version = "0.1.0"
 dependencies = [
  "bytes",
+ "quorumd-engine",
+]
+
+[[package]]
+name = "quorumd-engine"
+dependencies = [
  "redb 4.6.0",
 ]
 "#;

@@ -20,7 +20,7 @@ const CRATE_FOLDERS: &[(&str, &[&str])] = &[
     ("redb", &["engine/storage"]),
     ("sd_notify", &["support/systemd.rs"]),
     ("serde_yaml", &["support/yaml"]),
-    ("tracing_subscriber", &["server/telemetry"]),
+    ("tracing_subscriber", &["support/logging"]),
     ("x509_parser", &["server/pki"]),
 ];
 

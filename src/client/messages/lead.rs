@@ -21,6 +21,13 @@ pub struct LeadAnswer {
     pub revision: u64,
 }
 
+impl LeadAnswer {
+    #[doc(hidden)]
+    pub fn new(name: Bytes, token: u64, revision: u64) -> Self {
+        Self { name, token, revision }
+    }
+}
+
 /// The response to `DELETE /v1/lead/{name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -30,4 +37,11 @@ pub struct LeaveAnswer {
     pub released: bool,
     /// The store's revision that this response reflects.
     pub revision: u64,
+}
+
+impl LeaveAnswer {
+    #[doc(hidden)]
+    pub fn new(released: bool, revision: u64) -> Self {
+        Self { released, revision }
+    }
 }

@@ -20,11 +20,11 @@ mod lead;
 mod line;
 mod members;
 mod node;
-#[cfg(feature = "daemon")]
+#[doc(hidden)]
 mod placement;
 mod problem;
 mod queue;
-#[cfg(feature = "daemon")]
+#[doc(hidden)]
 mod reboots;
 mod service_reports;
 mod services;
@@ -61,8 +61,8 @@ pub use node::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView, NodeRole, NodeState,
     ReloadAnswer, SnapshotView, StatusAnswer, StorageView,
 };
-#[cfg(feature = "daemon")]
-pub(crate) use placement::{Drained, Move};
+#[doc(hidden)]
+pub use placement::{Drained, Move};
 pub use problem::{Applied, Code, Problem};
 pub use queue::{
     AcquireRequest, Bind, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
@@ -70,8 +70,8 @@ pub use queue::{
     LeaseView, LeasesAnswer, LockView, LocksAnswer, Mode, Place, PlaceMessage, ReleaseAnswer,
     RevokeAnswer, RevokeLeasesAnswer,
 };
-#[cfg(feature = "daemon")]
-pub(crate) use reboots::{Reboot, Reboots};
+#[doc(hidden)]
+pub use reboots::{Reboot, Reboots};
 pub use service_reports::{FileReport, FullReport, FullReportAnswer};
 pub use services::{
     CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,

@@ -64,17 +64,20 @@ pub struct HealthNote {
     pub detail: String,
 }
 
-#[cfg(feature = "daemon")]
 impl HealthNote {
     /// The problem of a node that has stopped applying changes.
-    pub(crate) const BEHIND: &str = "behind";
+    #[doc(hidden)]
+    pub const BEHIND: &str = "behind";
     /// A note of such a node: one of its services was paused, drained or moved.
-    pub(crate) const HANDOVER_ORDERED: &str = "handover_ordered";
+    #[doc(hidden)]
+    pub const HANDOVER_ORDERED: &str = "handover_ordered";
     /// A note of such a node: another host waits for one of its services.
-    pub(crate) const HANDOVER_WANTED: &str = "handover_wanted";
+    #[doc(hidden)]
+    pub const HANDOVER_WANTED: &str = "handover_wanted";
 
     /// Returns how the detail of a note about this service begins.
-    pub(crate) fn prefix_of(service: &super::ServiceId) -> String {
+    #[doc(hidden)]
+    pub fn prefix_of(service: &super::ServiceId) -> String {
         format!("{:?}: ", service.to_string())
     }
 }

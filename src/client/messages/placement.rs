@@ -9,20 +9,20 @@ use super::ServiceKind;
 
 /// The hosts that may run no services and jobs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Drained {
+pub struct Drained {
     /// When each of them was drained, in milliseconds since 1970. All hosts share one key, so that
     /// two drains cannot each rely on the other's host.
-    pub(crate) hosts: BTreeMap<String, u64>,
+    pub hosts: BTreeMap<String, u64>,
     /// Why the only node has drained itself, and grants no locks (`server/enroll/split.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) split: Option<String>,
+    pub split: Option<String>,
 }
 
 /// A move in progress. Its key has the lease of `quorumctl move`, and so cannot be left behind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Move {
+pub struct Move {
     /// A lock and an election can have the same name.
-    pub(crate) kind: ServiceKind,
+    pub kind: ServiceKind,
     /// The only host that may run the service meanwhile.
-    pub(crate) to: String,
+    pub to: String,
 }

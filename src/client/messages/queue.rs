@@ -94,6 +94,13 @@ pub struct RevokeLeasesAnswer {
     pub kept: u64,
 }
 
+impl RevokeLeasesAnswer {
+    #[doc(hidden)]
+    pub fn new(revoked: u64, kept: u64) -> Self {
+        Self { revoked, kept }
+    }
+}
+
 /// A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

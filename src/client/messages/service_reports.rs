@@ -25,6 +25,17 @@ pub struct FullReport {
     pub needed_ttl: Option<DurationText>,
 }
 
+impl FullReport {
+    #[doc(hidden)]
+    pub fn new(
+        report: ServiceReport,
+        file: Option<FileReport>,
+        needed_ttl: Option<DurationText>,
+    ) -> Self {
+        Self { report, file, needed_ttl }
+    }
+}
+
 /// The file with which a supervisor has started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -60,10 +71,26 @@ pub struct FullReportAnswer {
     pub renewal_delay_ms: Option<u64>,
 }
 
+impl FullReportAnswer {
+    #[doc(hidden)]
+    pub fn new(
+        answer: ReportAnswer,
+        others_have_work: Option<bool>,
+        renewal_delay_ms: Option<u64>,
+    ) -> Self {
+        Self { answer, others_have_work, renewal_delay_ms }
+    }
+}
+
 impl FileReport {
     /// Why a host is unfit whose file has no work, although that of another host has.
     pub const LACKS_WORK: &str = "its service file has no units or addresses, unlike that of \
                                   another host: correct the file, and restart the supervisor";
+
+    #[doc(hidden)]
+    pub fn new(settings: BTreeMap<String, String>, since_ms: u64, has_work: bool) -> Self {
+        Self { settings, since_ms, has_work, edit: None }
+    }
 }
 
 impl From<ServiceReport> for FullReport {

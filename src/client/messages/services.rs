@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use quorumd_base::age_ms;
 use serde::{Deserialize, Serialize};
 
 use super::{EndReason, PastHolder};
-use crate::base::age_ms;
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,7 +269,7 @@ impl ServiceId {
         match self.kind {
             ServiceKind::Service | ServiceKind::Address => Some(self.to_string()),
             ServiceKind::Election | ServiceKind::Lock => Some(self.name.clone()),
-            ServiceKind::Job => Some(format!("{}{}", crate::base::JOB_KEY_PREFIX, self.name)),
+            ServiceKind::Job => Some(format!("{}{}", quorumd_base::JOB_KEY_PREFIX, self.name)),
             ServiceKind::Backup | ServiceKind::Files | ServiceKind::Unknown => None,
         }
     }
@@ -299,7 +299,8 @@ impl ServiceView {
     /// The cause in the history of a lock that a supervisor has released without starting anything.
     pub const NOT_STARTED: &str = "nothing was started";
     /// The cause in the history of a lock that a supervisor has released after a late renewal.
-    pub(crate) const RENEWED_LATE: &str = "the lease was lost, or was not renewed in time";
+    #[doc(hidden)]
+    pub const RENEWED_LATE: &str = "the lease was lost, or was not renewed in time";
 
     /// Returns its kind and its name.
     pub fn id(&self) -> ServiceId {

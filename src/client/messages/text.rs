@@ -7,11 +7,10 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use quorumd_base::Span;
 use serde::de::Error as _;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::base::Span;
 
 /// A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +35,8 @@ impl FromStr for DurationText {
 
 impl DurationText {
     /// Like `from_str`, with an error that distinguishes an overflow from invalid text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Result<Self, String> {
         text.parse().map_err(|error: DurationTextError| match Span::overflows(text) {
             true => "is too long: no duration can exceed 584542 years".to_owned(),
             false => error.to_string(),

@@ -101,6 +101,13 @@ pub struct JoinView {
     pub token: String,
 }
 
+impl JoinView {
+    #[doc(hidden)]
+    pub fn new(name: String, address: String, token: String) -> Self {
+        Self { name, address, token }
+    }
+}
+
 /// The response to `GET /v1/joins`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -108,4 +115,11 @@ pub struct JoinView {
 pub struct JoinsAnswer {
     /// The pending joins, in order of their names.
     pub joins: Vec<JoinView>,
+}
+
+impl JoinsAnswer {
+    #[doc(hidden)]
+    pub fn new(joins: Vec<JoinView>) -> Self {
+        Self { joins }
+    }
 }

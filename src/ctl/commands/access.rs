@@ -6,13 +6,13 @@ use std::ffi::CString;
 
 use clap::{Args, Subcommand, ValueEnum};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
-
-use crate::client::{
+use quorumd_client::{
     AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
+
+use crate::output::table;
+use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -191,7 +191,8 @@ fn obstacle(request: &AccessCheckRequest) -> &'static str {
     match request.name.as_deref() {
         None => "only voters, or the hosts that a reservation names, may change the cluster",
         Some(name)
-            if request.right == AccessRight::Write && crate::base::is_reserved(name.as_bytes()) =>
+            if request.right == AccessRight::Write
+                && quorumd_base::is_reserved(name.as_bytes()) =>
         {
             "keys that begin with \"_\" and a lowercase letter are reserved"
         }

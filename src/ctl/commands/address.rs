@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_client::{Client, Error, Place, ServiceId, ServiceKind};
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
 use super::services::run::{check_file, run_file};
-use crate::client::{Client, Error, Place, ServiceId, ServiceKind};
-use crate::ctl::output::table;
-use crate::ctl::session::{ADDRESS_PREFIX, Session};
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::escaped;
+use crate::output::table;
+use crate::session::{ADDRESS_PREFIX, Session};
 
 const DIRECTORY: &str = "/etc/quorumd/addresses";
 

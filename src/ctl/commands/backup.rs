@@ -13,20 +13,20 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
+use quorumd_client::{ReadOptions, RestoreAnswer};
+use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
+use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use quorumd_support::os::{ReplacedFile, time_text};
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
 use super::node::size;
-use crate::client::{ReadOptions, RestoreAnswer};
-use crate::ctl::confirm::ask_to_continue;
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
-use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use crate::support::os::{ReplacedFile, time_text};
-use crate::support::terminal::escaped;
+use crate::confirm::ask_to_continue;
+use crate::output::table;
+use crate::session::Session;
 
 /// Number of bytes that are read from a file at once.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -330,7 +330,7 @@ struct Scan {
 impl Scan {
     fn add(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.reader.add(bytes);
-        while let Some(block) = self.reader.next_block()? {
+        while let Some(block) = self.reader.next_block().map_err(invalid_backup)? {
             match block {
                 BackupBlock::End { .. } => {}
                 BackupBlock::Header(header) => self.header = Some(header),
@@ -367,8 +367,8 @@ impl Scan {
 
     /// Returns what the backup contains. Fails if its end is missing.
     fn finish(mut self) -> Result<Summary, Failure> {
-        self.reader.finish()?;
-        let header = self.header.take().ok_or(BackupError::Truncated)?;
+        self.reader.finish().map_err(invalid_backup)?;
+        let header = self.header.take().ok_or_else(|| invalid_backup(BackupError::Truncated))?;
         let prefixes = std::mem::take(&mut self.prefixes).into_iter();
         Ok(Summary {
             cluster: header.cluster_name,
@@ -384,17 +384,8 @@ impl Scan {
     }
 }
 
-impl From<BackupError> for Failure {
-    fn from(error: BackupError) -> Self {
-        Self::new(FAILED, error.to_string())
-    }
-}
-
-impl Failure {
-    fn about(mut self, file: &Path) -> Self {
-        self.message = format!("{}: {}", file.display(), self.message);
-        self
-    }
+fn invalid_backup(error: BackupError) -> Failure {
+    Failure::new(FAILED, error.to_string())
 }
 
 fn now() -> String {

@@ -6,14 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
+use quorumd_supervisor::candidate::queue::entry_line;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 
-use crate::client::{BarrierOptions, BarrierState, BarrierView, WriteOptions};
-use crate::ctl::output::bytes_of;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::entry_line;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::{escaped, print_note};
+use crate::output::bytes_of;
+use crate::session::{Session, duration};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

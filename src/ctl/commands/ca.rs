@@ -1,14 +1,14 @@
 //! `quorumctl ca`: shows the certificate authority of the cluster, and rotates it.
 
 use clap::Subcommand;
+use quorumd_client::{CaAnswer, CaMemberView, CaPhase};
+use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
+use quorumd_support::os::millis_since_1970;
+use quorumd_support::terminal::{escaped, print_note};
 
 use super::members::pending_joins;
-use crate::client::{CaAnswer, CaMemberView, CaPhase};
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
-use crate::support::os::millis_since_1970;
-use crate::support::terminal::{escaped, print_note};
+use crate::output::table;
+use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\

@@ -1,11 +1,12 @@
 //! `quorumctl status --cluster`: shows one line for each member.
 
+use quorumd_client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::escaped;
+
 use super::node::{role_name, size};
-use crate::client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::escaped;
+use crate::output::table;
+use crate::session::Session;
 
 pub(crate) async fn cluster_status(session: &Session) -> Result<u8, Failure> {
     let response = session.client.cluster().await?;
@@ -66,8 +67,9 @@ fn row(member: &ClusterMemberView, status: &StatusAnswer, newest: u64) -> Vec<St
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use quorumd_client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
+
     use super::cluster_page;
-    use crate::client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
 
     /// Returns the response that n1 gives for a healthy cluster of three voters.
     pub(crate) fn healthy() -> ClusterAnswer {

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use quorumd_client::{
+    CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
+};
+use quorumd_supervisor::candidate::queue::entry_line;
+use quorumd_supervisor::candidate::request::HoldRequest;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::{escaped, print_note};
 
 use super::history::history_page;
 use super::work::{Ttl, WorkOptions};
-use crate::client::{
-    CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
-};
-use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::bytes_of;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::entry_line;
-use crate::supervisor::candidate::request::HoldRequest;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::{escaped, print_note};
+use crate::confirm::confirm_takeover;
+use crate::output::bytes_of;
+use crate::session::{Session, duration};
 
 /// The daemon sends a message at least every 10 s. After this much silence, the client reconnects.
 const SILENCE_MAX: Duration = Duration::from_secs(15);

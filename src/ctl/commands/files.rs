@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use quorumd_supervisor::listing::report_invalid;
+use quorumd_support::terminal::print_note;
 
-use crate::ctl::files;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use crate::supervisor::listing::report_invalid;
-use crate::support::terminal::print_note;
+use crate::files;
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 pub(crate) struct Files {

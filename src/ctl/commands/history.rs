@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::client::{EndReason, PastHolder, Place};
-use crate::ctl::output::table;
-use crate::supervisor::candidate::queue::holder;
-use crate::support::os::time_text;
-use crate::support::terminal::escaped;
+use quorumd_client::{EndReason, PastHolder, Place};
+use quorumd_supervisor::candidate::queue::holder;
+use quorumd_support::os::time_text;
+use quorumd_support::terminal::escaped;
+
+use crate::output::table;
 
 /// Stands for a host that is no longer a member.
 const REMOVED: &str = "a removed node";

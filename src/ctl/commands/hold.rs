@@ -2,17 +2,17 @@
 
 use std::io;
 
+use quorumd_client::{Condition, Hold, HoldState, Place, Turn};
+use quorumd_supervisor::candidate::next_turn;
+use quorumd_supervisor::candidate::queue::waiting_line;
+use quorumd_supervisor::candidate::request::HoldRequest;
+use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
+use quorumd_supervisor::reporter::Reporter;
+use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
 use serde::Serialize;
 
-use crate::client::{Condition, Hold, HoldState, Place, Turn};
-use crate::ctl::hints::{hint_at_campaign, hint_at_subcommand};
-use crate::ctl::session::Session;
-use crate::supervisor::candidate::next_turn;
-use crate::supervisor::candidate::queue::waiting_line;
-use crate::supervisor::candidate::request::HoldRequest;
-use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::signals::{Signals, ends_waiting, status_of};
+use crate::hints::{hint_at_campaign, hint_at_subcommand};
+use crate::session::Session;
 
 /// The state of a holder or waiter, as it is printed.
 #[derive(Serialize)]

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::unistd::User;
+use quorumd_client::{
+    Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions,
+};
+use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_support::os::time_text;
+use quorumd_support::terminal::{escaped, print_note};
 
-use crate::client::{Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions};
-use crate::ctl::hints::glob_advice;
-use crate::ctl::output::{Output, bytes_of, table};
-use crate::ctl::session::{Session, WriteArgs};
-use crate::supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
-use crate::support::os::time_text;
-use crate::support::terminal::{escaped, print_note};
+use crate::hints::glob_advice;
+use crate::output::{Output, bytes_of, table};
+use crate::session::{Session, WriteArgs};
 
 /// Number of characters of a value that the table shows.
 const VALUE_WIDTH: usize = 60;

@@ -6,17 +6,17 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
 use clap::{Arg, Args, Command};
-
-use crate::client::{
+use quorumd_client::{
     DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
     Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
 };
-use crate::ctl::hints::hint_at_glob;
-use crate::ctl::output::{Output, bytes_of, print_raw, record_page};
-use crate::ctl::session::{Session, WriteArgs};
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use crate::support::os::decode_text;
-use crate::support::terminal::{escaped, print_note};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_support::os::decode_text;
+use quorumd_support::terminal::{escaped, print_note};
+
+use crate::hints::hint_at_glob;
+use crate::output::{Output, bytes_of, print_raw, record_page};
+use crate::session::{Session, WriteArgs};
 
 fn read_options(local: bool) -> ReadOptions {
     if local { ReadOptions::local() } else { ReadOptions::default() }
@@ -370,9 +370,9 @@ impl Compact {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_client::Consistency;
 
     use super::*;
-    use crate::client::Consistency;
 
     #[test]
     fn lists_and_transactions_are_shown_on_lines() {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use nix::unistd::User;
-
-use crate::client::{
+use quorumd_client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
     RevokeScope,
 };
-use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::table;
-use crate::ctl::session::{Session, WriteArgs, duration};
-use crate::supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
-use crate::support::terminal::{escaped, print_note};
+use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
+use quorumd_support::terminal::{escaped, print_note};
+
+use crate::confirm::confirm_takeover;
+use crate::output::table;
+use crate::session::{Session, WriteArgs, duration};
 
 /// The default time limit for revoking a user's leases, which can take hundreds of log entries.
 const REVOKE_USER_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,20 +1,27 @@
 //! `quorumctl lock`: runs a command while holding a lock, or shows who holds it.
 
+#[cfg(test)]
+mod lock_scene;
+#[cfg(test)]
+mod lock_test;
+#[cfg(test)]
+mod running_test;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::{AcquireOptions, LockView, Mode, WriteOptions};
+use quorumd_supervisor::candidate::queue::entry_line;
+use quorumd_supervisor::candidate::request::HoldRequest;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::escaped;
 
 use super::history::history_page;
 use super::work::{Ttl, WorkOptions};
-use crate::client::{AcquireOptions, LockView, Mode, WriteOptions};
-use crate::ctl::confirm::confirm_takeover;
-use crate::ctl::output::bytes_of;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::queue::entry_line;
-use crate::supervisor::candidate::request::HoldRequest;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::escaped;
+use crate::confirm::confirm_takeover;
+use crate::output::bytes_of;
+use crate::session::{Session, duration};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

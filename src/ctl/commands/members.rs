@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
-
-use crate::client::{
+use quorumd_client::{
     ChangeDone, Code, Error, Incarnation, JoinView, MemberAddress, MemberRole, MemberView,
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
-use crate::ctl::confirm::{ask_to_continue, has_terminal};
-use crate::ctl::output::{Output, table};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use crate::support::terminal::{escaped, print_note};
+use quorumd_supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_support::terminal::{escaped, print_note};
+use serde::Serialize;
+
+use crate::confirm::{ask_to_continue, has_terminal};
+use crate::output::{Output, table};
+use crate::session::Session;
 
 /// Without a subcommand, the members are listed.
 #[derive(Args, Debug)]
@@ -189,7 +189,7 @@ pub(super) async fn pending_joins(session: &Session) -> Result<Vec<JoinView>, Fa
 /// Returns a line for each pending join, to append to a table.
 pub(super) fn join_lines(joins: &[JoinView]) -> String {
     let mut text = String::new();
-    for JoinView { name, address, token } in joins {
+    for JoinView { name, address, token, .. } in joins {
         let line = format!("pending join: {name} at {address}, with token {token}");
         text.push('\n');
         text.push_str(&escaped(line.as_bytes()));
@@ -364,7 +364,7 @@ fn node_at(text: &str) -> Result<MemberAddress, String> {
 /// Prints the progress of a change until it is done. Does not repeat equal lines.
 async fn follow(
     output: Output,
-    change: &mut crate::client::MembersChange,
+    change: &mut quorumd_client::MembersChange,
 ) -> Result<ChangeDone, Failure> {
     let mut last_line = String::new();
     while let Some(message) = change.next().await? {

@@ -3,19 +3,19 @@
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
+use quorumd_client::{
+    Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
+};
+use quorumd_supervisor::candidate::pause::Paused;
+use quorumd_supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::address::{Location, locations, locations_table};
 use super::members::members_table;
 use super::services::list::{OUT_OF_DATE, services_table};
-use crate::client::{
-    Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
-};
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::candidate::pause::Paused;
-use crate::supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
+use crate::output::table;
+use crate::session::Session;
 
 /// The status of the node, and what runs on the cluster. A list is `None` if the daemon is still
 /// starting, or if the caller may not read it.

@@ -5,18 +5,18 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::Args;
+use quorumd_base::JOB_KEY_PREFIX;
+use quorumd_client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
+use quorumd_supervisor::Queue;
+use quorumd_supervisor::candidate::pause::pause_key;
+use quorumd_supervisor::candidate::queue::entry_line;
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use quorumd_support::os::time_text;
+use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::timeout;
 
 use super::services::{manage, outstanding_step};
-use crate::base::JOB_KEY_PREFIX;
-use crate::client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
-use crate::ctl::session::{ADDRESS_PREFIX, Session, duration};
-use crate::supervisor::Queue;
-use crate::supervisor::candidate::pause::pause_key;
-use crate::supervisor::candidate::queue::entry_line;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
-use crate::support::os::time_text;
-use crate::support::terminal::{escaped, print_note};
+use crate::session::{ADDRESS_PREFIX, Session, duration};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

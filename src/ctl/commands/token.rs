@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
+use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_support::terminal::{escaped, print_note};
 
 use super::members::{join_lines, pending_joins};
-use crate::client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
-use crate::ctl::output::table;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use crate::support::terminal::{escaped, print_note};
+use crate::output::table;
+use crate::session::{Session, duration};
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\

@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use quorumd_base::Priority;
+use quorumd_supervisor::address::interface_name;
+use quorumd_supervisor::candidate::Candidate;
+use quorumd_supervisor::candidate::request::HoldRequest;
+use quorumd_supervisor::candidate::requirement::Requirement;
+use quorumd_supervisor::command::run_command;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_supervisor::fence::fencer;
+use quorumd_supervisor::policy::{Preference, Restart};
+use quorumd_supervisor::unit::group::Job;
+use quorumd_supervisor::unit::{guard_unit, run_unit, stop_supervisor};
 use rustix::process::Pid;
 
 use super::hold::hold_until_interrupted;
-use crate::base::Priority;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::address::interface_name;
-use crate::supervisor::candidate::Candidate;
-use crate::supervisor::candidate::request::HoldRequest;
-use crate::supervisor::candidate::requirement::Requirement;
-use crate::supervisor::command::run_command;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::supervisor::fence::fencer;
-use crate::supervisor::policy::{Preference, Restart};
-use crate::supervisor::unit::group::Job;
-use crate::supervisor::unit::{guard_unit, run_unit, stop_supervisor};
+use crate::session::{Session, duration};
 
 /// The value of `--ttl`. `None` is `auto`, by which a unit file selects the default.
 #[derive(Clone, Copy, Debug)]

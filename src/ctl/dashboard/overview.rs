@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
-use super::own_records::describe;
-use crate::client::{
+use quorumd_client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
     Place, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
 };
-use crate::ctl::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
-use crate::ctl::session::ADDRESS_PREFIX;
-use crate::support::terminal::escaped;
+use quorumd_support::terminal::escaped;
+use serde::Serialize;
+
+use super::own_records::describe;
+use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
+use crate::session::ADDRESS_PREFIX;
 
 /// Maximum number of events that are remembered.
 const EVENTS_MAX: usize = 50;

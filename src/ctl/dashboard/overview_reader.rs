@@ -6,15 +6,15 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep_until, timeout};
-
-use super::overview::{Observations, Overview, Responses};
-use crate::client::{
+use quorumd_client::{
     Client, Code, Error, ReadOptions, Target, Watch, WatchEvent, WatchMessage, WatchOptions,
     WatchStep,
 };
-use crate::supervisor::candidate::pause::Paused;
-use crate::supervisor::exit::{Failure, UNAVAILABLE};
+use quorumd_supervisor::candidate::pause::Paused;
+use quorumd_supervisor::exit::{Failure, UNAVAILABLE};
+use tokio::time::{sleep_until, timeout};
+
+use super::overview::{Observations, Overview, Responses};
 
 /// Time between two rounds of requests if nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -4,15 +4,15 @@
 //! `docs/formats.md` lists the records.
 
 use percent_encoding::percent_decode;
-use serde_json::Value;
-
-use super::overview::{PREVIEW_CHARS_MAX, preview};
-use crate::base::{
+use quorumd_base::{
     DRAINED_KEY, JOB_KEY_PREFIX, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, REBOOT_KEY, Revision,
     SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
-use crate::client::messages::{Drained, Move, Reboot, Reboots};
-use crate::supervisor::fence::failed_stop::RESET_KEY;
+use quorumd_client::messages::{Drained, Move, Reboot, Reboots};
+use quorumd_supervisor::fence::failed_stop::RESET_KEY;
+use serde_json::Value;
+
+use super::overview::{PREVIEW_CHARS_MAX, preview};
 
 /// The records whose key says all that a viewer needs: the prefix, the words before the rest of the
 /// key, and the predicate.

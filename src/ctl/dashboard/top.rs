@@ -2,14 +2,15 @@
 
 use std::io::{self, IsTerminal};
 
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
+
 use super::overview::{EventRow, HolderRow, LeaseRow, MemberRow, Overview, QueueRow};
 use super::overview_reader::OverviewReader;
 use super::screen::{Key, Line, Screen, Size, Style};
-use crate::ctl::commands::services::list::ServiceRow;
-use crate::ctl::output::{Output, table};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::supervisor::signals::{Signals, ends_waiting, status_of};
+use crate::commands::services::list::ServiceRow;
+use crate::output::{Output, table};
+use crate::session::Session;
 
 /// Maximum number of rows of a list on a terminal, so that all lists fit.
 const ROWS_MAX: usize = 12;

@@ -24,6 +24,10 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::channel::Channel;
 use hyper::body::{Frame, Incoming};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use quorumd_client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
+use quorumd_supervisor::exit::Failure;
+use quorumd_support::os::random_bytes;
+use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -31,13 +35,9 @@ use tokio::sync::watch;
 use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
 use super::own_records::describe;
-use crate::client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
-use crate::ctl::commands::node::size;
-use crate::ctl::http_server::serve;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::Failure;
-use crate::support::os::random_bytes;
-use crate::support::terminal::{escaped, print_note};
+use crate::commands::node::size;
+use crate::http_server::serve;
+use crate::session::Session;
 
 const PAGE: &str = include_str!("ui.html");
 /// Number of keys on a page of the key browser.

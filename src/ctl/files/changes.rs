@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_client::{Client, Error, ListOptions, LogOptions, Target};
 
 use super::inputs::{Inputs, Position, list};
-use crate::client::{Client, Error, ListOptions, LogOptions, Target};
 
 /// Number of keys of one file whose logs are read. Only the last change of the other keys counts.
 const LOGS_MAX: usize = 64;

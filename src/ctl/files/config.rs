@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use quorumd_base::{Span, limits};
+use quorumd_support::os::script_fault;
+use quorumd_support::yaml::{
+    self, Node, NodeIndex, Report, Section, Setting, Value, invalid, path, read_text,
+};
+
 use super::command::PLACEHOLDER;
 use super::options::{
     ContentOptions, EntryOptions, FileOptions, Format, OnConflict, OnMissing, OnVanish, Options,
@@ -12,11 +18,6 @@ use super::options::{
 use super::target_file::Ownership;
 use super::template;
 use super::variables::{self, Variables};
-use crate::base::{Span, limits};
-use crate::support::os::script_fault;
-use crate::support::yaml::{
-    self, Node, NodeIndex, Report, Section, Setting, Value, invalid, path, read_text,
-};
 
 /// Longest name of an entry, which becomes part of a file name.
 const ENTRY_NAME_BYTES_MAX: usize = 64;

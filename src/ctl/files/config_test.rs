@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorumd_support::yaml;
+
 use super::config::read;
 use super::options::{
     ContentOptions, EntryOptions, FileOptions, OnConflict, OnMissing, OnVanish, Options,
     PublishOptions,
 };
-use crate::support::yaml;
 
 fn parse(text: &str) -> Result<Options, String> {
     let parsed = yaml::parse(text.as_bytes(), Path::new("f"), Path::new("/etc/quorumd"), read);

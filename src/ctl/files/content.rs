@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorumd_base::limits;
+
 use super::inputs::Inputs;
 use super::options::{ContentOptions, FileOptions, Format, OnMissing};
 use super::template;
 use super::variables::variable;
-use crate::base::limits;
 
 /// Returns the content that the file should have, or `None` if the file should not exist. On an
 /// error the file stays as it is.

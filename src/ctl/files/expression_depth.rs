@@ -4,7 +4,7 @@
 //! operator adds a level. Its compiler takes a time that grows with the square of that depth. The
 //! items of a list are side by side, so a list can have any length.
 
-use crate::base::limits::TEMPLATE_OPERATORS_MAX;
+use quorumd_base::limits::TEMPLATE_OPERATORS_MAX;
 
 /// Checks the expressions of a template, and leaves syntax errors to minijinja.
 pub(super) fn check(text: &str) -> Result<(), String> {
@@ -96,8 +96,9 @@ fn token_length(code: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_OPERATORS_MAX};
-    use crate::ctl::files::template::check;
+    use quorumd_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_OPERATORS_MAX};
+
+    use crate::files::template::check;
 
     #[test]
     fn a_long_chain_is_refused_with_its_line() {

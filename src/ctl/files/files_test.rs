@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorumd_base::limits;
 use rustix::fs::{CWD, Mode, RenameFlags, mknodat, renameat_with};
 
 use super::command;
@@ -17,7 +18,6 @@ use super::published_directory::PublishedDirectory;
 use super::target_file::{Found, Location, Ownership};
 use super::template::render;
 use super::variables::Variables;
-use crate::base::limits;
 
 fn own(mode: u32) -> Ownership {
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());

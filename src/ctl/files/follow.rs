@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumd_client::{Client, Code, Target, WatchMessage, WatchOptions};
+use quorumd_support::os::Backoff;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -15,8 +17,6 @@ use super::options::PublishOptions;
 use super::publisher::Publisher;
 use super::state_file::StateFile;
 use super::status::Status;
-use crate::client::{Client, Code, Target, WatchMessage, WatchOptions};
-use crate::support::os::Backoff;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -5,14 +5,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-use super::options::{ContentOptions, FileOptions};
-use crate::base::limits;
-use crate::client::{
+use quorumd_base::limits;
+use quorumd_client::{
     Client, Code, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record,
     ServiceView, StatusAnswer, Target, TxnRequest, WriteOptions,
 };
+use serde::{Deserialize, Serialize};
+
+use super::options::{ContentOptions, FileOptions};
 
 /// A state of the store. Revisions can be compared only within one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumd_client::{Client, DeleteOptions, Error};
 use tokio::time::Instant;
 
 use super::follow::IDLE_MAX;
-use crate::client::{Client, DeleteOptions, Error};
 
 /// A revision that no key has.
 const NEVER: u64 = i64::MAX.unsigned_abs();

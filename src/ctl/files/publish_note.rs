@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::limits;
+use quorumd_client::HexId;
 use serde::{Deserialize, Serialize};
 
 use super::publish_rule::{Hash, KeyNow, Written};
-use crate::base::limits;
-use crate::client::HexId;
 
 /// Most earlier contents that are remembered of one file.
 const EARLIER_CONTENTS_MAX: usize = 16;

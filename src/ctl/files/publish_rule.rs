@@ -3,10 +3,10 @@
 //! A key is *ours* if this publisher made its last change. If keys win, only such a key is changed
 //! or deleted. If files win, only a key that was ours once is deleted.
 
+use quorumd_client::PutCondition;
 use serde::{Deserialize, Serialize};
 
 use super::options::{OnConflict, OnVanish};
-use crate::client::PutCondition;
 
 /// SHA-256 of a content, in hexadecimal digits.
 pub(super) type Hash = String;
@@ -108,9 +108,9 @@ impl Written {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use quorumd_client::PutCondition::{Absent, Always, Revision};
 
     use super::{KeyNow, OnConflict, OnVanish, Verdict, Written, is_disputed, judge};
-    use crate::client::PutCondition::{Absent, Always, Revision};
 
     const FILE_WINS: OnConflict = OnConflict::FileWins;
     const KEY_WINS: OnConflict = OnConflict::KeyWins;

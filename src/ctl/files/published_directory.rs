@@ -9,11 +9,11 @@ use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use quorumd_base::limits;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat2, statat};
 use rustix::io::Errno;
 
 use super::target_file::BENEATH;
-use crate::base::limits;
 
 /// Changes whenever the content of a file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,11 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumd_base::{limits, log};
+use quorumd_client::{
+    AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
+    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
+};
 
 use super::follow::Next;
 use super::inputs::status;
@@ -26,11 +31,6 @@ use super::publish_rule::{
 use super::published_directory::{Obstacle, PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
-use crate::base::limits;
-use crate::client::{
-    AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
-    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
-};
 
 /// Time during which a write is repeated until its outcome is known.
 const RETRY_FOR: Duration = Duration::from_secs(10);
@@ -495,7 +495,7 @@ impl Publisher {
         if !skipped.is_empty() && skipped != self.skipped {
             let count = skipped.len();
             let named = listed(&skipped);
-            tracing::warn!("{}: {count} files or keys need attention: {named}", self.name);
+            log::warn!("{}: {count} files or keys need attention: {named}", self.name);
         }
         self.skipped = skipped;
     }

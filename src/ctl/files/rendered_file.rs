@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumd_base::{limits, log};
+use quorumd_client::{Client, ReadOptions, ServiceView};
 use serde::{Deserialize, Serialize};
 
 use super::command;
@@ -19,8 +21,6 @@ use super::scripts::CheckKind;
 use super::state_file::StateFile;
 use super::target_file::{Found, Location, Ownership, Staged, Trial, fingerprint};
 use super::{content, template};
-use crate::base::limits;
-use crate::client::{Client, ReadOptions, ServiceView};
 
 pub(super) struct RenderedFile {
     /// The name of the entry, such as `files.nginx`.
@@ -152,7 +152,7 @@ impl RenderedFile {
     /// Takes note of a change that is final.
     pub(super) fn installed(&mut self, plan: &Plan, fingerprint: String) {
         let done = if plan.wanted.is_some() { "wrote" } else { "removed" };
-        tracing::info!("{done} {}", self.path().display());
+        log::info!("{done} {}", self.path().display());
         self.current = (plan.note.position, fingerprint);
     }
 

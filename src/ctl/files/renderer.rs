@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorumd_client::{Client, Code, Error, ReadOptions};
+use quorumd_support::os::Backoff;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -24,8 +26,6 @@ use super::rendered_file::RenderedFile;
 use super::scripts::CheckKind;
 use super::state_file::StateFile;
 use super::status::Status;
-use crate::client::{Client, Code, Error, ReadOptions};
-use crate::support::os::Backoff;
 
 /// The list of services also depends on the time, so no watch reports all its changes.
 const SERVICES_INTERVAL: Duration = Duration::from_millis(250);

@@ -5,6 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorumd_base::log;
+use quorumd_client::{Client, ServiceId, ServiceKind};
+use quorumd_support::file_watch::FileWatch;
+use quorumd_support::logging::{LogOptions, flush_log, init_logging};
+use quorumd_support::systemd::{NotifyState, notify};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
@@ -15,10 +20,6 @@ use super::options::{EntryOptions, FileOptions, Options, PublishOptions};
 use super::renderer::{Alarm, Renderer};
 use super::state_file::StateFile;
 use super::status::Status;
-use crate::client::{Client, ServiceId, ServiceKind};
-use crate::server::telemetry::{LogOptions, flush_log, init_logging};
-use crate::support::file_watch::FileWatch;
-use crate::support::systemd::{NotifyState, notify};
 
 /// Follows all entries until SIGTERM or SIGINT. SIGHUP reads the configuration at `path` again.
 pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()> {
@@ -46,9 +47,9 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
             _ = hangup.recv() => match load(path) {
                 Ok(options) => {
                     running.set(options).await;
-                    tracing::info!("configuration reloaded");
+                    log::info!("configuration reloaded");
                 }
-                Err(errors) => tracing::warn!(
+                Err(errors) => log::warn!(
                     "configuration not reloaded, still using the previous one: {}",
                     errors.replace('\n', "; ")
                 ),
@@ -95,7 +96,7 @@ fn rendered_files(options: &Options) -> Vec<(String, FileOptions)> {
 
 fn log_warnings(options: &Options) {
     for warning in &options.warnings {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
 }
 
@@ -133,7 +134,7 @@ impl Running {
             options.entries.values().filter_map(EntryOptions::source).cloned().collect();
         self.files = FileWatch::new(&paths)
             .inspect_err(|error| {
-                tracing::warn!("cannot watch files, polling them once a minute: {error}");
+                log::warn!("cannot watch files, polling them once a minute: {error}");
             })
             .ok();
 

@@ -7,10 +7,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorumd_base::log;
+use quorumd_support::os::{create_directories, replace_file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::support::os::{create_directories, replace_file};
 
 #[derive(Debug)]
 pub(super) struct StateFile(PathBuf);
@@ -26,7 +26,7 @@ impl StateFile {
         let read = fs::read(&self.0).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!("ignoring the unreadable state file {}: {error}", self.0.display());
+                log::warn!("ignoring the unreadable state file {}: {error}", self.0.display());
             }
         })
         .ok()

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::client::CandidateState;
-use crate::supervisor::listing::Listing;
-use crate::support::systemd::{NotifyState, notify};
+use quorumd_base::log;
+use quorumd_client::CandidateState;
+use quorumd_supervisor::listing::Listing;
+use quorumd_support::systemd::{NotifyState, notify};
 
 /// The last result of each entry. Clones share the results.
 #[derive(Clone, Debug, Default)]
@@ -23,9 +24,9 @@ impl Status {
             return;
         }
         match (&failure, before) {
-            (Some(failure), _) => tracing::warn!("{entry}: {failure}"),
-            (None, Some(Some(_))) => tracing::info!("{entry}: up to date again"),
-            (None, _) => tracing::debug!("{entry}: up to date"),
+            (Some(failure), _) => log::warn!("{entry}: {failure}"),
+            (None, Some(Some(_))) => log::info!("{entry}: up to date again"),
+            (None, _) => log::debug!("{entry}: up to date"),
         }
         self.show();
     }

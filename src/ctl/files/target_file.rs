@@ -10,6 +10,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
+use quorumd_base::{limits, log};
+use quorumd_support::os::random_u64;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid, fchmod, fchown, fstat,
@@ -18,8 +20,6 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::options::FileOptions;
-use crate::base::limits;
-use crate::support::os::random_u64;
 
 /// New content has the name `.NAME.quorumd-DIGITS` until it replaces the file NAME. The dot hides
 /// it from patterns such as `conf.d/*.conf`.
@@ -396,7 +396,7 @@ impl Drop for Trial<'_> {
     fn drop(&mut self) {
         // After `keep` there is nothing to undo. After an error, the next update tries again.
         if let Err(error) = self.0.undo_trial() {
-            tracing::warn!("{error}");
+            log::warn!("{error}");
         }
     }
 }

@@ -11,11 +11,11 @@ use std::{fs, panic, thread};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Value;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, Template, UndefinedBehavior, context};
+use quorumd_base::limits;
+use quorumd_support::os::decode_text;
 
 use super::expression_depth;
 use super::inputs::{Inputs, Listed};
-use crate::base::limits;
-use crate::support::os::decode_text;
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";

@@ -8,14 +8,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_supervisor::exit::{FAILED, SUCCESS};
+use quorumd_supervisor::service::claimed::{Claims, FILES, STATES};
+use quorumd_support::terminal::print_note;
 
 use super::drop_ins::{Host, drop_ins};
 use super::names::{mount_table, unit_type};
 use super::siblings::wait_for_other_generators;
 use super::units::UnitFiles;
-use crate::supervisor::exit::{FAILED, SUCCESS};
-use crate::supervisor::service::claimed::{Claims, FILES, STATES};
-use crate::support::terminal::print_note;
 
 /// The output directories that all generators share (systemd.generator(7)).
 #[derive(Args, Debug)]

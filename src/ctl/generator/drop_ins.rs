@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_supervisor::unit::group::BOOT_TARGETS;
+
 use super::names::{instance, is_template, mount_table, mounts_for, stem, unit_type};
 use super::settings::Settings;
 use super::units::{Dependent, UnitFiles, Units};
-use crate::supervisor::unit::group::BOOT_TARGETS;
 
 /// How the names of the units begin without which a standby could never become the active host.
 const SUPERVISORS: [&str; 6] = [

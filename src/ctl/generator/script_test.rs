@@ -2,8 +2,9 @@
 
 use std::error::Error;
 
+use quorumd_testkit::scripts::run_all;
+
 use super::drop_ins::{Host, drop_ins};
-use crate::base::scripts_test::run_all;
 
 #[derive(goldenscript::Command)]
 pub(super) enum Command {
@@ -73,5 +74,5 @@ impl goldenscript::Runner for Host {
 
 #[test]
 fn scripts() {
-    assert!(run_all("src/ctl/generator/testscripts", Host::default) > 0);
+    assert!(run_all("generator/testscripts", Host::default) > 0);
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::process::parent_id;
 use std::time::{Duration, Instant};
 
-use crate::support::terminal::print_note;
+use quorumd_support::terminal::print_note;
 
 /// Well below the time after which systemd gives up on all generators.
 const WAIT_MAX: Duration = Duration::from_secs(30);

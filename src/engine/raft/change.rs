@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Index, Instant, NodeId, Span, limits, mutant};
+
 use super::configurations::Configurations;
 use super::progress::PeerProgress;
 use super::roles::{Leader, State};
 use super::{Member, Membership, Payload, Proposed, Raft};
-use crate::base::{Index, Instant, NodeId, Span, limits};
 
 /// Number of election timeouts after the commit of a removal during which the leader tries to send
 /// it to the removed node.
@@ -19,7 +20,6 @@ const REMOVAL_TIMEOUTS: u64 = 3;
 /// The reason why a membership change was refused. The node's state is unchanged, and nothing was
 /// sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ChangeError {
     /// The target is a joint configuration. Only the core creates those.
     #[error("the target of a membership change must not be a joint configuration")]

@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
+use quorumd_base::Index;
+
 use super::Membership;
-use crate::base::Index;
 
 /// The configuration at the start of the log and every later one that the log holds.
 ///

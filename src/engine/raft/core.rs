@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Rng, Term, log, mutant};
 
 use super::configurations::Configurations;
 use super::log::Log;
@@ -16,7 +17,6 @@ use super::{
     Body, Entry, Membership, Message, Options, Payload, ReadError, Ready, RestoreError, Restored,
     Role, Status, quorum, restored,
 };
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Term};
 
 /// Highest term and index that are accepted from a peer or from the disk. No cluster gets that far,
 /// and a higher value from a faulty peer would make this node's own counters overflow.
@@ -26,9 +26,9 @@ pub(super) const POSITION_MAX: u64 = 1 << 62;
 /// possible term.
 const TERM_AHEAD_MAX: u64 = 1_000_000;
 
-/// One node of the protocol. The [module](crate::engine::raft) documents how to use it.
+/// One node of the protocol. The [module](crate::raft) documents how to use it.
 ///
-/// Invariants (checked as a whole by [`check`](crate::engine::raft::check)):
+/// Invariants (checked as a whole by [`check`](crate::raft::check)):
 /// - The term never decreases. Within a term the vote, once granted, never changes.
 /// - `applied <= handed out to be applied <= commit <= last index`; none of them ever decreases.
 /// - No entry at or below the commit index is ever replaced.
@@ -73,7 +73,6 @@ pub struct Proposed {
 
 /// The reason why a proposal was refused. The node's state is unchanged, and nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProposeError {
     /// This node does not lead.
     #[error("this node is not the leader")]
@@ -573,7 +572,7 @@ impl Raft {
         }
 
         self.state = next;
-        tracing::debug!(%term, role = ?self.role(), leader = ?self.leader(), "changed role");
+        log::debug!(%term, role = ?self.role(), leader = ?self.leader(), "changed role");
     }
 
     /// Sends a message at once, without waiting for the disk.

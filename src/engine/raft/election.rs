@@ -2,11 +2,12 @@
 //!
 //! `replication` decides what a new leader does.
 
+use quorumd_base::{Index, Instant, NodeId, Span, Term, mutant};
+
 use super::core::POSITION_MAX;
 use super::quorum::{self, Tally};
 use super::roles::State;
 use super::{Body, Campaign, Raft};
-use crate::base::{Index, Instant, NodeId, Span, Term};
 
 /// Largest factor by which failed elections lengthen the election timeout.
 const BACKOFF_MAX: u64 = 4;

@@ -1,9 +1,9 @@
 //! One entry of the replicated log. The state machine interprets the commands.
 
 use bytes::Bytes;
+use quorumd_base::{Index, Term};
 
 use super::Membership;
-use crate::base::{Index, Term};
 
 /// An entry of the log. A committed entry never changes (Raft paper, section 5.3).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -3,9 +3,10 @@
 //!
 //! `read` handles reads through a follower.
 
+use quorumd_base::{Index, NodeId, Term, log, mutant};
+
 use super::roles::State;
 use super::{AppendRejection, Body, Entry, Payload, Raft};
-use crate::base::{Index, NodeId, Term};
 
 impl Raft {
     /// Accepts `from` as the leader of the current term. Returns false if this node leads the term
@@ -151,7 +152,7 @@ impl Raft {
         if !std::mem::replace(&mut follower.is_loss_reported, true)
             && let Some(leader) = follower.leader
         {
-            tracing::error!(
+            log::error!(
                 %leader, %term, %index, %commit,
                 "refused to replace a committed entry: the leader has lost committed entries; stop \
                  the leader, and replace it with `quorumctl members replace NAME`"

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{Index, NodeId, Term};
+
 use super::progress::PeerProgress;
 use super::roles::{Leader, State};
 use super::{Membership, Payload, Raft, quorum};
-use crate::base::{Index, NodeId, Term};
 
 /// Panics, with the values, if an invariant of `raft` does not hold.
 pub fn check(raft: &Raft) {

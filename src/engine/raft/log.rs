@@ -1,12 +1,13 @@
 //! The log in memory, and how much of it was handed out to be written and is durable.
 //!
 //! `replication` and `follower` decide which entries are appended or replaced. The caller of
-//! [`Raft::persisted`](crate::engine::raft::Raft::persisted) reports when a write is durable.
+//! [`Raft::persisted`](crate::raft::Raft::persisted) reports when a write is durable.
 
 use std::collections::VecDeque;
 
+use quorumd_base::{Index, Term};
+
 use super::Entry;
-use crate::base::{Index, Term};
 
 /// The entries that a node holds.
 ///

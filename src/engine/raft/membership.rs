@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorumd_base::NodeId;
+
 use super::quorum;
-use crate::base::NodeId;
 
 /// The name and address of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,7 +49,6 @@ pub struct Membership {
 
 /// The reason why a set of members is not a valid configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MembershipError {
     /// The goal has no voter, contains a node as voter and learner, or contains a node that is not
     /// a member.

@@ -3,8 +3,9 @@
 //! Messages may be lost, delayed, repeated and reordered; none of this harms safety. As in the
 //! paper, votes and appends each have a request and a response.
 
+use quorumd_base::{Index, NodeId, ReadContext, Span, Term};
+
 use super::Entry;
-use crate::base::{Index, NodeId, ReadContext, Span, Term};
 
 /// A message with its sender, receiver and term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -121,7 +122,7 @@ pub enum Body {
         /// True if the vote or pre-vote is granted.
         granted: bool,
         /// In a granted vote, a time during which no leader has needed the voter: see
-        /// [`Raft::last_led`](crate::engine::raft::Raft::last_led). Zero is always true.
+        /// [`Raft::last_led`](crate::raft::Raft::last_led). Zero is always true.
         leaderless: Span,
     },
 }

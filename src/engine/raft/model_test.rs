@@ -31,14 +31,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use quorumd_base::mutation::Mutation;
+use quorumd_base::{Index, Instant, NodeId, Rng, Span, Term};
 
 use super::roles::State;
 use super::{
     Body, Campaign, Entry, HardState, Member, Membership, Message, Options, Payload, PersistToken,
     Raft, Ready, Restored, Role, check,
 };
-use crate::base::mutation::Mutation;
-use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
 
 /// The constant time of all nodes.
 const NOW: Instant = Instant::from_micros(1_000_000);
@@ -1052,7 +1052,7 @@ fn errors() -> Vec<(Mutation, World, Bounds)> {
 }
 
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
 fn deliberate_errors_of_the_core_are_found() {
     for (error, start, bounds) in errors() {
         let clock = std::time::Instant::now();

@@ -1,6 +1,6 @@
 //! The options of a core: timings and sizes.
 
-use crate::base::{Span, limits};
+use quorumd_base::{Span, limits};
 
 /// The options of a core.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,7 +40,7 @@ impl Options {
     /// Returns the time after which a leader and a member count each other as gone, where no
     /// election depends on it. It does not shrink with the election timeout, because hundreds of
     /// learners would then need more heartbeats.
-    pub(crate) fn member_timeout(&self) -> Span {
+    pub fn member_timeout(&self) -> Span {
         self.election_timeout.max(self.heartbeat_interval.times(10))
     }
 }

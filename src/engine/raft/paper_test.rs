@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, NodeId, Rng, Span, Term};
 
 use super::{
     Body, Campaign, Entry, HardState, Message, Options, Payload, ProposeError, Raft, Restored,
     Role, check,
 };
-use crate::base::{Index, Instant, NodeId, Rng, Span, Term};
 
 const ME: NodeId = NodeId(1);
 
@@ -24,7 +24,7 @@ fn seeded(voters: u64, log: &[u64], term: u64, seed: u64) -> Raft {
         hard_state: HardState { term: Term(term), vote: None, commit: Index(0) },
         snapshot_index: Index(0),
         snapshot_term: Term(0),
-        membership: crate::engine::fixtures::voters(voters),
+        membership: crate::fixtures::voters(voters),
         entries,
         applied: Index(0),
     };

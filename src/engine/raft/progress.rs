@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 
+use quorumd_base::{Index, Instant, Span, mutant};
+
 use super::log::Log;
 use super::{Options, Progress, ProgressState};
-use crate::base::{Index, Instant, Span};
 
 /// Time without progress after which the log is no longer kept for a member that got a snapshot.
 const CATCH_UP_PATIENCE: Span = Span::from_secs(60);
@@ -399,9 +400,10 @@ impl PeerProgress {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Index, Instant, Span};
+
     use super::{Overdue, PeerProgress};
-    use crate::base::{Index, Instant, Span};
-    use crate::engine::raft::Options;
+    use crate::raft::Options;
 
     /// Heartbeats overtake the appends, and are acknowledged long before these arrive.
     #[test]

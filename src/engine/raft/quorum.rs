@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{Index, NodeId, mutant};
+
 use super::Membership;
-use crate::base::{Index, NodeId};
 
 /// The result of a vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::{Index, NodeId, Rng};
+
 use super::Membership;
 use super::quorum::{Tally, is_quorum, quorum_index, tally};
-use crate::base::{Index, NodeId, Rng};
 
 const NODES: u64 = 7;
 
@@ -24,7 +25,7 @@ fn random_membership(rng: &mut Rng) -> Membership {
     let voters = random_set(rng, false);
     let outgoing = if rng.chance(1, 2) { random_set(rng, true) } else { BTreeSet::new() };
     let learners = &random_set(rng, true) - &voters;
-    crate::engine::fixtures::members(voters, outgoing, learners).unwrap()
+    crate::fixtures::members(voters, outgoing, learners).unwrap()
 }
 
 /// Returns true if `nodes` are a quorum by definition: a majority of the voters, and in a joint

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
 
 use super::{
     Body, Campaign, Entry, HardState, LogStart, Membership, Message, Options, Payload,
     PersistToken, Raft, Ready, Restored, Retain, Role, check,
 };
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
 
 /// The state that survives a crash.
 #[derive(Clone)]
@@ -152,14 +152,14 @@ fn configuration(member_roles: &BTreeMap<NodeId, MemberRole>) -> Option<Membersh
         member_roles.iter().filter(|(_, own)| **own == member_role).map(|(node, _)| *node).collect()
     };
     let (voters, learners) = (who(MemberRole::Voter), who(MemberRole::Learner));
-    crate::engine::fixtures::members(voters, BTreeSet::new(), learners).ok()
+    crate::fixtures::members(voters, BTreeSet::new(), learners).ok()
 }
 
 fn membership(voters: u64, learners: u64, joint: bool) -> Membership {
     let all: BTreeSet<NodeId> = (1..=voters + learners).map(NodeId).collect();
     let voting: BTreeSet<NodeId> = (1..=voters).map(NodeId).collect();
     let outgoing = if joint { (1..voters).map(NodeId).collect() } else { BTreeSet::new() };
-    crate::engine::fixtures::members(voting.clone(), outgoing, &all - &voting).unwrap()
+    crate::fixtures::members(voting.clone(), outgoing, &all - &voting).unwrap()
 }
 
 fn options() -> Options {

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{Index, NodeId, ReadContext, limits, mutant};
+
 use super::roles::State;
 use super::{Body, Raft, ReadState, quorum};
-use crate::base::{Index, NodeId, ReadContext, limits};
 
 /// The reason why a read was refused. The node's state is unchanged, and nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReadError {
     /// No leader is known.
     #[error("no leader is known")]

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Term};
+
 use super::roles::State;
 use super::{Entry, LogStart, Message, Raft};
-use crate::base::{Index, Instant, NodeId, ReadContext, Term};
 
 /// The state besides the log that must survive a crash (paper, figure 2: persistent state).
 ///
@@ -31,7 +32,7 @@ pub struct PersistToken(pub u64);
 /// A batch of linearizable reads that may be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadState {
-    /// The context that was passed to [`Raft::read`](crate::engine::raft::Raft::read).
+    /// The context that was passed to [`Raft::read`](crate::raft::Raft::read).
     pub context: ReadContext,
     /// Serve the reads once this index is applied.
     pub index: Index,

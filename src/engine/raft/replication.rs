@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Index, NodeId, mutant};
+
 use super::progress::{Overdue, PeerProgress};
 use super::read::Rounds;
 use super::roles::{Leader, State};
 use super::sending::LearnerSchedule;
 use super::{AppendRejection, Body, Entry, Payload, Raft, change, quorum};
-use crate::base::{Index, NodeId};
 
 impl Leader {
     /// Creates a leader whose first own entry will have the index `term_start`.

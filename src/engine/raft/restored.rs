@@ -3,9 +3,10 @@
 //! The caller decides what to do about an error. A node whose disk is inconsistent must not take
 //! part.
 
+use quorumd_base::{Index, Term};
+
 use super::core::POSITION_MAX;
 use super::{Entry, HardState, Membership, Payload};
-use crate::base::{Index, Term};
 
 /// The contents of a node's disk at its start.
 #[derive(Clone, Debug)]
@@ -26,7 +27,6 @@ pub struct Restored {
 
 /// The reason why a node cannot start from the contents of its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RestoreError {
     /// The state machine is ahead of the log.
     #[error("the state contains entries up to {applied}, but the log ends at {last}")]

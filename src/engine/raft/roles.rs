@@ -1,15 +1,16 @@
 //! The roles of a node, each with the data that only this role needs.
 //!
-//! Only `core` ([`Raft::change_role`](crate::engine::raft::Raft)) changes the role.
+//! Only `core` ([`Raft::change_role`](crate::raft::Raft)) changes the role.
 
 use std::collections::BTreeMap;
+
+use quorumd_base::{Index, Instant, NodeId, ReadContext};
 
 use super::change::RemovedMember;
 use super::progress::PeerProgress;
 use super::read::Rounds;
 use super::sending::LearnerSchedule;
 use super::transfer::Transfer;
-use crate::base::{Index, Instant, NodeId, ReadContext};
 
 /// The role of a node in its current term, with its data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -37,14 +37,15 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
+use quorumd_testkit::caught_by;
+use quorumd_testkit::scripts::run_all;
 
 use super::{
     AppendRejection, Body, Campaign, Entry, Goal, HardState, LogStart, Membership, Message,
     Options, Payload, PersistToken, Raft, Ready, Restored, Retain, check,
 };
-use crate::base::scripts_test::run_all;
-use crate::base::{Index, Instant, NodeId, ReadContext, Rng, Span, Term};
-use crate::engine::fixtures::restored;
+use crate::fixtures::restored;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -711,7 +712,7 @@ fn configuration(text: &str) -> Outcome<Membership> {
         Ok(ids(parts.next().unwrap_or(""))?.into_iter().collect())
     };
     let (voters, outgoing, learners) = (part()?, part()?, part()?);
-    Ok(crate::engine::fixtures::members(voters, outgoing, learners)?)
+    Ok(crate::fixtures::members(voters, outgoing, learners)?)
 }
 
 fn campaign(kind: &str) -> Outcome<Campaign> {
@@ -805,13 +806,13 @@ const GROUPS: [&str; 7] =
 
 #[test]
 fn scripts_print_the_expected_output() {
-    let folder = |group| format!("src/engine/raft/testscripts/{group}");
+    let folder = |group| format!("raft/testscripts/{group}");
     let scripts: usize = GROUPS.iter().map(|group| run_all(&folder(group), Script::default)).sum();
     assert!(scripts >= 130, "only {scripts} scripts were found");
 }
 
 fn script(name: &str) {
-    crate::engine::fixtures::assert_script(Script::default(), &format!("raft/testscripts/{name}"));
+    crate::fixtures::assert_script(Script::default(), &format!("raft/testscripts/{name}"));
 }
 
 caught_by!(AnswerOfEarlierTermCounts, script("append/late_answers_of_an_earlier_term_are_ignored"));

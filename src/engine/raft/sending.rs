@@ -11,11 +11,12 @@
 //! whatever the write load is. Entries that are written during a pause are sent in one append. The
 //! first round after an idle time starts at once.
 
+use quorumd_base::{Index, Instant, NodeId, Span, mutant};
+
 use super::log::Log;
 use super::progress::PeerProgress;
 use super::roles::State;
 use super::{Body, Entry, Message, Options, Raft, change};
-use crate::base::{Index, Instant, NodeId, Span};
 
 /// Size in bytes of the entries that an append to a learner may always have, however many learners
 /// there are.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, NodeId, Rng, Span};
 
 use super::{Body, Message, Options, Raft, Role, check};
-use crate::base::{Index, Instant, NodeId, Rng, Span};
 
 /// Numbers of messages that a leader sent.
 #[derive(Debug, Default, PartialEq)]
@@ -36,9 +36,8 @@ impl Bench {
     fn new(learners: u64, options: Options) -> Self {
         let voters: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let learning: BTreeSet<NodeId> = (4..4 + learners).map(NodeId).collect();
-        let membership =
-            crate::engine::fixtures::members(voters, BTreeSet::new(), learning).unwrap();
-        let restored = crate::engine::fixtures::restored(membership);
+        let membership = crate::fixtures::members(voters, BTreeSet::new(), learning).unwrap();
+        let restored = crate::fixtures::restored(membership);
         let now = Instant::from_micros(1_000_000);
         let raft = Raft::new(NodeId(1), options, restored, Rng::new(1), now).unwrap();
         let (answers, sent, unreceived_commits) = (Vec::new(), Sent::default(), Vec::new());

@@ -3,9 +3,10 @@
 //! `sending` finds the members that need a snapshot. `replica/` and `storage/` transfer a snapshot
 //! and make it durable before the log begins after it.
 
+use quorumd_base::{Index, Instant, NodeId, Term, mutant};
+
 use super::roles::State;
 use super::{Membership, Raft};
-use crate::base::{Index, Instant, NodeId, Term};
 
 /// The point after which a log begins. The state contains everything up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -83,7 +84,7 @@ impl Raft {
     }
 
     /// Records on the leader that the snapshot at `index` is being sent to the member `to`, which
-    /// was listed in [`Ready::snapshots`](crate::engine::raft::Ready::snapshots). The log keeps the
+    /// was listed in [`Ready::snapshots`](crate::raft::Ready::snapshots). The log keeps the
     /// entries after it.
     pub fn snapshot_started(&mut self, to: NodeId, index: Index) {
         if let State::Leader(leader) = &mut self.state
@@ -116,7 +117,7 @@ impl Raft {
     /// Otherwise they belong to another history, and the whole log is removed with the
     /// configurations in it. Rule 7 of the paper's figure 13 would keep some of them
     /// (hashicorp/raft#697, openraft#1808). The new start of the log is in
-    /// [`Ready::cut`](crate::engine::raft::Ready::cut). This node acknowledges the snapshot to the
+    /// [`Ready::cut`](crate::raft::Ready::cut). This node acknowledges the snapshot to the
     /// leader once that is written.
     pub fn install(&mut self, now: Instant, point: LogStart) -> bool {
         self.now = self.now.max(now);

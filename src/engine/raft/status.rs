@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Index, NodeId, Term};
+
 use super::roles::State;
 use super::{Membership, Raft};
-use crate::base::{Index, NodeId, Term};
 
 /// The role of a node (paper, figure 4). Pre-candidates and learners have roles of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

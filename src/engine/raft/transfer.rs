@@ -3,15 +3,15 @@
 //!
 //! `election` handles the votes.
 
+use quorumd_base::{Index, Instant, NodeId};
+
 use super::core::POSITION_MAX;
 use super::roles::State;
 use super::{Body, Campaign, Raft};
-use crate::base::{Index, Instant, NodeId};
 
 /// The reason why a leadership transfer was refused. The node's state is unchanged, and nothing was
 /// sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TransferError {
     /// The node needs entries that the log no longer holds. A snapshot would take too long.
     #[error("{to} is too far behind")]

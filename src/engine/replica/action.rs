@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use quorumd_base::{LeaseId, NodeId, Revision};
+
 use super::{Divergence, RequestError, SnapshotJob, Ticket};
-use crate::base::{LeaseId, NodeId, Revision};
-use crate::engine::raft::PersistToken;
-use crate::engine::state::{LeaseChange, Outcome, QueueName, RevisionEvents, UnsavedRows};
-use crate::engine::storage::LogBatch;
-use crate::engine::wire::{MembersReply, PeerMessage};
+use crate::raft::PersistToken;
+use crate::state::{LeaseChange, Outcome, QueueName, RevisionEvents, UnsavedRows};
+use crate::storage::LogBatch;
+use crate::wire::{MembersReply, PeerMessage};
 
 /// Something that the owner must do. The owner carries out all actions of a poll, in their order.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub enum Action {
     },
     /// Do this job on `state.redb` in the background, in the order of saves and other jobs. If it
     /// has a result, send the result as `Event::Snapshot`. See
-    /// [`OpenSnapshots`](crate::engine::replica::OpenSnapshots).
+    /// [`OpenSnapshots`](crate::replica::OpenSnapshots).
     Snapshot(SnapshotJob),
     /// Write to `raft.log`, in the order of these actions, then send `Event::Written(token)`. The
     /// writer may merge several writes into one transaction, and then reports only the last token.

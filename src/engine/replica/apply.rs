@@ -5,15 +5,13 @@
 //! a replica that skipped it would end up with another state than the others.
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant};
 
 use super::{Action, Replica, View};
-use crate::base::{Index, Instant, LeaseId, Term};
-use crate::engine::raft::{Entry, Payload};
-use crate::engine::state::{
-    Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome, StateMachine,
-};
-use crate::engine::watch::History;
-use crate::engine::wire::decode_stamped;
+use crate::raft::{Entry, Payload};
+use crate::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome, StateMachine};
+use crate::watch::History;
+use crate::wire::decode_stamped;
 
 impl Replica {
     pub(super) fn apply(&mut self, now: Instant, entries: Vec<Entry>) {
@@ -100,7 +98,7 @@ impl Replica {
         }
         match applied.compacted {
             Some(revision) if revision > view.history.newest() => {
-                tracing::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
+                log::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
                 view.history = History::of(self.options.watch_history(), &view.machine);
                 self.published.installed = Some(revision);
             }

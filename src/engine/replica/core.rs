@@ -7,6 +7,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use quorumd_base::{Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term};
+
 use super::disk::{Disk, needs_no_outcome};
 use super::divergence::Digests;
 use super::grace::Grace;
@@ -34,10 +36,9 @@ use super::{
     Action, Event, KnownPeers, MemberStatus, Now, Options, Published, ReplicaStatus, RequestError,
     Ticket, UnavailableReason, View,
 };
-use crate::base::{Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term};
-use crate::engine::raft::{Body, Message, Raft, Role};
-use crate::engine::state::{IdempotencyKey, Operation, Outcome};
-use crate::engine::wire::{ForwardRefusal, PeerMessage, Unfitness};
+use crate::raft::{Body, Message, Raft, Role};
+use crate::state::{IdempotencyKey, Operation, Outcome};
+use crate::wire::{ForwardRefusal, PeerMessage, Unfitness};
 
 /// The ticket of the read by which the replica finds out whether it has caught up. The owner
 /// numbers its tickets from 1.
@@ -325,7 +326,7 @@ impl Replica {
     /// Returns a copy of the replica's status.
     pub fn status(&self) -> ReplicaStatus {
         let status = self.raft.status();
-        let member = |(&node, member): (&NodeId, &crate::engine::raft::Member)| MemberStatus {
+        let member = |(&node, member): (&NodeId, &crate::raft::Member)| MemberStatus {
             node,
             name: member.name.clone(),
             address: member.address.clone(),

@@ -3,11 +3,12 @@
 //! Leases need nothing here: `keepalives.rs` has one rule for every reason to fall behind. On a
 //! leader, `admission.rs` refuses writes and `handover.rs` finds a better one.
 
+use quorumd_base::{Index, Instant, SERVICE_REPORT_PREFIX, Span, mutant};
+
 use super::{Replica, UnavailableReason};
-use crate::base::{Index, Instant, SERVICE_REPORT_PREFIX, Span};
-use crate::engine::raft::{Body, Message};
-use crate::engine::state::{Operation, Selection};
-use crate::engine::wire::SnapshotOffer;
+use crate::raft::{Body, Message};
+use crate::state::{Operation, Selection};
+use crate::wire::SnapshotOffer;
 
 /// A write that takes this long counts as hanging.
 const HANGS_AFTER: Span = Span::from_secs(5);

@@ -1,9 +1,11 @@
 //! What happens to the leases of a follower whose disk takes no entries.
 
+use quorumd_base::{LeaseId, NodeId, Span};
+use quorumd_testkit::caught_by;
+
 use super::tests::cluster::{Cluster, lock, put};
 use super::{Event, PromiseState, RequestError, UnavailableReason};
-use crate::base::{LeaseId, NodeId, Span};
-use crate::engine::state::{Bind, Operation, Outcome};
+use crate::state::{Bind, Operation, Outcome};
 
 const TTL: Span = Span::from_secs(3);
 

@@ -2,7 +2,7 @@
 //!
 //! The leader starts a comparison by sending the digest of its state to all members. Each voter
 //! then sends its own digest at the same index to all members. The leader does that after each
-//! entry whose index is a multiple of [`Options::digest_every`](crate::engine::replica::Options),
+//! entry whose index is a multiple of [`Options::digest_every`](crate::replica::Options),
 //! and within seconds after any other entry. A comparison writes nothing to a disk or to the log.
 //! Before format 3, each voter sends its digest at those multiples only, on its own initiative.
 //!
@@ -17,10 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorumd_base::{Feature, Index, Instant, NodeId, Span, log};
+
 use super::{Action, Replica};
-use crate::base::{Feature, Index, Instant, NodeId, Span};
-use crate::engine::state::StateMachine;
-use crate::engine::wire::{DigestReport, PeerMessage};
+use crate::state::StateMachine;
+use crate::wire::{DigestReport, PeerMessage};
 
 /// The number of digests that are remembered for each node.
 const DIGESTS_KEPT: usize = 16;
@@ -251,7 +252,7 @@ impl Replica {
 
         let is_quiet = self.digests.logged_at.is_some_and(|at| now.since(at) < LOG_INTERVAL);
         if !differing.is_empty() && !is_quiet {
-            tracing::error!(
+            log::error!(
                 voters = ?differing,
                 "these voters have a different state from this node after the same log entry: \
                  check the memory and the disks of all voters"

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Span, Term, WallMillis};
 
 use super::tests::cluster::{Cluster, blank_log, put};
 use super::{Event, Options, Recovery, Replica};
-use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Span, Term, WallMillis};
-use crate::engine::raft::{Body, Entry, HardState, Membership, Payload, Role};
-use crate::engine::state::{Command, StateMachine};
-use crate::engine::storage::RecoveredLog;
-use crate::engine::wire::{DigestReport, PeerMessage, encode_command, stamp_command};
+use crate::raft::{Body, Entry, HardState, Membership, Payload, Role};
+use crate::state::{Command, StateMachine};
+use crate::storage::RecoveredLog;
+use crate::wire::{DigestReport, PeerMessage, encode_command, stamp_command};
 
 const EVERY: u64 = 16;
 const TIMEOUT: Span = Span::from_secs(5);

@@ -1,10 +1,11 @@
 //! The events that a replica handles: a closed list.
 
+use quorumd_base::{Instant, LeaseId, NodeId, Priority, Revision, Token, WallMillis};
+
 use super::{AddressChange, SnapshotDone};
-use crate::base::{Instant, LeaseId, NodeId, Priority, Revision, Token, WallMillis};
-use crate::engine::raft::PersistToken;
-use crate::engine::state::{IdempotencyKey, Operation, QueueName};
-use crate::engine::wire::{MembersAction, PeerMessage};
+use crate::raft::PersistToken;
+use crate::state::{IdempotencyKey, Operation, QueueName};
+use crate::wire::{MembersAction, PeerMessage};
 
 /// The readings of both clocks at the time of an event.
 #[derive(Clone, Copy, Debug)]
@@ -137,7 +138,7 @@ pub enum Event {
         /// The time at which the request times out.
         deadline: Instant,
     },
-    /// A deadline of [`Replica::next_deadline`](crate::engine::replica::Replica::next_deadline) has
+    /// A deadline of [`Replica::next_deadline`](crate::replica::Replica::next_deadline) has
     /// passed.
     Timeout,
     /// A local caller waits until this node's own state has reached a revision.

@@ -4,8 +4,9 @@
 //! behind. After a large deletion they contain all deleted values, and on a quiet cluster no later
 //! revision would replace them.
 
+use quorumd_base::{Instant, Revision, limits};
+
 use super::Replica;
-use crate::base::{Instant, Revision, limits};
 
 /// The compactions whose grace period has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +41,11 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::{Span, limits};
-    use crate::engine::replica::Options;
-    use crate::engine::replica::tests::cluster::{Cluster, put};
-    use crate::engine::state::{Condition, Operation, Selection};
+    use quorumd_base::{Span, limits};
+
+    use crate::replica::Options;
+    use crate::replica::tests::cluster::{Cluster, put};
+    use crate::state::{Condition, Operation, Selection};
 
     /// Writes and deletes 2 MB twice, with a compaction and `then` after each deletion, and lets
     /// all grace periods end. Returns the number of revisions that each node keeps for watches.

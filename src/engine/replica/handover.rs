@@ -8,13 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Feature, Instant, NodeId, Span, Term, log, mutant};
+
 use super::Replica;
 use super::leases::expiry::ExpiryTable;
 use super::pings::Pings;
-use crate::base::{Feature, Instant, NodeId, Span, Term};
-use crate::engine::raft::Role;
-use crate::engine::state::Operation;
-use crate::engine::wire::{PeerMessage, Unfitness};
+use crate::raft::Role;
+use crate::state::Operation;
+use crate::wire::{PeerMessage, Unfitness};
 
 /// Pause between two attempts. Also the time that a new leader waits for the reports of the others.
 const RETRY_INTERVAL: Span = Span::from_millis(250);
@@ -199,7 +200,7 @@ impl Replica {
         self.transfer.retry_at = Some(given_up_at + SLOW_RETRY_INTERVAL);
         self.transfer.is_slow = true;
         let why = "the network of this node is slow or loses packets";
-        tracing::info!(%to, why, "transferring leadership");
+        log::info!(%to, why, "transferring leadership");
     }
 
     fn transfer_to_fitter_voter(&mut self, now: Instant) {
@@ -244,7 +245,7 @@ impl Replica {
                 Some(_) if self.disk.hangs => "the disk of this node is not responding",
                 Some(_) => "the disk of this node is nearly full",
             };
-            tracing::info!(%to, why, "transferring leadership");
+            log::info!(%to, why, "transferring leadership");
         }
     }
 }

@@ -1,9 +1,11 @@
 //! A leader transfers leadership when it stops or when its disk is nearly full. No request fails.
 
+use quorumd_base::{NodeId, Span};
+use quorumd_testkit::caught_by;
+
 use super::tests::cluster::{Cluster, put};
 use super::{Event, Ticket};
-use crate::base::{NodeId, Span};
-use crate::engine::raft::Role;
+use crate::raft::Role;
 
 const TIMEOUT: Span = Span::from_secs(5);
 

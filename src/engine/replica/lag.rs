@@ -6,8 +6,9 @@
 //! The rule counts responses instead of time. A partition, an election or a pause of this process
 //! therefore never makes a node behind, and neither does a cluster that commits nothing.
 
+use quorumd_base::{Index, Instant, ReadContext, Span, log};
+
 use super::{Replica, UnavailableReason};
-use crate::base::{Index, Instant, ReadContext, Span};
 
 /// The time without progress before a probe, and between a response and the next probe.
 const PROBE_INTERVAL: Span = Span::from_secs(2);
@@ -97,20 +98,21 @@ impl Replica {
         }
         self.published.status = true;
         match self.behind() {
-            Some(reason) => tracing::warn!(%applied, %reason, "this node is behind the cluster"),
-            None => tracing::info!(%applied, "this node has caught up with the cluster"),
+            Some(reason) => log::warn!(%applied, %reason, "this node is behind the cluster"),
+            None => log::info!(%applied, "this node has caught up with the cluster"),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::NodeId;
+
     use super::*;
-    use crate::base::NodeId;
-    use crate::engine::raft::{Body, Message};
-    use crate::engine::replica::Event;
-    use crate::engine::replica::tests::cluster::{Cluster, put};
-    use crate::engine::wire::PeerMessage;
+    use crate::raft::{Body, Message};
+    use crate::replica::Event;
+    use crate::replica::tests::cluster::{Cluster, put};
+    use crate::wire::PeerMessage;
 
     const NOTICED_WITHIN: Span = Span::from_secs(8);
 

@@ -10,9 +10,10 @@
 //! Keys and history are then kept a little longer. After an idle night and a change of the leader
 //! it is hours behind, so entries then carry the wall clock too, for the times that people see.
 
+use quorumd_base::{Feature, Instant, Span, WallMillis, mutant};
+
 use super::Now;
-use crate::base::{Feature, Instant, Span, WallMillis};
-use crate::engine::state::Stamp;
+use crate::state::Stamp;
 
 /// After this time, the clock continues from a new base. A wrong wall clock can therefore move it
 /// at once by only a tenth of this time.
@@ -66,9 +67,11 @@ impl LogClock {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, WallMillis};
+    use quorumd_testkit::caught_by;
+
     use super::LogClock;
-    use crate::base::{Instant, WallMillis};
-    use crate::engine::replica::Now;
+    use crate::replica::Now;
 
     const YEAR: u64 = 365 * 24 * 3_600 * 1_000;
     const BEGIN: u64 = 56 * YEAR;

@@ -96,4 +96,4 @@ pub use status::{MemberStatus, Removal, ReplicaStatus, RequestError, Unavailable
 pub use view::View;
 
 /// Re-exported because [`ReplicaStatus`] has a field of this type.
-pub use crate::engine::raft::Role;
+pub use crate::raft::Role;

@@ -1,8 +1,9 @@
 //! The settings of one replica, with their defaults.
 
-use crate::base::{Span, limits};
-use crate::engine::watch::HistoryOptions;
-use crate::engine::wire::FORMAT;
+use quorumd_base::{Span, limits};
+
+use crate::watch::HistoryOptions;
+use crate::wire::FORMAT;
 
 /// Timings and sizes of one replica.
 #[derive(Clone, Debug)]
@@ -10,7 +11,7 @@ pub struct Options {
     /// The newest format that this node can read: see `upgrade.rs`. Only tests change it.
     pub format: u32,
     /// Settings of the consensus core.
-    pub raft: crate::engine::raft::Options,
+    pub raft: crate::raft::Options,
     /// Bytes of keys and values above which new data is rejected. The history gets what is left.
     pub store_bytes_max: u64,
     /// Number of past revisions that the history keeps.
@@ -49,7 +50,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             format: FORMAT,
-            raft: crate::engine::raft::Options::default(),
+            raft: crate::raft::Options::default(),
             store_bytes_max: limits::STORE_BYTES_MAX_DEFAULT,
             history_revisions: limits::HISTORY_REVISIONS_DEFAULT,
             history_bytes: limits::HISTORY_BYTES_DEFAULT,

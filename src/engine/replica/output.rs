@@ -7,11 +7,12 @@
 
 use std::collections::VecDeque;
 
+use quorumd_base::{Index, Instant, Term, mutant};
+
 use super::{Action, Replica};
-use crate::base::{Index, Instant, Term};
-use crate::engine::raft::{Entry, HardState, LogStart, Message, PersistToken, Ready};
-use crate::engine::storage::{Cut, LogBatch};
-use crate::engine::wire::PeerMessage;
+use crate::raft::{Entry, HardState, LogStart, Message, PersistToken, Ready};
+use crate::storage::{Cut, LogBatch};
+use crate::wire::PeerMessage;
 
 /// The writes to `raft.log` that the owner was given, and how far they are durable. The owner is
 /// the code that polls the replica and carries out its actions.
@@ -169,7 +170,7 @@ impl Replica {
     /// Returns the marks of peers to be saved with this write. Only one write in 256 includes them,
     /// because each write of marks rewrites a page. They need not be exact to detect an old copy of
     /// a disk.
-    fn count_write_and_take_marks(&mut self) -> Vec<crate::engine::storage::PeerMark> {
+    fn count_write_and_take_marks(&mut self) -> Vec<crate::storage::PeerMark> {
         const WRITES_BETWEEN_MARKS: u64 = 256;
         self.writes.count += 1;
         if self.writes.count % WRITES_BETWEEN_MARKS != 1 {

@@ -14,10 +14,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorumd_base::{Feature, Instant, NodeId, Span};
+
 use super::Replica;
-use crate::base::{Feature, Instant, NodeId, Span};
-use crate::engine::raft::{Body, Membership};
-use crate::engine::wire::{PeerMessage, QuorumLatency};
+use crate::raft::{Body, Membership};
+use crate::wire::{PeerMessage, QuorumLatency};
 
 const PING_INTERVAL: Span = Span::from_millis(100);
 /// Older pings are forgotten, and a node stops pinging this long after the last reason to ping.

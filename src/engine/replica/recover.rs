@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, RwLock};
 
+use quorumd_base::{Index, Instant, Rng, Term, mutant};
+
 use super::core::Leadership;
 use super::disk::Disk;
 use super::divergence::Digests;
@@ -24,16 +26,14 @@ use super::snapshots::checkpoint::Checkpoint;
 use super::snapshots::receiver::Receiver;
 use super::snapshots::sender::Sender;
 use super::{KnownPeers, Options, Promises, Published, Replica, View};
-use crate::base::{Index, Instant, Rng, Term};
-use crate::engine::raft::{Raft, RestoreError, Restored};
-use crate::engine::state::{Operation, StateMachine};
-use crate::engine::storage::RecoveredLog;
-use crate::engine::watch::History;
-use crate::engine::wire::{Claim, ClaimedState, Genesis, WireError};
+use crate::raft::{Raft, RestoreError, Restored};
+use crate::state::{Operation, StateMachine};
+use crate::storage::RecoveredLog;
+use crate::watch::History;
+use crate::wire::{Claim, ClaimedState, Genesis, WireError};
 
 /// The reason why a replica cannot be created from the files.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoverError {
     /// The log has contents that the consensus core never writes.
     #[error("the log in raft.log is inconsistent: {0}")]

@@ -3,9 +3,10 @@
 //! Compaction is on by default: without it, a few keys that change often can fill gigabytes
 //! (etcd#11352). `state/` decides what a compaction removes.
 
+use quorumd_base::{Instant, Revision, Span, WallMillis, limits};
+
 use super::{Now, Options};
-use crate::base::{Instant, Revision, Span, WallMillis, limits};
-use crate::engine::state::StateMachine;
+use crate::state::StateMachine;
 
 /// Schedules the checks of the history. A check is cheap, but a compaction is an entry in the log.
 #[derive(Debug, Default)]

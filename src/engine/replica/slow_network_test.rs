@@ -1,9 +1,10 @@
 //! What slow links and slow disks do to the leadership and to leases, with the default settings.
 
+use quorumd_base::{LeaseId, NodeId, Rng, Span, Term, limits};
+
 use super::tests::cluster::{Cluster, put};
 use super::{Event, Options, PromiseState};
-use crate::base::{LeaseId, NodeId, Rng, Span, Term, limits};
-use crate::engine::state::Bind;
+use crate::state::Bind;
 
 const STEP: Span = Span::from_millis(10);
 const SECOND: Span = Span::from_secs(1);

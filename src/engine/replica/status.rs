@@ -1,10 +1,11 @@
 //! The status of a replica, and the errors of requests that have no outcome.
 
+use quorumd_base::limits::{LEASES_MAX, QUEUE_LENGTH_MAX};
+use quorumd_base::{Boot, ClusterId, Index, NodeId, Span, Term};
+
 use super::SnapshotStatus;
-use crate::base::limits::{LEASES_MAX, QUEUE_LENGTH_MAX};
-use crate::base::{Boot, ClusterId, Index, NodeId, Span, Term};
-use crate::engine::raft::{Membership, Progress, Role};
-use crate::engine::wire::ChangeReport;
+use crate::raft::{Membership, Progress, Role};
+use crate::wire::ChangeReport;
 
 /// A copy of the replica's most important values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ pub struct ReplicaStatus {
     /// The configuration in force. During a change that adds voters it also contains the goal.
     pub membership: Membership,
     /// The number by which membership requests name `membership`: see
-    /// [`Replica::members_index`](crate::engine::replica::Replica::members_index).
+    /// [`Replica::members_index`](crate::replica::Replica::members_index).
     pub membership_index: Index,
     /// True if `membership` is known to be committed.
     pub membership_committed: bool,
@@ -59,7 +60,7 @@ pub struct ReplicaStatus {
     pub disk_hangs: bool,
     /// On the leader: the voters that have reported a full or hanging disk.
     pub cannot_write: Vec<NodeId>,
-    /// See [`Replica::is_handing_over`](crate::engine::replica::Replica::is_handing_over).
+    /// See [`Replica::is_handing_over`](crate::replica::Replica::is_handing_over).
     pub is_handing_over: bool,
     /// The median time that the leader has lately taken to confirm a keepalive of this node.
     pub renewal_time: Option<Span>,
@@ -134,7 +135,6 @@ pub struct MemberStatus {
 
 /// The reason why a request has no outcome. `OutcomeUnknown` is used only if the request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
 pub enum RequestError {
     /// Not applied: the leader does not allow this node to do it.
     #[error(

@@ -1,10 +1,11 @@
 //! The part of a replica that readers see: the applied state, its history, and this node's lease
 //! deadlines.
 
+use quorumd_base::LeaseId;
+
 use super::{Promises, Removal};
-use crate::base::LeaseId;
-use crate::engine::state::StateMachine;
-use crate::engine::watch::History;
+use crate::state::StateMachine;
+use crate::watch::History;
 
 /// The view of a replica: readers see it under a lock. Only the replica's thread changes it.
 #[derive(Debug)]

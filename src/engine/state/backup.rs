@@ -20,16 +20,16 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorumd_base::{
+    Epoch, Feature, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
+    is_reserved, limits, mutant,
+};
 
 use super::digest::{Digest, restore_hash};
 use super::epoch::revision_after;
 use super::keys::{Content, Keys, Version};
 use super::machine::Effects;
 use super::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
-use crate::base::{
-    Epoch, Feature, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
-    is_reserved, limits,
-};
 
 /// The restore of a backup that has begun and has not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
+};
 
 use super::invariants::check_same;
 use super::{
     Applied, BackupRecord, Bind, Command, Condition, NewLease, Operation, Outcome, RangeContent,
     RangeQuery, Row, RowKey, Selection, StateMachine, check,
-};
-use crate::base::{
-    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
 };
 
 struct Run {

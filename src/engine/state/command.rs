@@ -1,13 +1,13 @@
 //! Defines the commands that a log entry can carry.
 
 use bytes::Bytes;
-
-use super::digest::name_hash;
-use super::{Candidacy, EpochStart, ManageRequest};
-use crate::base::{
+use quorumd_base::{
     Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
     is_reserved,
 };
+
+use super::digest::name_hash;
+use super::{Candidacy, EpochStart, ManageRequest};
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -463,7 +463,7 @@ pub struct NewLease {
     pub info: String,
     /// Identifies the process of a `Bind::Process` lease, in a format that only the host
     /// understands. A lease with this text outlives the daemon that granted it. The text has at
-    /// most [`PROCESS_IDENTITY_BYTES_MAX`](crate::base::limits::PROCESS_IDENTITY_BYTES_MAX) bytes.
+    /// most [`PROCESS_IDENTITY_BYTES_MAX`](quorumd_base::limits::PROCESS_IDENTITY_BYTES_MAX) bytes.
     pub process: Option<String>,
 }
 

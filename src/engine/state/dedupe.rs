@@ -13,13 +13,14 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{
+    Boot, Feature, Index, NodeId, Priority, RequestId, Sequence, WallMillis, limits, mutant,
+};
+
 use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, since_hash};
 use super::fingerprint::fingerprint;
 use super::idempotency::{is_overdue, outcome_bytes};
 use super::{Command, IdempotencyKey, Outcome, Refusal, Remembered, Row, RowKey, StateMachine};
-use crate::base::{
-    Boot, Feature, Index, NodeId, Priority, RequestId, Sequence, WallMillis, limits,
-};
 
 /// The applied requests of one boot of one node.
 ///

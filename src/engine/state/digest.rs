@@ -4,12 +4,15 @@
 //! protect against an attacker who constructs collisions. The other files decide when rows are
 //! added and removed.
 
+use quorumd_base::{
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Token, mix,
+};
+
 use super::keys::Content;
 use super::{
     Author, Bind, Cause, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
     QueueKind, QueueName, Record, Remembered, Row, RowKey, TxnResult,
 };
-use crate::base::{Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Token, mix};
 
 /// The sum of the hashes of all rows but `Meta`. A sum does not depend on the order of the rows, so
 /// that a restored state has the same digest. After a change only the changed rows are hashed, not

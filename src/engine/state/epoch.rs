@@ -13,9 +13,10 @@
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
+use quorumd_base::{Epoch, Feature, Revision, WallMillis, limits, mutant};
+
 use super::machine::Effects;
 use super::{Outcome, StateMachine};
-use crate::base::{Epoch, Feature, Revision, WallMillis, limits};
 
 const RANDOM_BITS: u32 = 20;
 const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
@@ -145,8 +146,9 @@ impl StateMachine {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Epoch, Revision, WallMillis};
+
     use super::EpochStart;
-    use crate::base::{Epoch, Revision, WallMillis};
 
     const NOW: u64 = 1_800_000_000_000;
     const DAY: u64 = 86_400_000;

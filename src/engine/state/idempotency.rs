@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::{Priority, Revision, WallMillis, limits};
+
 use super::{IdempotencyKey, Outcome, Record, TxnResult};
-use crate::base::{Priority, Revision, WallMillis, limits};
 
 /// What is remembered of a request with an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,9 +183,10 @@ fn result_bytes(result: &TxnResult) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Priority, Revision, WallMillis, limits};
+
     use super::{Idempotency, Remembered, has_room};
-    use crate::base::{Priority, Revision, WallMillis, limits};
-    use crate::engine::state::{IdempotencyKey, Outcome};
+    use crate::state::{IdempotencyKey, Outcome};
 
     #[test]
     fn the_reported_limit_is_where_refusals_begin() {

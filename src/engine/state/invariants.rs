@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, Revision, limits};
 
 use super::idempotency::outcome_bytes;
 use super::queue::place_of;
@@ -13,7 +14,6 @@ use super::{
     Bind, Mode, QueueEntry, QueueKind, QueueName, QueueView, RevisionEvents, StateMachine,
     parse_queue_key,
 };
-use crate::base::{LeaseId, Revision, limits};
 
 /// Checks all invariants of a state. Panics with the first one that does not hold.
 pub fn check(state: &StateMachine) {
@@ -82,7 +82,7 @@ fn check_history(state: &StateMachine) {
     assert_eq!(state.live_bytes(), live, "live bytes");
     assert_eq!(state.coordination_bytes(), coordination, "bytes of coordination keys");
     assert_eq!(state.history_bytes(), all, "history bytes");
-    let unreserved = state.keys.all().filter(|(key, _)| !crate::base::is_reserved(key));
+    let unreserved = state.keys.all().filter(|(key, _)| !quorumd_base::is_reserved(key));
     let unreserved_bytes: u64 = unreserved.map(|(key, _)| state.bytes_of_key(key)).sum();
     assert_eq!(state.bytes_under(&Bytes::new()), unreserved_bytes, "bytes under a prefix");
 
@@ -135,7 +135,7 @@ fn check_queues(state: &StateMachine) {
         let Some(record) = history.newest().record(key) else { continue };
         if place_of(&record).is_some() {
             let (name, lease, mode) = parse_queue_key(key).expect("a place has a queue key");
-            let token = crate::base::Token(record.create_revision.get());
+            let token = quorumd_base::Token(record.create_revision.get());
             let entry = QueueEntry { token, lease, mode, value: record.value };
             places.entry(name).or_default().push(entry);
         }

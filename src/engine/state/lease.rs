@@ -14,6 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Feature, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, mutant, unmix,
+};
 
 use super::digest::lease_hash;
 use super::machine::Effects;
@@ -22,7 +25,6 @@ use super::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
     UserTotals,
 };
-use crate::base::{Boot, Feature, LeaseId, NodeId, RequestId, Revision, Term, limits, mix, unmix};
 
 /// All leases.
 ///

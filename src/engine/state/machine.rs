@@ -6,6 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quorumd_base::{
+    Epoch, Feature, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
+    mutant,
+};
+
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
 use super::digest::{Counters, Digest};
@@ -20,9 +25,6 @@ use super::usage::QueueUsage;
 use super::{
     Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
     RevisionEvents, Stamp, UnsavedRows,
-};
-use crate::base::{
-    Epoch, Feature, Index, LeaseId, NodeId, RequestId, Revision, Term, Token, WallMillis, limits,
 };
 
 /// The replicated state of a cluster at one applied index.

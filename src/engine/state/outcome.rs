@@ -1,8 +1,9 @@
 //! Defines the outcomes of applied entries. A refusal is an outcome and no error, because it is the
 //! same on every replica.
 
+use quorumd_base::{LeaseId, Revision, Span, Token};
+
 use super::{QueueEntry, Record};
-use crate::base::{LeaseId, Revision, Span, Token};
 
 /// The outcome of one applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +167,7 @@ pub enum Refusal {
     TooLarge(Limit),
 }
 
-/// A limit that is the same on every replica. The values are in [`limits`](crate::base::limits).
+/// A limit that is the same on every replica. The values are in [`limits`](quorumd_base::limits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
     /// Keys that are attached to one lease.

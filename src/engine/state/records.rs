@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{Boot, LeaseId, NodeId, Revision, Span, Token};
 
 use super::{Bind, Mode, QueueName};
-use crate::base::{Boot, LeaseId, NodeId, Revision, Span, Token};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]

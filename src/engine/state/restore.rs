@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::{Epoch, LeaseId, NodeId, Revision, mutant};
 
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
@@ -20,11 +21,9 @@ use super::{
     Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
     StateMachine,
 };
-use crate::base::{Epoch, LeaseId, NodeId, Revision};
 
 /// The reason why rows are not a valid state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestoreError {
     /// The counters contradict each other.
     Counters(Meta),

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
+    WallMillis,
+};
 
 use super::{
     Acquire, Author, Bind, Cause, Command, Condition, EndReason, HoldEnd, Holder, IdempotencyKey,
     Mode, NewLease, Operation, Outcome, QueueKind, QueueName, Remembered, RestoreError, Row,
     RowKey, Selection, StateMachine, WaitPolicy, check, parse_queue_key, queue_key, queue_prefix,
-};
-use crate::base::{
-    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
-    WallMillis,
 };
 
 /// Returns a state with at least one row of every kind, including history and tombstones.
@@ -135,7 +135,7 @@ fn changed(row: &Row) -> Vec<Row> {
             holds.into_iter().map(Row::Hold).collect()
         }
         Row::RepeatedAcquire(it) => {
-            vec![Row::RepeatedAcquire(crate::base::RequestId { node: NodeId(9), ..it })]
+            vec![Row::RepeatedAcquire(quorumd_base::RequestId { node: NodeId(9), ..it })]
         }
         Row::Idempotency(it) => vec![
             Row::Idempotency(Remembered { wall: WallMillis(it.wall.0 + 1), ..it.clone() }),

@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
+};
 
 use super::dedupe::AppliedRequests;
 use super::keys::Version;
 use super::{
     Author, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
     UnsavedRows,
-};
-use crate::base::{
-    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
 };
 
 /// The key of a row. Rows of one kind are in the order of what they store.

@@ -9,11 +9,11 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::Revision;
 
 use super::keys::{Keys, Version};
 use super::rows::version_row;
 use super::{Author, Event, EventKind, Record, RevisionEvents, Row, RowChange, RowKey};
-use crate::base::Revision;
 
 /// The rows that changed since the last save. They are collected while entries are applied, and
 /// [`changes`](Self::changes) sorts them later, on another thread.

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use quorumd_base::{is_reserved, limits};
 
 use super::idempotency::total_at_refusal;
 use super::keys::Version;
 use super::queue::Queue;
 use super::{Lease, QueueKind, QueueName, Record, Selection, StateMachine, parse_queue_key};
-use crate::base::{is_reserved, limits};
 
 /// Shorter queues are not ranked by length, which saves memory for each ordinary lock.
 const RANKED_LENGTH_MIN: usize = 10;

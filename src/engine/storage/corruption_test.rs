@@ -14,23 +14,23 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
+};
+use quorumd_testkit::disk::Disk;
+use quorumd_testkit::fuzz::{mutate, run_cases};
 
-use super::disk::Disk;
 use super::format::{
     KEY_BOOT, KEY_CUT, KEY_IDENTITY, decode_boot, decode_cut, decode_identity, decode_mark,
     encode_boot, encode_cut, encode_identity, encode_mark, mark_key,
 };
 use super::{Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError};
-use crate::base::fuzz_test::{mutate, run_cases};
-use crate::base::{
-    Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
-};
-use crate::engine::raft::{Entry, HardState, Payload};
-use crate::engine::state::{
+use crate::raft::{Entry, HardState, Payload};
+use crate::state::{
     Acquire, Bind, Command, Condition, Holder, IdempotencyKey, Mode, NewLease, Operation,
     QueueKind, QueueName, Row, RowKey, Selection, StateMachine, WaitPolicy,
 };
-use crate::engine::wire::{samples_test as samples, seal_bytes};
+use crate::wire::{samples_test as samples, seal_bytes};
 
 const PAGE_BYTES: usize = 4_096;
 const SECTOR_BYTES: usize = 512;

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::disk::Disk;
+use quorumd_base::{Boot, Index, NodeId, Rng, Term};
+use quorumd_testkit::disk::Disk;
+
 use super::{Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError};
-use crate::base::{Boot, Index, NodeId, Rng, Term};
-use crate::engine::raft::{Entry, HardState, Payload};
-use crate::engine::state::{Row, RowChange, RowKey};
-use crate::engine::wire::{Genesis, samples_test as samples};
+use crate::raft::{Entry, HardState, Payload};
+use crate::state::{Row, RowChange, RowKey};
+use crate::wire::{Genesis, samples_test as samples};
 
 /// The number of disk images for each crash. Each contains a different part of the writes that were
 /// not synced.

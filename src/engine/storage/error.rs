@@ -5,11 +5,10 @@
 
 use std::io;
 
-use crate::engine::wire::WireError;
+use crate::wire::WireError;
 
 /// An error while a store was opened or written.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StorageError {
     /// The content of the file is not what was written.
     #[error(

@@ -4,15 +4,13 @@
 //! `wire/` encodes entries, hard state and rows. `raft_log.rs` and `state_rows.rs` decide where all
 //! of them are stored. `docs/formats.md` describes every byte.
 
+use quorumd_base::{Boot, Index, NodeId, Term};
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::StorageError;
 use super::backend::FileMonitor;
-use crate::base::{Boot, Index, NodeId, Term};
-use crate::engine::raft::Membership;
-use crate::engine::wire::{
-    WireError, decode_membership, encode_membership, open_bytes, seal_bytes,
-};
+use crate::raft::Membership;
+use crate::wire::{WireError, decode_membership, encode_membership, open_bytes, seal_bytes};
 
 /// The unit in which the kernel writes a file, and the sector of most disks. A power cut during a
 /// write can garble the whole page, including the bytes that the write does not change.

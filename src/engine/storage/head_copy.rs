@@ -11,6 +11,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorumd_base::mutant;
 use redb::{BackendError, StorageBackend};
 
 use super::backend::forward_locks;

@@ -1,13 +1,13 @@
 //! Tests that `state.redb` survives a garbled page during any write, and that versions without the
 //! copy of the head can use the same file.
 
+use quorumd_base::Epoch;
+use quorumd_testkit::disk::Disk;
 use redb::{Builder, TableDefinition};
 
 use super::StateStore;
 use super::corruption_test::{apply_sample_commands, identity};
-use super::disk::Disk;
-use crate::base::Epoch;
-use crate::engine::state::{Row, RowChange, RowKey, StateMachine};
+use crate::state::{Row, RowChange, RowKey, StateMachine};
 
 fn rows(disk: &Disk) -> Vec<(RowKey, Row)> {
     StateStore::create_or_open(disk.clone(), &identity()).unwrap().1

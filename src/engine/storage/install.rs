@@ -15,8 +15,8 @@ use super::format::{FACTS, KEY_INSTALLED, encode_cut};
 use super::row_table::{PARTS, ROWS, RowWriter};
 use super::state_rows::{begin, format_in};
 use super::{Cut, StateStore, StorageError};
-use crate::engine::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
-use crate::engine::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
+use crate::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
+use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
 
 /// A snapshot of which some chunks have arrived.
 pub(super) struct Incoming {
@@ -110,7 +110,7 @@ impl StateStore {
     /// After an error the store refuses all operations until it is opened again, and then contains
     /// the old state or the new one.
     ///
-    /// [`finish_install`]: crate::engine::storage::finish_install
+    /// [`finish_install`]: crate::storage::finish_install
     pub fn install(
         &mut self,
         offer: &SnapshotOffer,

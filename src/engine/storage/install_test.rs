@@ -3,18 +3,18 @@
 //! disk. Old and new state must never be mixed (compare rqlite#2747 and rqlite#2759).
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Term, WallMillis,
+};
+use quorumd_testkit::disk::Disk;
 
-use super::disk::Disk;
 use super::{
     Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
     finish_install,
 };
-use crate::base::{
-    Boot, Epoch, Index, NodeId, RequestId, Revision, Rng, Sequence, Term, WallMillis,
-};
-use crate::engine::raft::{Entry, HardState, LogStart, Payload};
-use crate::engine::state::{Command, Condition, Meta, Operation, Row, RowKey, StateMachine};
-use crate::engine::wire::{
+use crate::raft::{Entry, HardState, LogStart, Payload};
+use crate::state::{Command, Condition, Meta, Operation, Row, RowKey, StateMachine};
+use crate::wire::{
     Genesis, SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, encode_row, encode_row_key,
     samples_test as samples,
 };

@@ -34,12 +34,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
+use quorumd_base::{NodeId, mutant};
 use redb::StorageBackend;
 
 use super::StorageError;
 use super::backend::is_full;
 use super::format::{PAGE_BYTES, check_format, encode_format, marker};
-use crate::base::NodeId;
 
 pub(super) const FILE: &str = "raft.log";
 

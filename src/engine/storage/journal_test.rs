@@ -1,14 +1,15 @@
 //! Tests that the journal reuses its space, also over a long time and with crashes, and that it
 //! detects missing records.
 
+use quorumd_base::mutation::Mutation;
+use quorumd_base::{Index, Rng, Term};
+use quorumd_testkit::caught_by;
+use quorumd_testkit::disk::Disk;
 use redb::StorageBackend as _;
 
 use super::corruption_test::identity;
-use super::disk::Disk;
 use super::{Cut, LogBatch, RaftStore, RecoveredLog, StorageError};
-use crate::base::mutation::Mutation;
-use crate::base::{Index, Rng, Term};
-use crate::engine::raft::{Entry, HardState, Payload};
+use crate::raft::{Entry, HardState, Payload};
 
 const SECTOR_BYTES: usize = 512;
 const PAGE_BYTES: usize = 4_096;
@@ -303,7 +304,7 @@ fn a_garbled_page_during_the_creation_leaves_a_file_that_opens() {
 
 /// Earlier versions wrote several records into a page, and the newest one may be acknowledged.
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
 fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();
@@ -323,7 +324,7 @@ fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
 /// Earlier versions write directly after the last but one record. They must overwrite nothing that
 /// is needed there, also after records were packed.
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
 fn an_earlier_version_can_continue_the_file_at_any_point() {
     let disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();

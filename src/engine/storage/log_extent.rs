@@ -3,8 +3,9 @@
 //! `raft/` stores the entries themselves. `journal.rs` reuses the space of records that the extent
 //! does not need.
 
-use crate::base::{Index, Term};
-use crate::engine::raft::Entry;
+use quorumd_base::{Index, Term};
+
+use crate::raft::Entry;
 
 /// The indexes and terms of the log's entries, without their content.
 ///

@@ -56,9 +56,6 @@ mod corruption_test;
 #[cfg(test)]
 mod crash_test;
 #[cfg(test)]
-#[path = "../../../tests/kit/disk.rs"]
-mod disk;
-#[cfg(test)]
 mod head_copy_test;
 #[cfg(test)]
 mod install_test;
@@ -71,8 +68,6 @@ mod row_table_test;
 #[cfg(test)]
 mod store_test;
 
-#[cfg(test)]
-pub(crate) use disk::Disk;
 pub use error::StorageError;
 pub use format::{Cut, Identity, PeerMark};
 pub use raft_log::{LogBatch, RaftStore, RecoveredLog};

@@ -11,8 +11,8 @@ use super::journal::{FILE, Journal};
 use super::log_extent::LogExtent;
 use super::raft_log::Facts;
 use super::{Cut, RecoveredLog, StorageError};
-use crate::engine::raft::{Entry, HardState};
-use crate::engine::wire::{WireError, decode_entry_batch, decode_genesis, decode_hard_state};
+use crate::raft::{Entry, HardState};
+use crate::wire::{WireError, decode_entry_batch, decode_genesis, decode_hard_state};
 
 /// The facts and entries that result from all records in order.
 #[derive(Default)]

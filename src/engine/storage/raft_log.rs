@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Boot, Index, NodeId, limits};
 use redb::StorageBackend;
 
 use super::backend::{copy_in_memory, drop_cached_pages, open_file};
@@ -21,9 +22,8 @@ use super::journal::{FILE, Journal, SEGMENT_BYTES};
 use super::log_extent::LogExtent;
 use super::raft_load::{Replayed, check_and_decode, replay};
 use super::{Cut, Identity, PeerMark, StorageError};
-use crate::base::{Boot, Index, NodeId, limits};
-use crate::engine::raft::{Entry, HardState, Membership, Payload};
-use crate::engine::wire::{Genesis, encode_entry_batch, encode_genesis, encode_hard_state};
+use crate::raft::{Entry, HardState, Membership, Payload};
+use crate::wire::{Genesis, encode_entry_batch, encode_genesis, encode_hard_state};
 
 /// The newest value of each fact by its key. The identity has the smallest key.
 pub(super) type Facts = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -4,9 +4,10 @@
 //! Opening each file has already checked that file alone. `replica/` builds the state of the node
 //! from both.
 
+use quorumd_base::{Index, Term};
+
 use super::{Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError};
-use crate::base::{Index, Term};
-use crate::engine::state::Meta;
+use crate::state::Meta;
 
 /// Lets the log begin where an installed snapshot ends, if the process stopped before it had
 /// changed the log. Otherwise does nothing. Call this before [`check`], with the content of both

@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use quorumd_base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Term, WallMillis};
+use quorumd_testkit::disk::Disk;
+
 use super::corruption_test::{appended, apply_sample_commands, entries, identity, write_log};
-use super::disk::Disk;
 use super::{Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
-use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Term, WallMillis};
-use crate::engine::state::{
-    Command, Condition, Meta, Operation, Row, RowChange, RowKey, StateMachine,
-};
+use crate::state::{Command, Condition, Meta, Operation, Row, RowChange, RowKey, StateMachine};
 
 /// The number of disk images for each crash.
 const IMAGES: u64 = 3;

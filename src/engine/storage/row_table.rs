@@ -6,9 +6,8 @@
 
 use std::borrow::Cow;
 
+use quorumd_base::Feature;
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
-
-use crate::base::Feature;
 
 /// The rows of the state. Encoded keys sort like `RowKey`.
 pub(super) const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");

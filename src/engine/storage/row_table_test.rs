@@ -1,14 +1,14 @@
 //! Tests that long rows take little more space than their length, and come back whole.
 
+use quorumd_base::Revision;
+use quorumd_testkit::disk::Disk;
 use redb::{ReadableDatabase, ReadableTableMetadata};
 
 use super::StateStore;
 use super::corruption_test::identity;
-use super::disk::Disk;
 use super::row_table::PARTS;
-use crate::base::Revision;
-use crate::engine::state::{Meta, Row, RowChange, RowKey};
-use crate::engine::wire::decode_row;
+use crate::state::{Meta, Row, RowChange, RowKey};
+use crate::wire::decode_row;
 
 fn version(key: Vec<u8>, length: usize) -> (RowKey, Row) {
     let value: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();

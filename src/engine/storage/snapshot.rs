@@ -9,8 +9,8 @@ use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableT
 use super::StorageError;
 use super::backend::FileMonitor;
 use super::row_table::{PARTS, ROWS, whole_value};
-use crate::engine::state::{Meta, Row, RowKey};
-use crate::engine::wire::{StoredRow, decode_row, encode_row_key};
+use crate::state::{Meta, Row, RowKey};
+use crate::wire::{StoredRow, decode_row, encode_row_key};
 
 /// The saved state at one applied index. Later saves do not change it.
 pub struct StateSnapshot {

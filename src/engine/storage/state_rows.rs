@@ -4,6 +4,7 @@
 //! save, so saves use the safest commit of redb, in two phases. redb does not save the state of its
 //! allocator, because each open verifies all pages and computes it again.
 
+use quorumd_base::mutant;
 use redb::{
     CompactionError, Database, Durability, ReadableTable, StorageBackend, WriteTransaction,
 };
@@ -16,8 +17,8 @@ use super::format::{
 use super::install::Incoming;
 use super::row_table::{PARTS, ROWS, RowWriter, whole_value};
 use super::{Cut, Identity, StateSnapshot, StorageError};
-use crate::engine::state::{Row, RowChange, RowKey};
-use crate::engine::wire::{decode_row, encode_row, encode_row_key};
+use crate::state::{Row, RowChange, RowKey};
+use crate::wire::{decode_row, encode_row, encode_row_key};
 
 const FILE: &str = "state.redb";
 
@@ -58,7 +59,7 @@ impl StateStore {
     /// Copies `state.redb` at `path` into memory and opens the copy, as [`RaftStore::open_copy`]
     /// does.
     ///
-    /// [`RaftStore::open_copy`]: crate::engine::storage::RaftStore::open_copy
+    /// [`RaftStore::open_copy`]: crate::storage::RaftStore::open_copy
     pub fn open_copy(
         path: &std::path::Path,
         expected: &Identity,

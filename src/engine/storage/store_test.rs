@@ -1,12 +1,13 @@
 //! Tests what the two stores do without crashes: refused files, full disks, damaged files, and the
 //! cost of a commit.
 
-use super::disk::Disk;
+use quorumd_base::{Boot, Index, NodeId, Revision, Rng, Term};
+use quorumd_testkit::disk::Disk;
+
 use super::{Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
-use crate::base::{Boot, Index, NodeId, Revision, Rng, Term};
-use crate::engine::raft::{Entry, HardState, Payload};
-use crate::engine::state::{Meta, Row, RowChange, RowKey};
-use crate::engine::wire::samples_test as samples;
+use crate::raft::{Entry, HardState, Payload};
+use crate::state::{Meta, Row, RowChange, RowKey};
+use crate::wire::samples_test as samples;
 
 fn identity(node: u64) -> Identity {
     Identity { node: NodeId(node), name: "alpha".to_owned(), cluster_name: "test".to_owned() }

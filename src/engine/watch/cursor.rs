@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::{Epoch, Revision, limits, mutant};
 
 use super::filter::{Filter, Selected};
 use super::history::History;
 use super::unread::Unread;
-use crate::base::{Epoch, Revision, limits};
-use crate::engine::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
+use crate::state::{QueryError, Record, RevisionEvents, Selection, StateMachine};
 
 /// The request for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,6 @@ pub struct WatchRequest {
 
 /// The reason why a watch cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WatchError {
     /// The requested history was dropped (410), or belongs to another epoch.
     Compacted {

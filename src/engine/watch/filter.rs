@@ -6,9 +6,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorumd_base::{RESERVED_END, RESERVED_START, is_reserved};
 
-use crate::base::{RESERVED_END, RESERVED_START, is_reserved};
-use crate::engine::state::{Event, RevisionEvents};
+use crate::state::{Event, RevisionEvents};
 
 /// The keys that a watcher requested.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub enum Filter {
     /// A single key.
     Key(Bytes),
     /// All keys that begin with this prefix. An empty prefix selects every key outside the reserved
-    /// namespace `_`, as in [`Selection::Prefix`](crate::engine::state::Selection::Prefix): the
+    /// namespace `_`, as in [`Selection::Prefix`](crate::state::Selection::Prefix): the
     /// daemon's own lock queues are watched by name only.
     Prefix(Bytes),
 }
@@ -66,7 +66,7 @@ impl Filter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selected {
     /// All events. Every watcher that receives a whole revision gets the same bytes, so that they
-    /// are encoded once (see [`MessageCache`](crate::engine::watch::MessageCache)).
+    /// are encoded once (see [`MessageCache`](crate::watch::MessageCache)).
     All,
     /// The events at these positions. A part may be empty. The second part lies after the first.
     Parts([Range<usize>; 2]),

@@ -5,8 +5,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::base::{Revision, limits};
-use crate::engine::state::{RevisionEvents, StateMachine};
+use quorumd_base::{Revision, limits};
+
+use crate::state::{RevisionEvents, StateMachine};
 
 /// The limits of the history that is kept for watchers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

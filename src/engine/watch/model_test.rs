@@ -4,19 +4,20 @@
 //! A stream must deliver exactly the changes that its filter selects, or say that it cannot. This
 //! tests the guarantees in `watch/mod.rs` together, for readers of any speed.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::test_runner::Config;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use quorumd_base::{Epoch, Revision};
 
 use super::script_test::{Node, transaction};
 use super::{
     Cursor, Delivery, Filter, HistoryOptions, Registry, WatchEnd, WatchError, WatchRequest,
     WatcherId,
 };
-use crate::base::{Epoch, Revision};
-use crate::engine::state::{EventKind, Operation, RevisionEvents};
+use crate::state::{EventKind, Operation, RevisionEvents};
 
 const KEYS: [&str; 8] = ["B", "_q", "`", "a", "a/1", "a/2", "b", "c/1"];
 const FILTERS: [(bool, &str); 8] = [

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::{Revision, is_reserved, mutant};
 
 use super::cursor::Cursor;
 use super::filter::Filter;
 use super::history::{History, weight};
 use super::unread::{Backlog, Unread};
-use crate::base::{Revision, is_reserved};
-use crate::engine::state::RevisionEvents;
+use crate::state::RevisionEvents;
 
 /// The id of a registered watcher. The owner chooses the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -243,11 +243,11 @@ fn remove_from(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_base::{Epoch, Revision, Rng};
 
     use super::{Filter, Registry, WatcherId};
-    use crate::base::{Epoch, Revision, Rng};
-    use crate::engine::state::StateMachine;
-    use crate::engine::watch::{Cursor, History, HistoryOptions, WatchRequest};
+    use crate::state::StateMachine;
+    use crate::watch::{Cursor, History, HistoryOptions, WatchRequest};
 
     /// If a length stayed counted after its last prefix was removed, every write would cost one
     /// more lookup for ever.

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::base::{Revision, limits};
+use quorumd_base::{Revision, limits};
 
 /// One way to encode a revision. `api/` chooses a number for each combination that changes a byte:
 /// NDJSON or server-sent events, with or without previous values.
@@ -15,7 +14,7 @@ use crate::base::{Revision, limits};
 pub struct Format(pub u8);
 
 /// The encoded `changes` messages of the newest revisions. They are for watchers that receive *all*
-/// events of a revision ([`Selected::All`](crate::engine::watch::Selected::All)), because only
+/// events of a revision ([`Selected::All`](crate::watch::Selected::All)), because only
 /// these get equal bytes.
 ///
 /// - `bytes` is the sum of the lengths of the stored messages, and never above `bytes_max`.

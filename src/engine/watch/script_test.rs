@@ -8,14 +8,15 @@ use std::error::Error;
 use std::fmt::Write;
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Epoch, Index, NodeId, RequestId, Revision, Sequence, Term, WallMillis};
+use quorumd_testkit::caught_by;
+use quorumd_testkit::scripts::run_all;
 
 use super::{
     Cursor, Delivery, Filter, Format, History, HistoryOptions, MessageCache, Registry, Selected,
     WatchEnd, WatchError, WatchRequest, WatcherId,
 };
-use crate::base::scripts_test::run_all;
-use crate::base::{Boot, Epoch, Index, NodeId, RequestId, Revision, Sequence, Term, WallMillis};
-use crate::engine::state::{
+use crate::state::{
     Applied, Event, EventKind, Operation, Selection, StateMachine, Txn, TxnOperation,
 };
 
@@ -37,7 +38,7 @@ impl Node {
     pub(super) fn apply(machine: &mut StateMachine, operation: Operation) -> Applied {
         let index = machine.applied_index().next();
         let request = RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(index.get()) };
-        let command = crate::engine::state::Command {
+        let command = crate::state::Command {
             request,
             floor: Sequence(index.get()),
             idempotency: None,
@@ -417,7 +418,7 @@ fn text(bytes: &Bytes) -> std::borrow::Cow<'_, str> {
 
 #[test]
 fn scripts() {
-    let count = run_all("src/engine/watch/testscripts", Runner::new);
+    let count = run_all("watch/testscripts", Runner::new);
     assert!(count >= 20, "only {count} scripts were found");
 }
 

@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::base::{Revision, limits};
-use crate::engine::state::RevisionEvents;
+use quorumd_base::{Revision, limits};
+
+use crate::state::RevisionEvents;
 
 /// The oldest thing that a watcher has not read. No revision before it concerns the watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]

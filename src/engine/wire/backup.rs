@@ -9,13 +9,13 @@
 //! another backup. `state/backup.rs` restores the keys.
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorumd_base::{Epoch, Revision, WallMillis, limits};
 
 use super::WireError;
 use super::codec::{Value, message, one_of};
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::values::Fixed;
-use crate::base::{Epoch, Revision, WallMillis, limits};
-use crate::engine::state::BackupRecord;
+use crate::state::BackupRecord;
 
 const MAGIC: &[u8; 22] = b"quorumd backup format ";
 const VERSION: u32 = 1;
@@ -87,7 +87,6 @@ message! {
 
 /// The reason why a file cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BackupError {
     /// The content differs from what was written.
     #[error("the backup is damaged ({0}): use another copy")]

@@ -1,12 +1,12 @@
 //! Reads backups that are damaged, truncated, foreign or newer. None of them may look complete.
 
 use bytes::Bytes;
+use quorumd_base::{Epoch, Revision, WallMillis};
+use quorumd_testkit::fuzz::{mutate, run_cases};
 
 use super::frame::write_frame;
 use super::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter, WireError};
-use crate::base::fuzz_test::{mutate, run_cases};
-use crate::base::{Epoch, Revision, WallMillis};
-use crate::engine::state::BackupRecord;
+use crate::state::BackupRecord;
 
 pub(super) fn record(key: &str, value: &str) -> BackupRecord {
     BackupRecord { key: key.to_owned().into(), value: value.to_owned().into() }

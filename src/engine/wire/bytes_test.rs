@@ -5,6 +5,7 @@ use std::fmt::Debug;
 
 use bytes::{Buf, Bytes, BytesMut};
 use proptest::prelude::{ProptestConfig, any, prop_assert_eq, proptest};
+use quorumd_base::{Index, LeaseId, NodeId, Revision, Rng, Span, Term, WallMillis, limits};
 
 use super::codec::BYTES;
 use super::frame::write_frame;
@@ -18,9 +19,8 @@ use super::{
     encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
     encode_row_key, stamp_command,
 };
-use crate::base::{Index, LeaseId, NodeId, Revision, Rng, Span, Term, WallMillis, limits};
-use crate::engine::raft::{Body, Entry, Message, Payload};
-use crate::engine::state::{
+use crate::raft::{Body, Entry, Message, Payload};
+use crate::state::{
     Command, IdempotencyKey, Operation, Outcome, Record, Remembered, Row, RowKey, Selection, Stamp,
     Txn, TxnOperation, TxnResult,
 };
@@ -309,7 +309,7 @@ fn limits_of_commands_are_checked() {
         key: vec![b'k'; key].into(),
         value: vec![b'v'; value].into(),
         lease: None,
-        condition: crate::engine::state::Condition::None,
+        condition: crate::state::Condition::None,
     };
     let answer = |operation| decode_command(&encode_command(&with(operation))).err();
     assert_eq!(answer(put(limits::KEY_BYTES_MAX, limits::STORED_VALUE_BYTES_MAX)), None);
@@ -322,7 +322,7 @@ fn limits_of_commands_are_checked() {
         panic!("sample 4 does not grant a lease");
     };
     for ttl in [Span::ZERO, Span::from_millis(999), Span::from_secs(9_000_000_001)] {
-        let lease = crate::engine::state::NewLease { ttl, ..lease.clone() };
+        let lease = crate::state::NewLease { ttl, ..lease.clone() };
         let refused = Some(WireError::Malformed("a number is outside its limits"));
         assert_eq!(answer(Operation::GrantLease(lease)), refused);
     }

@@ -420,17 +420,17 @@ macro_rules! message {
     ($($type:ident $(, checked by $check:ident)? {
         $($number:tt $field:ident $(: $rule:expr)?),+ $(,)?
     })+) => {$(
-        impl $crate::engine::wire::codec::Value for $type {
-            fn write(&self, out: &mut $crate::engine::wire::codec::Writer) {
+        impl $crate::wire::codec::Value for $type {
+            fn write(&self, out: &mut $crate::wire::codec::Writer) {
                 let Self { $($field),+ } = self;
-                $($crate::engine::wire::codec::write_part!(out, $number, $field, ($($rule)?));)+
+                $($crate::wire::codec::write_part!(out, $number, $field, ($($rule)?));)+
             }
 
             fn read(
-                reader: &mut $crate::engine::wire::codec::Reader,
+                reader: &mut $crate::wire::codec::Reader,
                 _: &(),
-            ) -> Result<Self, $crate::engine::wire::WireError> {
-                $(let $field = $crate::engine::wire::codec::read_part!(
+            ) -> Result<Self, $crate::wire::WireError> {
+                $(let $field = $crate::wire::codec::read_part!(
                     reader, $number, ($($rule)?)
                 );)+
                 let message = Self { $($field),+ };
@@ -450,9 +450,9 @@ macro_rules! one_of {
             $({ $($inner:tt $field:ident $(: $rule:expr)?),* $(,)? })?
         ),+ $(,)?
     })+) => {$(
-        impl $crate::engine::wire::codec::Value for $type {
+        impl $crate::wire::codec::Value for $type {
             $(
-                fn absent(_: &()) -> Result<Self, $crate::engine::wire::WireError> {
+                fn absent(_: &()) -> Result<Self, $crate::wire::WireError> {
                     Ok(Self::$absent)
                 }
 
@@ -461,13 +461,13 @@ macro_rules! one_of {
                 }
             )?
 
-            fn write(&self, out: &mut $crate::engine::wire::codec::Writer) {
+            fn write(&self, out: &mut $crate::wire::codec::Writer) {
                 match self {
                     $(Self::$absent => {})?
                     $(Self::$variant { $($only: value)? $($($field),*)? } => {
                         $(out.value($number, value, &($($only_rule)?));)?
-                        $(out.field($number, $crate::engine::wire::codec::BYTES, |_out| {
-                            $($crate::engine::wire::codec::write_part!(
+                        $(out.field($number, $crate::wire::codec::BYTES, |_out| {
+                            $($crate::wire::codec::write_part!(
                                 _out, $inner, $field, ($($rule)?)
                             );)*
                         });)?
@@ -476,9 +476,9 @@ macro_rules! one_of {
             }
 
             fn read(
-                reader: &mut $crate::engine::wire::codec::Reader,
+                reader: &mut $crate::wire::codec::Reader,
                 _: &(),
-            ) -> Result<Self, $crate::engine::wire::WireError> {
+            ) -> Result<Self, $crate::wire::WireError> {
                 let value = loop {
                     break match reader.next_number()? {
                         $($number => {
@@ -486,7 +486,7 @@ macro_rules! one_of {
                             $(
                                 let reader = &mut reader.fields($number)?;
                                 $(let $field =
-                                    $crate::engine::wire::codec::read_part!(
+                                    $crate::wire::codec::read_part!(
                                         reader, $inner, ($($rule)?)
                                     );)*
                                 reader.end()?;
@@ -510,17 +510,17 @@ macro_rules! one_of {
 /// code 0, if there is one.
 macro_rules! codes {
     ($($type:ident { $($code:literal $variant:ident),+ $(,)? })+) => {$(
-        impl $crate::engine::wire::values::Number for $type {
+        impl $crate::wire::values::Number for $type {
             fn to_u64(&self) -> u64 {
                 match self {
                     $(Self::$variant => $code,)+
                 }
             }
 
-            fn from_u64(code: u64) -> Result<Self, $crate::engine::wire::WireError> {
+            fn from_u64(code: u64) -> Result<Self, $crate::wire::WireError> {
                 match code {
                     $($code => Ok(Self::$variant),)+
-                    _ => Err($crate::engine::wire::WireError::UnknownKind(stringify!($type))),
+                    _ => Err($crate::wire::WireError::UnknownKind(stringify!($type))),
                 }
             }
         }
@@ -529,25 +529,25 @@ macro_rules! codes {
 
 macro_rules! write_part {
     ($out:ident, .., $field:ident, $rule:tt) => {
-        $crate::engine::wire::codec::Value::<()>::write($field, $out)
+        $crate::wire::codec::Value::<()>::write($field, $out)
     };
     ($out:ident, _, $field:ident, $rule:tt) => {
         let _ = $field;
     };
     ($out:ident, $number:tt, $field:ident, $rule:tt) => {
-        $crate::engine::wire::codec::Field::write_field($field, $number, &$rule, $out)
+        $crate::wire::codec::Field::write_field($field, $number, &$rule, $out)
     };
 }
 
 macro_rules! read_part {
     ($reader:ident, .., $rule:tt) => {
-        $crate::engine::wire::codec::Value::<()>::read($reader, &())?
+        $crate::wire::codec::Value::<()>::read($reader, &())?
     };
     ($reader:ident, _, $rule:tt) => {
         Default::default()
     };
     ($reader:ident, $number:tt, $rule:tt) => {
-        $crate::engine::wire::codec::Field::read_field($reader, $number, &$rule)?
+        $crate::wire::codec::Field::read_field($reader, $number, &$rule)?
     };
 }
 
@@ -556,11 +556,11 @@ pub(super) use {codes, message, one_of, read_part, write_part};
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_base::{Index, NodeId, Term};
 
     use super::Reader;
-    use crate::base::{Index, NodeId, Term};
-    use crate::engine::raft::HardState;
-    use crate::engine::wire::WireError;
+    use crate::raft::HardState;
+    use crate::wire::WireError;
 
     const STATE: HardState = HardState { term: Term(3), vote: Some(NodeId(0)), commit: Index(300) };
 

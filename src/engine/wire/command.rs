@@ -4,11 +4,11 @@
 //! skipped the command, its state would diverge.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorumd_base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits};
 
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
-use crate::base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits};
-use crate::engine::state::{
+use crate::state::{
     Acquire, BackupRecord, Bind, Candidacy, Command, Compare, CompareField, CompareOp, Condition,
     EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease, Operation, QueueKind,
     QueueName, Selection, Stamp, Txn, TxnOperation, WaitPolicy,

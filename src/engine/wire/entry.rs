@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::{Feature, Index, NodeId, Term, limits};
+
 use super::codec::{Field, Reader, Value, Writer, message, one_of};
 use super::command::check_epoch;
 use super::seal::{open, seal, seal_with};
 use super::values::Size;
 use super::{Genesis, WireError};
-use crate::base::{Feature, Index, NodeId, Term, limits};
-use crate::engine::raft::{Entry, Goal, HardState, Member, Membership, Payload};
+use crate::raft::{Entry, Goal, HardState, Member, Membership, Payload};
 
 const BATCH_VERSION: u8 = 1;
 const HARD_STATE_VERSION: u8 = 1;

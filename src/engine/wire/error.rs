@@ -6,7 +6,6 @@
 
 /// An error found while decoding bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum WireError {
     /// The checksum does not match the content.
     #[error("the checksum does not match the content")]

@@ -4,11 +4,11 @@
 //! `replica/` decides when to send them, and what to do when one is lost.
 
 use bytes::Bytes;
+use quorumd_base::{Index, LeaseId, Priority, Sequence, Span, limits};
 
 use super::codec::{codes, message};
 use super::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
-use crate::base::{Index, LeaseId, Priority, Sequence, Span, limits};
-use crate::engine::raft::{Member, Message};
+use crate::raft::{Member, Message};
 
 /// A message from one replica to another. The transport knows the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@
 //! `peer/framer.rs` decides when they are sent.
 
 use bytes::{Bytes, BytesMut};
+use quorumd_base::limits::FRAME_BYTES_MAX;
+use quorumd_base::{Feature, mutant};
 
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::peer::read_peer;
 use super::{PeerMessage, SnapshotMessage, WireError};
-use crate::base::Feature;
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::engine::raft::{Body, Message};
+use crate::raft::{Body, Message};
 
 /// The first format that has these frames. They leave nothing on a disk, so a connection uses them
 /// as soon as the hello has shown that both nodes can read them.
@@ -119,7 +119,7 @@ impl LinkDecoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::wire::encode_frame;
+    use crate::wire::encode_frame;
 
     fn fragments(parts: &[&[u8]]) -> BytesMut {
         let mut buffer = BytesMut::new();
@@ -131,7 +131,7 @@ mod tests {
     fn other_frames_pass_between_the_fragments_of_a_message() {
         let message = PeerMessage::ForwardRefused {
             requests: Vec::new(),
-            reason: crate::engine::wire::ForwardRefusal::Quota,
+            reason: crate::wire::ForwardRefusal::Quota,
         };
         let frame = encode_frame(&message);
         for cut in 0..frame.len() {

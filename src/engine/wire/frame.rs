@@ -11,12 +11,12 @@
 //! `join.rs` define the content.
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorumd_base::limits;
 
 use super::codec::{Reader, Value, Writer};
 use super::peer::{assert_complete, read_peer, write_peer};
 use super::seal::checksum;
 use super::{Hello, HelloAnswer, JoinAnswer, JoinRequest, PeerMessage, WireError};
-use crate::base::limits;
 
 pub(super) const HEAD_BYTES: usize = 4 + 1 + 4;
 

@@ -3,12 +3,13 @@
 //! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
 //! messages.
 
+use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
+
 use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::values::Fixed;
-use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
-use crate::engine::raft::Membership;
-use crate::engine::state::StateMachine;
+use crate::raft::Membership;
+use crate::state::StateMachine;
 
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/formats.md` together. `replica/members/upgrade.rs` explains when members write in it.
@@ -135,7 +136,6 @@ pub enum HelloAnswer {
 /// The reason why a connection is refused. The texts are fixed, so that one can search from a log
 /// line to a code line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
 pub enum HelloRefusal {
     /// The certificate names another cluster.
     #[error(

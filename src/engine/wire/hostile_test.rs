@@ -5,6 +5,8 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
+use quorumd_base::{Rng, WallMillis, limits};
+use quorumd_testkit::fuzz::{mutate, run_cases};
 
 use super::codec::BYTES;
 use super::frame::write_frame;
@@ -17,8 +19,6 @@ use super::{
     encode_hard_state, encode_hello, encode_hello_answer, encode_membership, encode_row,
     encode_row_key, stamp_command,
 };
-use crate::base::fuzz_test::{mutate, run_cases};
-use crate::base::{Rng, WallMillis, limits};
 
 /// A decoded value, printed with `Debug`, is at most this many times as long as its bytes. The
 /// largest factor measured was 30.

@@ -5,13 +5,13 @@
 //! each connection. `enroll/` decides which host gets a certificate, and which one gets the status.
 
 use bytes::Bytes;
+use quorumd_base::limits;
 
 use super::codec::{codes, message, one_of};
-use crate::base::limits;
-use crate::engine::raft::Member;
+use crate::raft::Member;
 
 /// A request for a certificate or a status: the first frame of a connection, at most
-/// [`JOIN_REQUEST_BYTES_MAX`](crate::base::limits::JOIN_REQUEST_BYTES_MAX) long.
+/// [`JOIN_REQUEST_BYTES_MAX`](quorumd_base::limits::JOIN_REQUEST_BYTES_MAX) long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRequest {
     /// Requests the first certificate of a host that has a join token.
@@ -62,7 +62,7 @@ impl JoinWithToken {
 }
 
 /// The response to a [`JoinRequest`], at most
-/// [`JOIN_ANSWER_BYTES_MAX`](crate::base::limits::JOIN_ANSWER_BYTES_MAX) long.
+/// [`JOIN_ANSWER_BYTES_MAX`](quorumd_base::limits::JOIN_ANSWER_BYTES_MAX) long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinAnswer {
     /// This member does not have the CA key. The members at these addresses may have it.
@@ -96,7 +96,6 @@ pub struct Admission {
 
 /// The reason why a host gets no certificate. The texts are for the person who joins the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
 pub enum JoinRefusal {
     /// Too many hosts send requests at the same time.
     #[error("this member is busy with requests from other hosts; try again in a moment")]
@@ -218,10 +217,10 @@ codes! {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
+    use quorumd_base::limits;
 
-    use crate::base::limits;
-    use crate::engine::raft::Member;
-    use crate::engine::wire::{
+    use crate::raft::Member;
+    use crate::wire::{
         Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken, WireError,
         encode_join_answer, encode_join_request, read_join_answer, read_join_request,
     };

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Index, NodeId, limits};
+
 use super::WireError;
 use super::codec::{message, one_of};
-use crate::base::{Index, NodeId, limits};
-use crate::engine::raft::{Goal, Member};
+use crate::raft::{Goal, Member};
 
 /// A request to the leader, with its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,12 +173,12 @@ pub enum MembersRefusal {
     )]
     SuccessorNotReady,
     /// More members than are supported.
-    #[error("a cluster has at most {} members", crate::base::limits::MEMBERS_MAX)]
+    #[error("a cluster has at most {} members", quorumd_base::limits::MEMBERS_MAX)]
     TooManyMembers,
     /// More voters than are supported.
     #[error(
         "a cluster has at most {} voters: make the others learners",
-        crate::base::limits::VOTERS_MAX
+        quorumd_base::limits::VOTERS_MAX
     )]
     TooManyVoters,
     /// Another change of members is in progress.

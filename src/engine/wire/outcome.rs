@@ -2,11 +2,12 @@
 //!
 //! `state/` defines the outcomes, and how long they are stored.
 
+use quorumd_base::limits;
+
 use super::WireError;
 use super::codec::{Field, Reader, Value, Writer, codes, message, one_of};
 use super::values::Size;
-use crate::base::limits;
-use crate::engine::state::{Limit, Outcome, QueueEntry, Record, Refusal, TxnResult};
+use crate::state::{Limit, Outcome, QueueEntry, Record, Refusal, TxnResult};
 
 one_of! {
     Outcome {

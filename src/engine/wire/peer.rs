@@ -4,13 +4,13 @@
 //! Both sides agreed on a protocol version in the hello, so an unknown field is an error.
 
 use bytes::{Bytes, BytesMut};
+use quorumd_base::{Index, limits, mutant};
 
 use super::codec::{Reader, codes, message, one_of, read_part, write_part};
 use super::entry::{assert_consecutive, set_indexes};
 use super::frame::write_frame;
 use super::{PeerMessage, WireError};
-use crate::base::{Index, limits};
-use crate::engine::raft::{AppendRejection, Body, Campaign, Message};
+use crate::raft::{AppendRejection, Body, Campaign, Message};
 
 /// Describes the content of each kind of frame: a message in parentheses, or a list of fields as in
 /// [`message!`].

@@ -2,9 +2,10 @@
 //!
 //! `replica/divergence.rs` decides when a member sends it, and what the others do with it.
 
+use quorumd_base::Index;
+
 use super::codec::message;
 use super::values::Fixed;
-use crate::base::Index;
 
 /// The digest of a member's state at one index. If the digests of two members differ there, one of
 /// them has diverged.

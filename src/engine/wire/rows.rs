@@ -4,14 +4,14 @@
 //! [`RowKey`]. The checksum of a value covers its key.
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, NodeId, Revision, Token, limits};
 
 use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::command::check_process;
 use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
-use crate::base::{LeaseId, NodeId, Revision, Token, limits};
-use crate::engine::state::{
+use crate::state::{
     Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore,
     QueueKind, QueueName, Remembered, Row, RowKey,
 };

@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumd_base::{
+    Boot, ClusterId, Epoch, Index, LeaseId, NodeId, Priority, ReadContext, RequestId, Revision,
+    Rng, Sequence, Span, Term, Token, WallMillis, limits,
+};
 
 use super::{
     ChangeReport, Claim, ClaimedState, DigestReport, ForwardRefusal, ForwardedCommand, Genesis,
@@ -11,15 +15,11 @@ use super::{
     SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal, StoredRow, WantedMembers,
     encode_command, encode_row, encode_row_key,
 };
-use crate::base::{
-    Boot, ClusterId, Epoch, Index, LeaseId, NodeId, Priority, ReadContext, RequestId, Revision,
-    Rng, Sequence, Span, Term, Token, WallMillis, limits,
-};
-use crate::engine::raft::{
+use crate::raft::{
     AppendRejection, Body, Campaign, Entry, Goal, HardState, LogStart, Member, Membership, Message,
     Payload,
 };
-use crate::engine::state::{
+use crate::state::{
     Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, EndReason,
     Hold, HoldEnd, Holder, IdempotencyKey, Lease, Limit, Meta, Mode, NewLease, Operation, Outcome,
     QueueEntry, QueueKind, QueueName, Record, Refusal, Remembered, Row, RowKey, Selection, Txn,

@@ -5,13 +5,13 @@
 //! encoded as on disk (`rows.rs`), each with its own checksum.
 
 use bytes::Bytes;
+use quorumd_base::{Epoch, Term, limits};
 
 use super::WireError;
 use super::codec::{codes, message, one_of};
 use super::seal::checksum;
 use super::values::Fixed;
-use crate::base::{Epoch, Term, limits};
-use crate::engine::raft::LogStart;
+use crate::raft::LogStart;
 
 /// A message between the sender and the receiver of a snapshot. It may be lost or repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,8 +75,8 @@ pub struct SnapshotChunk {
 }
 
 /// A row as it is stored on disk, encoded by
-/// [`encode_row_key`](crate::engine::wire::encode_row_key) and
-/// [`encode_row`](crate::engine::wire::encode_row).
+/// [`encode_row_key`](crate::wire::encode_row_key) and
+/// [`encode_row`](crate::wire::encode_row).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRow {
     /// The encoded key.
@@ -94,7 +94,6 @@ impl StoredRow {
 
 /// The reason why a member refuses a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[non_exhaustive]
 pub enum SnapshotRefusal {
     /// The member is installing another snapshot.
     #[error("the member is installing another snapshot")]

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-
-use super::WireError;
-use super::codec::{BYTES, FIXED32, FIXED64, Field, NEEDLESS, Reader, VARINT, Value, Writer};
-use crate::base::{
+use quorumd_base::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, Revision, Sequence, Span, Term,
     Token, WallMillis,
 };
+
+use super::WireError;
+use super::codec::{BYTES, FIXED32, FIXED64, Field, NEEDLESS, Reader, VARINT, Value, Writer};
 
 /// The rule of text, bytes and lists: how many bytes or items they may have.
 pub(super) type Size = RangeInclusive<usize>;

@@ -5,6 +5,9 @@
 //! added.
 
 use bytes::BytesMut;
+use quorumd_base::{
+    Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Term, Token, WallMillis, limits,
+};
 
 use super::backup_test::blocks as backup_blocks;
 use super::samples_test as samples;
@@ -16,11 +19,8 @@ use super::{
     encode_entry_batch, encode_frame, encode_genesis, encode_hard_state, encode_hello,
     encode_hello_answer, encode_membership, encode_row, encode_row_key, stamp_command,
 };
-use crate::base::{
-    Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Term, Token, WallMillis, limits,
-};
-use crate::engine::raft::{Body, Campaign, LogStart, Message};
-use crate::engine::state::{
+use crate::raft::{Body, Campaign, LogStart, Message};
+use crate::state::{
     Author, Bind, Candidacy, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease,
     Operation, PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
 };
@@ -257,7 +257,7 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
     let latency = super::QuorumLatency { mean: Span::from_micros(9), jitter: Span::from_micros(2) };
     line("frame", &encode_frame(&PeerMessage::Ping { context: 1 }));
     line("frame", &encode_frame(&PeerMessage::Pong { context: 1, latency: Some(latency) }));
-    let voters = vec![crate::engine::raft::Member { name: "b".into(), address: "b:1".into() }];
+    let voters = vec![crate::raft::Member { name: "b".into(), address: "b:1".into() }];
     line("frame", &encode_frame(&PeerMessage::Addresses { own: "a:1".into(), voters }));
 
     let candidacy = Candidacy {
@@ -273,10 +273,10 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
 
-    let operation = Operation::Manage(crate::engine::state::ManageRequest {
+    let operation = Operation::Manage(crate::state::ManageRequest {
         name: "e".into(),
-        step: crate::base::ManageStep::Block,
-        if_revision: Some(crate::base::Revision(7)),
+        step: quorumd_base::ManageStep::Block,
+        if_revision: Some(quorumd_base::Revision(7)),
         by: 5,
         note: "n".to_owned(),
     });
@@ -287,7 +287,7 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
 /// review its diff line by line.
 #[test]
 fn encodings_match_the_committed_vectors() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/wire/vectors.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/wire/vectors.txt");
     if std::env::var_os("QUORUMD_REGENERATE").is_some() {
         let mut options = std::fs::OpenOptions::new();
         let mut file = options.write(true).create(true).truncate(true).open(path).unwrap();
@@ -353,8 +353,9 @@ fn committed_vectors_are_decoded() {
 /// docs/formats.md. This finds bugs that encoder and decoder share.
 #[test]
 fn encodings_match_the_documentation() {
-    use crate::base::Term;
-    use crate::engine::raft::{Body, Entry, HardState, Message, Payload};
+    use quorumd_base::Term;
+
+    use crate::raft::{Body, Entry, HardState, Message, Payload};
 
     let body = Body::AppendAccepted { matched: Index(300) };
     let message = Message { from: NodeId(1), to: NodeId(2), term: Term(7), body };

@@ -4,6 +4,10 @@
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::KeyRange;
+use quorumd_client::messages::{
+    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
+};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
@@ -11,11 +15,7 @@ use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
 use super::shared::reservation;
-use crate::base::KeyRange;
-use crate::client::messages::{
-    AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
-};
-use crate::server::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
+use crate::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
 
 /// `GET /v1/access`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {

@@ -13,6 +13,15 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
+use quorumd_base::{Epoch, Feature, Revision, Span, WallMillis, limits};
+use quorumd_client::messages::RestoreAnswer;
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{
+    BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
+    Refusal, Selection,
+};
+use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
+use quorumd_support::os::{millis_since_1970, random_u64};
 
 use super::http::body::RequestBody;
 use super::http::problem::{ApiError, ApiResult};
@@ -23,17 +32,8 @@ use super::shared::context::Context;
 use super::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};
 use super::shared::page::{count_keys, read_page};
 use super::shared::split::end_split_block;
-use crate::base::{Epoch, Feature, Revision, Span, WallMillis, limits};
-use crate::client::messages::RestoreAnswer;
-use crate::engine::replica::RequestError;
-use crate::engine::state::{
-    BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
-    Refusal, Selection,
-};
-use crate::engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
-use crate::server::host::RequiredRight;
-use crate::server::node::{Clock, Consistency};
-use crate::support::os::{millis_since_1970, random_u64};
+use crate::host::RequiredRight;
+use crate::node::{Clock, Consistency};
 
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.

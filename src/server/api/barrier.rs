@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::limits;
+use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
+use quorumd_engine::replica::View;
+use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
@@ -18,11 +22,7 @@ use super::shared::permit::use_queue;
 use super::shared::queue::{self, names, requested_queue};
 use super::shared::views::entry_view;
 use super::shared::waiter::{self, Head, QueueRequest};
-use crate::base::limits;
-use crate::client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
-use crate::engine::replica::View;
-use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName};
-use crate::server::node::NodeStatus;
+use crate::node::NodeStatus;
 
 /// `POST /v1/barriers/{name}`
 pub(super) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -3,6 +3,7 @@
 //! `enroll/` performs the rotation.
 
 use http::{Response, StatusCode};
+use quorumd_client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
@@ -10,8 +11,7 @@ use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
 use super::http::stream::Body;
 use super::shared::context::Context;
-use crate::client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
-use crate::server::enroll::{CaMember, CaStatus, Phase};
+use crate::enroll::{CaMember, CaStatus, Phase};
 
 /// `GET /v1/ca`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {

@@ -6,6 +6,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::limits;
+use quorumd_client::messages::{
+    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
+};
+use quorumd_support::os::millis_since_1970;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -20,12 +25,7 @@ use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::status_of;
-use crate::base::limits;
-use crate::client::messages::{
-    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
-};
-use crate::server::enroll::Enrolment;
-use crate::support::os::millis_since_1970;
+use crate::enroll::Enrolment;
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
@@ -156,11 +156,12 @@ fn shorten(mut status: StatusAnswer) -> StatusAnswer {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::limits;
+    use quorumd_client::messages::{HealthNote, LinkView};
+
     use super::{clock_difference, shorten};
-    use crate::base::limits;
-    use crate::client::messages::{HealthNote, LinkView};
-    use crate::server::api::status::starting_view;
-    use crate::server::node::Starting;
+    use crate::api::status::starting_view;
+    use crate::node::Starting;
 
     #[test]
     fn only_a_time_outside_of_the_request_shows_a_difference() {

@@ -5,6 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::{Revision, Token, limits};
+use quorumd_client::messages::{
+    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
+};
+use quorumd_engine::replica::View;
+use quorumd_engine::state::{
+    EventKind, Mode, Operation, Outcome, QueueEntry, QueueKind, QueueName, Record, queue_prefix,
+};
+use quorumd_engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use tokio::time::Instant;
 
 use super::http::body;
@@ -19,16 +28,7 @@ use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
 use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
-use crate::base::{Revision, Token, limits};
-use crate::client::messages::{
-    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
-};
-use crate::engine::replica::View;
-use crate::engine::state::{
-    EventKind, Mode, Operation, Outcome, QueueEntry, QueueKind, QueueName, Record, queue_prefix,
-};
-use crate::engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
-use crate::server::node::{NodeStatus, Watcher};
+use crate::node::{NodeStatus, Watcher};
 
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -7,13 +7,13 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use quorumd_base::limits;
+use quorumd_client::messages::HealthNote;
+use quorumd_engine::state::StateMachine;
 
 use super::services::room;
 use super::shared::services::Services;
-use crate::base::limits;
-use crate::client::messages::HealthNote;
-use crate::engine::state::StateMachine;
-use crate::server::host::{AccessRules, Consumer, Counted, Quota, Usage};
+use crate::host::{AccessRules, Consumer, Counted, Quota, Usage};
 
 /// From this share of a limit on, the status shows a problem.
 const WARNING_PERCENT: u64 = 90;

@@ -1,13 +1,13 @@
 //! Handles `/healthz` and `/readyz`, which are for supervisors.
 
 use http::{HeaderValue, Response};
+use quorumd_engine::replica::{RequestError, UnavailableReason};
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::text;
 use super::http::stream::Body;
 use super::shared::context::Context;
-use crate::engine::replica::{RequestError, UnavailableReason};
 
 /// `GET /healthz`
 pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> ApiResult {

@@ -26,7 +26,7 @@ fn section(code: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::section;
-    use crate::server::api::http::problem::CODES;
+    use crate::api::http::problem::CODES;
 
     #[test]
     fn every_error_code_is_explained() {

@@ -3,14 +3,14 @@
 
 use http::HeaderMap;
 use http::header::{ACCEPT, HeaderValue, IF_MATCH, IF_NONE_MATCH};
-
-use super::http::params::{IfNoneMatch, Params, condition, idempotency, lease_id, path_bytes};
-use crate::base::Rng;
-use crate::base::fuzz_test::{mutate, mutate_text, run_cases};
-use crate::client::messages::{
+use quorumd_base::Rng;
+use quorumd_client::messages::{
     AcquireRequest, CampaignRequest, CompactRequest, DurationText, GrantLeaseRequest, HexId,
     TxnRequest,
 };
+use quorumd_testkit::fuzz::{mutate, mutate_text, run_cases};
+
+use super::http::params::{IfNoneMatch, Params, condition, idempotency, lease_id, path_bytes};
 
 const QUERIES: [&str; 6] = [
     "timeout=5s&consistency=local&min_revision=18446744073709551615",

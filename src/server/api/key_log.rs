@@ -1,5 +1,11 @@
 //! Handles `/v1/log`: shows who changed a key, and forgets former values.
 
+use quorumd_base::{Feature, Revision, Span, limits, log};
+use quorumd_client::messages::{
+    ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
+};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
 use tokio::sync::oneshot;
 
 use super::http::problem::{ApiError, ApiResult};
@@ -9,13 +15,7 @@ use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::read_key;
 use super::shared::views::node_name;
-use crate::base::{Feature, Revision, Span, limits};
-use crate::client::messages::{
-    ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
-};
-use crate::engine::replica::RequestError;
-use crate::engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
-use crate::server::node::{Consistency, Node, NodeStatus};
+use crate::node::{Consistency, Node, NodeStatus};
 
 /// `GET /v1/log/{key}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
@@ -114,7 +114,7 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
         if is_unknown
             && let Err(error) = erase(&node, revision, &selection, limits::TIMEOUT_MAX).await
         {
-            tracing::warn!(%error, "old values may remain: run `quorumctl forget` again");
+            log::warn!(%error, "old values may remain: run `quorumctl forget` again");
         }
     });
 

@@ -3,6 +3,12 @@
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
+use quorumd_base::{Revision, Span, is_reserved_prefix, limits};
+use quorumd_client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
+use quorumd_engine::state::{
+    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
+};
+use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 use tokio::time::Instant;
 
 use super::http::body;
@@ -20,12 +26,6 @@ use super::shared::permit::{
 };
 use super::shared::reservation;
 use super::shared::views::record_view;
-use crate::base::{Revision, Span, is_reserved_prefix, limits};
-use crate::client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
-use crate::engine::state::{
-    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
-};
-use crate::engine::watch::{Delivery, Filter, WatchRequest};
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");

@@ -5,6 +5,13 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use quorumd_base::{Feature, LeaseId, Revision, Span, limits};
+use quorumd_client::messages::{
+    Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
+    LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
+};
+use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
+use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::http::connection::Activity;
@@ -22,15 +29,8 @@ use super::shared::permit::{AccessPermit, Requester};
 use super::shared::queue::release_entries;
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use super::shared::views::node_name;
-use crate::base::{Feature, LeaseId, Revision, Span, limits};
-use crate::client::messages::{
-    Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
-    LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
-};
-use crate::engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
-use crate::engine::state::{Bind, Lease, Operation, Outcome};
-use crate::server::host::RequiredRight;
-use crate::server::node::{Clock, Node, NodeStatus};
+use crate::host::RequiredRight;
+use crate::node::{Clock, Node, NodeStatus};
 
 /// `POST /v1/leases`
 pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

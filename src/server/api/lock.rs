@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
+use quorumd_engine::replica::View;
+use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, QueueView};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
@@ -14,10 +17,7 @@ use super::shared::permit::use_queue;
 use super::shared::queue::{names, release_place, requested_queue};
 use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
-use crate::client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
-use crate::engine::replica::View;
-use crate::engine::state::{Mode, QueueEntry, QueueKind, QueueName, QueueView};
-use crate::server::node::NodeStatus;
+use crate::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

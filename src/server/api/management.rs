@@ -4,6 +4,10 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::{Feature, ManageStep, limits};
+use quorumd_client::messages::ServiceKind;
+use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
+use quorumd_support::os::time_text;
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -11,11 +15,7 @@ use super::http::response::{StoreVersion, json};
 use super::services::id_of;
 use super::shared::context::Context;
 use super::shared::permit::use_queue;
-use crate::base::{Feature, ManageStep, limits};
-use crate::client::messages::ServiceKind;
-use crate::engine::state::{ManageRequest, Operation, QueueKind, QueueName};
-use crate::server::host::RequiredRight;
-use crate::support::os::time_text;
+use crate::host::RequiredRight;
 
 /// Leaves room for the time in a note.
 const REASON_BYTES_MAX: usize = limits::INFO_BYTES_MAX / 2;

@@ -9,6 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use http::StatusCode;
+use quorumd_base::{Index, NodeId, Span, limits};
+use quorumd_client::messages::{
+    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
+    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
+};
+use quorumd_engine::replica::RequestError;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::body;
@@ -19,14 +25,8 @@ use super::http::response::{StoreVersion, json};
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::views::{member_views, node_name};
-use crate::base::{Index, NodeId, Span, limits};
-use crate::client::messages::{
-    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
-    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
-};
-use crate::engine::replica::RequestError;
-use crate::server::enroll::record_added_hosts;
-use crate::server::node::{
+use crate::enroll::record_added_hosts;
+use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
@@ -345,8 +345,8 @@ pub(super) async fn identify_node(
 }
 
 fn check_at(at: &MemberAddress) -> Result<(), ApiError> {
-    if !crate::base::is_node_name(&at.name) {
-        let rule = crate::base::NODE_NAME_RULE;
+    if !quorumd_base::is_node_name(&at.name) {
+        let rule = quorumd_base::NODE_NAME_RULE;
         return Err(ApiError::invalid(format!("\"name\": {:?} is not {rule}", at.name)));
     }
     let port = at.address.rsplit_once(':').filter(|(host, _)| !host.is_empty());

@@ -10,8 +10,8 @@ use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
 use super::shared::split::split_block;
 use super::{headroom, services};
-use crate::server::node::NodeStatus;
-use crate::server::telemetry::{METRICS_CONTENT_TYPE, render};
+use crate::node::NodeStatus;
+use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
 pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {

@@ -66,5 +66,5 @@ pub use http::starting::{answer_not_ready, fail_health_checks};
 pub use shared::context::Options;
 pub use shared::services::{ReloadRequest, Services};
 
-/// Another path to [`crate::client::messages`], which released programs import.
-pub use crate::client::messages as types;
+/// Another path to [`quorumd_client::messages`], which released programs import.
+pub use quorumd_client::messages as types;

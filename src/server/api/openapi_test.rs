@@ -9,7 +9,7 @@ use super::http::route::{Access, ROUTES};
 
 /// Returns the description as JSON.
 fn description() -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/openapi.yaml");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.yaml");
     let text = std::fs::read_to_string(path).expect("the description can be read");
     serde_yaml::from_str(&text).expect("the description is valid YAML")
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{KeyRange, LeaseId, Revision, Rng};
+use quorumd_engine::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
 use serde_json::{Value, json};
 
 use super::Options;
 use super::http::route::{Access, ROUTES, Route};
 use super::socket_test::{Reply, Server};
 use super::txn::required_access;
-use crate::base::{KeyRange, LeaseId, Revision, Rng};
-use crate::engine::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
-use crate::server::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
+use crate::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 
 /// Returns rules with a single one, which applies to the user of this test.
 fn own(change: impl FnOnce(&mut AccessRuleOptions)) -> AccessRules {

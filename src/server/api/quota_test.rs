@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorumd_base::RESERVE_HEADER;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::Options;
 use super::socket_test::{Server, refused};
-use crate::base::RESERVE_HEADER;
-use crate::server::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller};
+use crate::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller};
 
 /// The bytes of a key such as `t/a` with a value of one byte.
 const KEY_BYTES: u64 = 516;

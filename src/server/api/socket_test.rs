@@ -10,6 +10,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
+use quorumd_engine::replica::Seed;
+use quorumd_engine::state::{QueueKind, QueueName};
+use quorumd_testkit::fuzz::{mutate, run_cases};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -17,14 +20,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::{Listeners, Options, Services, serve};
-use crate::base::fuzz_test::{mutate, run_cases};
-use crate::engine::replica::Seed;
-use crate::engine::state::{QueueKind, QueueName};
-use crate::server::enroll::{EnrollOptions, Enrolment, MemberFile};
-use crate::server::host::{AccessOptions, AccessRules, Host};
-use crate::server::node::{Node, Topic};
-use crate::server::peer::join_queue;
-use crate::server::pki::{Authority, Credentials, GuardedFiles, LiveTls, Validity};
+use crate::enroll::{EnrollOptions, Enrolment, MemberFile};
+use crate::host::{AccessOptions, AccessRules, Host};
+use crate::node::{Node, Topic};
+use crate::peer::join_queue;
+use crate::pki::{Authority, Credentials, GuardedFiles, LiveTls, Validity};
 
 /// Starts a node that is the only member of its cluster.
 async fn cluster_of_one(directory: &Path) -> Node {
@@ -36,15 +36,15 @@ async fn cluster_of_one(directory: &Path) -> Node {
     let tls = LiveTls::new(&credentials.unwrap()).unwrap();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let options = crate::server::node::Options {
+    let options = crate::node::Options {
         cluster_name: "test".to_owned(),
         name: "n1".to_owned(),
         seeds: BTreeMap::from([("n1".to_owned(), Seed { address, voter: true })]),
         data_dir: directory.join("data"),
         reserve_bytes: 0,
-        replica: crate::engine::replica::Options::default(),
+        replica: quorumd_engine::replica::Options::default(),
     };
-    let starting = crate::server::node::Starting::new(&options.name, &options.cluster_name);
+    let starting = crate::node::Starting::new(&options.name, &options.cluster_name);
     let node = Node::start(options, listener, tls, join_queue().0, &starting).await.unwrap();
     let mut status = node.follow(Topic::Status);
     while !node.status().replica.ready {

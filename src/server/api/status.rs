@@ -4,6 +4,13 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::{Epoch, NodeId, Revision};
+use quorumd_client::messages::{
+    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
+    SnapshotView, StatusAnswer, StorageView,
+};
+use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
+use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
 use super::etcd::alarm_note;
@@ -19,14 +26,7 @@ use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::split::split_block;
 use super::shared::views::{member_views, node_name};
-use crate::base::{Epoch, NodeId, Revision};
-use crate::client::messages::{
-    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
-    SnapshotView, StatusAnswer, StorageView,
-};
-use crate::engine::replica::{Role, SnapshotPhase, SnapshotStatus};
-use crate::server::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
-use crate::support::os::millis_since_1970;
+use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
@@ -205,7 +205,7 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
         incarnation: Incarnation(starting.incarnation.map_or(0, NodeId::get)),
         cluster: starting.cluster_name.clone(),
         cluster_id: HexId(0),
-        version: crate::base::VERSION.to_owned(),
+        version: quorumd_base::VERSION.to_owned(),
         state,
         role: NodeRole::None,
         leader: None,
@@ -235,7 +235,7 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
 
 fn full_disk_consequence(status: &NodeStatus) -> &'static str {
     match status.replica.role {
-        crate::engine::replica::Role::Leader => "new data is refused until then",
+        quorumd_engine::replica::Role::Leader => "new data is refused until then",
         _ if status.replica.falls_behind => "this host receives no changes until then",
         _ => "this host should not lead, and stops receiving changes when its log cannot grow",
     }

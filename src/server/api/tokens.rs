@@ -3,18 +3,18 @@
 //! `enroll/` decides what a token allows, and makes sure that it is used only once.
 
 use http::StatusCode;
+use quorumd_base::Span;
+use quorumd_client::messages::{
+    DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
+    TokenView, TokensAnswer,
+};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
-use crate::base::Span;
-use crate::client::messages::{
-    DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
-    TokenView, TokensAnswer,
-};
-use crate::server::enroll::{
+use crate::enroll::{
     EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
     list_joins, list_tokens, revoke_token,
 };
@@ -71,7 +71,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
 pub(super) async fn joins(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let joins = list_joins(&context.node).into_iter().map(join_view).collect();
-    Ok(json(StatusCode::OK, &JoinsAnswer { joins }, stamp(context)))
+    Ok(json(StatusCode::OK, &JoinsAnswer::new(joins), stamp(context)))
 }
 
 /// `DELETE /v1/joins/{name}`
@@ -82,7 +82,7 @@ pub(super) async fn cancel(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 fn join_view(PendingJoin { name, address, token }: PendingJoin) -> JoinView {
-    JoinView { name, address, token }
+    JoinView::new(name, address, token)
 }
 
 fn stamp(context: &Context) -> StoreVersion {

@@ -1,6 +1,15 @@
 //! Handles `POST /v1/txn` and `POST /v1/compact`.
 
 use http::StatusCode;
+use quorumd_base::{LeaseId, Revision, is_reserved_prefix, limits};
+use quorumd_client::messages::{
+    CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
+    Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
+};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{
+    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation, TxnResult,
+};
 
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
@@ -12,17 +21,8 @@ use super::shared::memory::json_bytes;
 use super::shared::page::count_keys;
 use super::shared::permit::{Requester, write_key};
 use super::shared::views::record_view;
-use crate::base::{LeaseId, Revision, is_reserved_prefix, limits};
-use crate::client::messages::{
-    CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
-    Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
-};
-use crate::engine::replica::RequestError;
-use crate::engine::state::{
-    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation, TxnResult,
-};
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
+use crate::host::RequiredRight;
+use crate::node::Consistency;
 
 /// `POST /v1/txn`
 pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {

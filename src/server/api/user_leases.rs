@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
+use quorumd_base::{LeaseId, is_reserved, limits, log};
+use quorumd_client::messages::RevokeLeasesAnswer;
+use quorumd_engine::state::{Bind, Lease, Operation, QueueName, parse_queue_key};
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -13,9 +16,6 @@ use super::http::response::{StoreVersion, json};
 use super::services::listed_queues;
 use super::shared::context::Context;
 use super::shared::permit::Requester;
-use crate::base::{LeaseId, is_reserved, limits};
-use crate::client::messages::RevokeLeasesAnswer;
-use crate::engine::state::{Bind, Lease, Operation, QueueName, parse_queue_key};
 
 /// A supervisor's lease has no key until its next request. Leases are revoked only if they are at
 /// least this old.
@@ -47,7 +47,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         true => Spared::Listed(BTreeSet::from_iter(listed_queues(node))),
         false => Spared::All,
     };
-    let mut response = RevokeLeasesAnswer { revoked: 0, kept: 0 };
+    let mut response = RevokeLeasesAnswer::new(0, 0);
     for batch in owned.chunks(limits::BOUND_LEASES_BATCH_MAX) {
         let mut leases = Vec::new();
         for id in batch {
@@ -75,7 +75,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
     }
 
-    tracing::info!(uid, by = request.subject.uid(), response.revoked, "revoked a user's leases");
+    log::info!(uid, by = request.subject.uid(), response.revoked, "revoked a user's leases");
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&node.view())))
 }
 

@@ -1,13 +1,13 @@
 //! Tests the stream of a queue entry through a socket: the checks before it, and its messages.
 
+use quorumd_base::Span;
+use quorumd_client::messages::HexId;
+use quorumd_engine::state::{Bind, NewLease, Operation, Outcome};
 use serde_json::json;
 
 use super::Options;
 use super::socket_test::Server;
-use crate::base::Span;
-use crate::client::messages::HexId;
-use crate::engine::state::{Bind, NewLease, Operation, Outcome};
-use crate::server::host::{AccessRuleOptions, AccessRules, Caller};
+use crate::host::{AccessRuleOptions, AccessRules, Caller};
 
 const STREAM: &[(&str, &str)] = &[("accept", "application/x-ndjson")];
 

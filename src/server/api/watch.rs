@@ -8,6 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::{Epoch, Revision, limits};
+use quorumd_client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
+use quorumd_engine::state::{Event, EventKind, Record, RevisionEvents, Selection};
+use quorumd_engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
+use quorumd_support::when_woken::when_woken;
 use tokio::time::Instant;
 
 use super::http::params::Params;
@@ -20,12 +25,7 @@ use super::shared::memory::{Account, Room, json_bytes};
 use super::shared::page::count_keys;
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::views::record_view;
-use crate::base::{Epoch, Revision, limits};
-use crate::client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
-use crate::engine::state::{Event, EventKind, Record, RevisionEvents, Selection};
-use crate::engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
-use crate::server::node::{Clock, Consistency, Subscription, Topic, Watcher};
-use crate::support::when_woken::when_woken;
+use crate::node::{Clock, Consistency, Subscription, Topic, Watcher};
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.
@@ -159,7 +159,7 @@ struct Stream {
     reported_leader: bool,
     /// True after the first delivery, which may be `Synced`. Only an error may come before it.
     live: bool,
-    opened: crate::base::Instant,
+    opened: quorumd_base::Instant,
 }
 
 /// The event that the stream handles next.
@@ -404,11 +404,11 @@ fn encode(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_base::Revision;
+    use quorumd_engine::state::{Event, EventKind, Record, RevisionEvents};
+    use quorumd_engine::watch::Selected;
 
     use super::{Framing, PREVIOUS_BYTES_MAX, encode};
-    use crate::base::Revision;
-    use crate::engine::state::{Event, EventKind, Record, RevisionEvents};
-    use crate::engine::watch::Selected;
 
     /// Without the limit, one message could have had a gigabyte, once for each node and format.
     #[test]

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use nix::unistd::{Group, User};
+use quorumd_base::limits;
+use quorumd_support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
 
 use super::options::Config;
-use crate::base::limits;
-use crate::server::host::{AccessOptions, AccessRuleOptions};
-use crate::support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
+use crate::host::{AccessOptions, AccessRuleOptions};
 
 /// The message about a section without content. It is only a warning while the file is read,
 /// because a daemon that ran with such a file must start again.
@@ -259,8 +259,8 @@ impl Config {
 mod tests {
     use std::path::Path;
 
-    use crate::server::config::{Config, ConfigError, parse};
-    use crate::server::host::AccessRuleOptions;
+    use crate::config::{Config, ConfigError, parse};
+    use crate::host::AccessRuleOptions;
 
     fn parsed(access: &str) -> Result<Config, Vec<(usize, usize, String)>> {
         let text = format!(

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use quorumd_base::{Span, limits};
+use quorumd_engine::raft;
+use quorumd_support::yaml::values::duration_text;
+use quorumd_support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
+
 use super::file::{self, File, HttpAuth};
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
-use crate::base::{Span, limits};
-use crate::engine::raft;
-use crate::server::enroll::AuthorityOptions;
-use crate::server::telemetry::LogOptions;
-use crate::support::yaml::values::duration_text;
-use crate::support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
+use crate::enroll::AuthorityOptions;
+use crate::telemetry::LogOptions;
 
 /// Maximum length of a socket's path in bytes: `sun_path` also needs a zero at the end (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
+use quorumd_base::Span;
 
 use super::{Config, ConfigError, Finding, MemberRole, load, parse};
-use crate::base::Span;
-use crate::server::telemetry::{LogFormat, LogLevel};
+use crate::telemetry::{LogFormat, LogLevel};
 
 const MINIMAL: &str = r#"cluster: prod
 name: web1
@@ -329,7 +329,7 @@ fn nested_aliases_are_refused() {
 }
 
 fn example() -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/quorumd.yaml");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/quorumd.yaml");
     std::fs::read_to_string(path).expect("the example is part of the repository")
 }
 
@@ -393,7 +393,7 @@ fn a_section_that_moved_to_another_file_is_refused_with_the_new_place() {
 
 #[test]
 fn the_example_and_the_manual_have_every_key() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let manual = std::fs::read_to_string(path).expect("the manual is part of the repository");
     let example = uncommented(true);
     for key in known_keys() {

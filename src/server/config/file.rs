@@ -4,14 +4,15 @@
 
 use std::net::SocketAddr;
 
-use super::access;
-use super::options::MemberRole;
-use crate::base::{Span, limits};
-use crate::server::host::AccessRuleOptions;
-use crate::server::telemetry::{LogFormat, LogLevel};
-use crate::support::yaml::{
+use quorumd_base::{Span, limits};
+use quorumd_support::yaml::{
     Node, NodeIndex, Report, Section, Setting, Value, found, path, read_text, read_texts, values,
 };
+
+use super::access;
+use super::options::MemberRole;
+use crate::host::AccessRuleOptions;
+use crate::telemetry::{LogFormat, LogLevel};
 
 /// The settings of one file.
 pub(super) struct File {

@@ -4,8 +4,9 @@
 use std::io::Write as _;
 use std::path::Path;
 
+use quorumd_testkit::fuzz::{mutate, run_cases};
+
 use super::{Config, ConfigError, Finding, load, parse};
-use crate::base::fuzz_test::{mutate, run_cases};
 
 const SAMPLE: &str = include_str!("../../../examples/quorumd.yaml");
 

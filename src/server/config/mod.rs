@@ -22,7 +22,7 @@ mod options;
 #[cfg(test)]
 mod config_test;
 
-pub use crate::support::yaml::{ConfigError, Finding};
 pub use access::empty_access;
 pub use check::{load, parse};
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
+pub use quorumd_support::yaml::{ConfigError, Finding};

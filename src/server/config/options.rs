@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use crate::base::{Span, limits};
-use crate::engine::{raft, replica};
-use crate::server::api;
-use crate::server::enroll::AuthorityOptions;
-use crate::server::host::AccessRuleOptions;
-use crate::server::telemetry::LogOptions;
+use quorumd_base::{Span, limits};
+use quorumd_engine::{raft, replica};
+
+use crate::api;
+use crate::enroll::AuthorityOptions;
+use crate::host::AccessRuleOptions;
+use crate::telemetry::LogOptions;
 
 /// The complete, validated configuration of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]

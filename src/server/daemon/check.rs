@@ -7,16 +7,14 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::anyhow;
+use quorumd_engine::replica;
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::{daemon_user, sockets};
-use crate::engine::replica;
-use crate::server::config::{self, Config, Finding, MemberRole, Seed};
-use crate::server::enroll::{EnrollOptions, MemberFile};
-use crate::server::node::free_bytes;
-use crate::server::pki::{
-    Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle,
-};
+use crate::config::{self, Config, Finding, MemberRole, Seed};
+use crate::enroll::{EnrollOptions, MemberFile};
+use crate::node::free_bytes;
+use crate::pki::{Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle};
 
 /// Prints every error that can be found without starting the node. Root reads the files as `user`,
 /// or else as the user that runs the daemon.

@@ -10,7 +10,7 @@ use nix::unistd::{Uid, User, geteuid, initgroups, setgid, setuid};
 
 use super::exit::{ExitCode, Failure};
 use super::node_files::USER;
-use crate::server::config::Config;
+use crate::config::Config;
 
 /// The configuration of the packaged unit.
 const PACKAGED_CONFIG: &str = "/etc/quorumd/quorumd.yaml";

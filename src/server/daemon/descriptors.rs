@@ -8,10 +8,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 
 use anyhow::{Context, bail};
+use quorumd_base::log;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::sockopt::socket_acceptconn;
 
-use crate::server::host::STORED_PROCESS_PREFIX;
+use crate::host::STORED_PROCESS_PREFIX;
 
 /// The descriptors that this process received from systemd.
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ impl Descriptors {
                 }
             } else {
                 // An older version does not know all names, for example after a downgrade.
-                tracing::warn!(name, "closed a descriptor from systemd that has no known purpose");
+                log::warn!(name, "closed a descriptor from systemd that has no known purpose");
             }
         }
         Ok(Self { local, processes })

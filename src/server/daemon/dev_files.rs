@@ -19,15 +19,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use quorumd_base::{Rng, limits};
+use quorumd_support::os::{FileLock, random_u64, replace_file};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
 use super::check;
 use super::exit::{ExitCode, Failure};
-use crate::base::{Rng, limits};
-use crate::server::config::Config;
-use crate::server::pki::{Authority, Validity};
-use crate::support::os::{FileLock, random_u64, replace_file};
+use crate::config::Config;
+use crate::pki::{Authority, Validity};
 
 /// The name of every developer's cluster.
 const CLUSTER: &str = "dev";
@@ -280,7 +280,7 @@ fn authority(directory: &Path) -> anyhow::Result<Authority> {
 
 /// Creates a directory that only its owner can enter, if there is none.
 pub(super) fn make_directory(path: &Path) -> anyhow::Result<()> {
-    crate::support::os::create_directories(path, 0o700)
+    quorumd_support::os::create_directories(path, 0o700)
         .with_context(|| format!("cannot create the directory {}", path.display()))
 }
 

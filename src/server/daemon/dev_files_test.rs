@@ -8,8 +8,8 @@ use std::path::Path;
 
 use super::dev_files::{DevCluster, prepare, reserve};
 use super::exit::{ExitCode, Failure};
-use crate::server::config::MemberRole;
-use crate::server::pki::Credentials;
+use crate::config::MemberRole;
+use crate::pki::Credentials;
 
 fn made(directory: &Path, voters: Option<usize>) -> DevCluster {
     match prepare(directory, voters, None) {

@@ -6,10 +6,10 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::anyhow;
+use quorumd_engine::storage::StorageError;
+use quorumd_engine::wire::HelloRefusal;
 
-use crate::engine::storage::StorageError;
-use crate::engine::wire::HelloRefusal;
-use crate::server::node::{Ended, StartError};
+use crate::node::{Ended, StartError};
 
 /// The exit codes of `quorumd`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +98,7 @@ impl From<&Ended> for Failure {
 
 /// Prints the program's version.
 pub fn version() -> ExitCode {
-    print_line(&format!("quorumd {}", crate::base::VERSION));
+    print_line(&format!("quorumd {}", quorumd_base::VERSION));
     ExitCode::Clean
 }
 

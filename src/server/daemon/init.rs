@@ -10,8 +10,8 @@ use clap::Args;
 use super::check;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
-use crate::server::node::Member;
-use crate::server::pki::{Authority, Validity, replace_file};
+use crate::node::Member;
+use crate::pki::{Authority, Validity, replace_file};
 
 /// The command line options of `quorumd init`.
 #[derive(Args, Debug)]
@@ -104,6 +104,6 @@ fn config_life(files: &NodeFiles, text: &str) -> Result<Duration, Failure> {
     Ok(authority.life.as_duration())
 }
 
-fn failure_from(error: crate::server::pki::PkiError) -> Failure {
+fn failure_from(error: crate::pki::PkiError) -> Failure {
     Failure::new(ExitCode::Other, anyhow!("{error}"))
 }

@@ -16,16 +16,16 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
+use quorumd_client::messages::DurationText;
+use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+use quorumd_support::os::decode_text;
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
 use super::prompt::ask_secret;
-use crate::client::messages::DurationText;
-use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
-use crate::server::node::Member;
-use crate::server::peer::{JoinCall, PeerError, PeerFault};
-use crate::server::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
-use crate::support::os::decode_text;
+use crate::node::Member;
+use crate::peer::{JoinCall, PeerError, PeerFault};
+use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
 
 /// Maximum size of the token's file or of the standard input, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;

@@ -36,7 +36,7 @@ mod watchdog;
 #[cfg(test)]
 mod dev_files_test;
 
-pub use crate::server::node::Allocator;
+pub use crate::node::Allocator;
 pub use check::check;
 pub use dev::{DevOptions, dev};
 pub use exit::{ExitCode, version, write_manual};

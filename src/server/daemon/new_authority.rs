@@ -9,12 +9,12 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use quorumd_support::os::create_directories;
 
 use super::check;
 use super::exit::{ExitCode, print_line, report_result};
-use crate::server::config::{self, Config};
-use crate::server::pki::{Authority, read_pem, replace_file};
-use crate::support::os::create_directories;
+use crate::config::{self, Config};
+use crate::pki::{Authority, read_pem, replace_file};
 
 /// What is added to a configuration that names no CA.
 const SECTION: &str = "\nca: {dir: ca}\n";

@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use nix::unistd::User;
+use quorumd_support::os::create_directories;
 use rustix::fs::Mode;
 
 use super::check;
 use super::exit::{ExitCode, Failure, print_line};
-use crate::server::config::{self, Config};
-use crate::server::node::Member;
-use crate::support::os::create_directories;
+use crate::config::{self, Config};
+use crate::node::Member;
 
 /// The user that runs the daemon in the packaged units.
 pub(super) const USER: &str = "quorumd";

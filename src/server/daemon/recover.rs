@@ -14,20 +14,20 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow};
+use quorumd_base::ClusterId;
+use quorumd_client::messages::Incarnation;
+use quorumd_engine::replica::{LastMember, MemberRole, RecoverError, StateSummary};
+use quorumd_engine::state::{EpochStart, Row, RowKey, StateMachine};
+use quorumd_engine::storage::{
+    Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
+};
+use quorumd_support::os::{random_u64, since_1970, time_text};
 
 use super::check::read;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run::lock_data_dir;
-use crate::base::ClusterId;
-use crate::client::messages::Incarnation;
-use crate::engine::replica::{LastMember, MemberRole, RecoverError, StateSummary};
-use crate::engine::state::{EpochStart, Row, RowKey, StateMachine};
-use crate::engine::storage::{
-    Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
-};
-use crate::server::config::Config;
-use crate::server::node::{Clock, refuse_diverged};
-use crate::support::os::{random_u64, since_1970, time_text};
+use crate::config::Config;
+use crate::node::{Clock, refuse_diverged};
 
 /// The command line options of `quorumd recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -86,7 +86,7 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
     // Read before the stores are opened, which may write to their files.
     let written = last_written(&config);
     let fresh = || Identity {
-        node: crate::base::NodeId(0),
+        node: quorumd_base::NodeId(0),
         name: String::new(),
         cluster_name: String::new(),
     };

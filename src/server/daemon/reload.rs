@@ -10,20 +10,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use quorumd_base::log;
+use quorumd_support::file_watch::FileWatch;
+use quorumd_support::systemd::{NotifyState, notify};
 use ring::digest::{SHA256, digest};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::check::{self, CheckedFiles};
-use crate::server::api::{self, ReloadRequest};
-use crate::server::config::{Config, empty_access};
-use crate::server::enroll::EnrollOptions;
-use crate::server::host::{AccessRules, Host, check_open_files};
-use crate::server::pki::{Credentials, LiveTls};
-use crate::server::telemetry::LogControl;
-use crate::support::file_watch::FileWatch;
-use crate::support::systemd::{NotifyState, notify};
+use crate::api::{self, ReloadRequest};
+use crate::config::{Config, empty_access};
+use crate::enroll::EnrollOptions;
+use crate::host::{AccessRules, Host, check_open_files};
+use crate::pki::{Credentials, LiveTls};
+use crate::telemetry::LogControl;
 
 /// Time between two checks of files that cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -160,7 +161,7 @@ impl Reloader {
     fn watch(&self) -> Option<FileWatch> {
         let watch = FileWatch::new(&self.paths());
         if let Err(error) = &watch {
-            tracing::warn!(
+            log::warn!(
                 %error,
                 "cannot watch the configuration and the certificates for changes: checking them \
                  once a minute"
@@ -193,7 +194,7 @@ impl Reloader {
         let before = self.refused.borrow().clone();
         match self.check_and_apply(host, Intent::Unknown).await {
             Err(reasons) if before.as_ref() == Some(&reasons) => {
-                tracing::debug!(reasons, "the files are still invalid");
+                log::debug!(reasons, "the files are still invalid");
             }
             result => self.log_result(&result, before.is_some()),
         }
@@ -211,7 +212,7 @@ impl Reloader {
         let result = self.check_and_apply(host, Intent::Requested).await;
         self.log_result(&result, before);
         if result.as_ref().is_ok_and(Vec::is_empty) && !before {
-            tracing::info!("reloaded: nothing has changed");
+            log::info!("reloaded: nothing has changed");
         }
         notify(&[NotifyState::Ready]);
         result
@@ -220,12 +221,12 @@ impl Reloader {
     fn log_result(&self, result: &Result<Vec<String>, String>, refused_before: bool) {
         match result {
             Err(reasons) => {
-                tracing::warn!(reasons, "configuration not reloaded, still using the previous one");
+                log::warn!(reasons, "configuration not reloaded, still using the previous one");
             }
             Ok(changed) if !changed.is_empty() => {
-                tracing::info!(changed = changed.join(", "), "reloaded");
+                log::info!(changed = changed.join(", "), "reloaded");
             }
-            Ok(_) if refused_before => tracing::info!("all configuration files are valid again"),
+            Ok(_) if refused_before => log::info!("all configuration files are valid again"),
             Ok(_) => {}
         }
     }
@@ -304,7 +305,7 @@ impl Reloader {
         }
 
         if !self.log.set_level(config.log.level) && self.config.log != config.log {
-            tracing::warn!("`log.level` has no effect, because QUORUMD_LOG is set");
+            log::warn!("`log.level` has no effect, because QUORUMD_LOG is set");
         }
         self.options.send_replace(config.api_options());
         self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
@@ -326,9 +327,9 @@ impl Reloader {
             if urgency > self.reported_urgency.get(&key).copied().unwrap_or(0) {
                 self.reported_urgency.insert(key, urgency);
                 if urgency >= 3 {
-                    tracing::error!("{expiry}");
+                    log::error!("{expiry}");
                 } else {
-                    tracing::warn!("{expiry}");
+                    log::warn!("{expiry}");
                 }
             }
         }
@@ -340,7 +341,7 @@ impl Reloader {
 
 fn log_file_warnings(config: &Config, path: &Path, credentials: &Credentials) {
     for warning in check::file_warnings(config, path, credentials) {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
 }
 
@@ -443,7 +444,7 @@ mod tests {
     use std::path::Path;
 
     use super::{changed_settings, needs_restart};
-    use crate::server::config::{Config, parse};
+    use crate::config::{Config, parse};
 
     fn config(more: &str) -> Config {
         let text = format!("name: n1\ncluster: c\nmembers: {{n1: '10.0.0.1:1'}}\n{more}");

@@ -11,6 +11,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorumd_base::log;
+use quorumd_engine::raft::Role;
+use quorumd_support::systemd::{NotifyState, notify, try_notify};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use tokio::net::TcpListener;
@@ -23,15 +26,13 @@ use super::reload::Reloader;
 use super::signals::StopSignals;
 use super::watchdog::Watchdog;
 use super::{check, dev_files, parent, services, sockets};
-use crate::engine::raft::Role;
-use crate::server::api::{self, ReloadRequest, Services};
-use crate::server::config::Config;
-use crate::server::enroll::{self, EnrollOptions};
-use crate::server::host::check_open_files;
-use crate::server::node::{self, Node, NodeStatus, Starting, Topic, sleep_at_most};
-use crate::server::pki::LiveTls;
-use crate::server::{peer, telemetry};
-use crate::support::systemd::{NotifyState, notify, try_notify};
+use crate::api::{self, ReloadRequest, Services};
+use crate::config::Config;
+use crate::enroll::{self, EnrollOptions};
+use crate::host::check_open_files;
+use crate::node::{self, Node, NodeStatus, Starting, Topic, sleep_at_most};
+use crate::pki::LiveTls;
+use crate::{peer, telemetry};
 
 /// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
 /// node has threads of its own. Few are enough, and leave the cores of a large host to its
@@ -43,7 +44,6 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 /// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
 /// also ends when the process with this id ends.
 pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
-    crate::base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
     let result = start(config, parent);
     telemetry::flush_log();
     report_result(result)
@@ -58,7 +58,7 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
     let (config, warnings) = check::read(path)?;
     let log = telemetry::init_logging(config.log).map_err(|error| usage(anyhow!("{error}")))?;
     for warning in warnings {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
 
     let descriptors = Descriptors::take().map_err(usage)?;
@@ -95,10 +95,10 @@ fn raise_descriptor_limit(config: &Config) {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit on open files");
+        log::warn!(%error, "cannot raise the limit on open files");
     }
     if let Err(shortage) = check_open_files(config.limits.connections) {
-        tracing::warn!("{shortage}");
+        log::warn!("{shortage}");
     }
 }
 
@@ -158,8 +158,8 @@ async fn serve(
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
 
-    tracing::info!(
-        node = %config.name, cluster = %config.cluster, version = crate::base::VERSION,
+    log::info!(
+        node = %config.name, cluster = %config.cluster, version = quorumd_base::VERSION,
         socket = %config.socket.path.display(), peers = %config.listen, "starting"
     );
 
@@ -180,7 +180,7 @@ async fn serve(
         never = api::fail_health_checks(metrics.as_ref(), &starting) => match never {},
         never = report_start(&starting) => match never {},
         signal = signals.next() => {
-            tracing::info!(signal, "stopped before the node had started");
+            log::info!(signal, "stopped before the node had started");
             cleanup.remove();
             return Ok(());
         }
@@ -255,7 +255,7 @@ async fn serve_until_stopped(
     };
 
     let config = reloader.config();
-    tracing::info!(signal, "stopping; a second signal stops immediately");
+    log::info!(signal, "stopping; a second signal stops immediately");
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     let stop_server = async {
         // This fails only if the server has already ended.
@@ -270,7 +270,7 @@ async fn serve_until_stopped(
         }
     }
 
-    tracing::info!("stopped");
+    log::info!("stopped");
     Ok(())
 }
 
@@ -294,7 +294,7 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     let served = tokio::select! {
         served = with_majority => served,
         () = node.until_stop_is_urgent(stop_reason) => {
-            tracing::info!("no majority is reachable: ending open requests, to restart in time");
+            log::info!("no majority is reachable: ending open requests, to restart in time");
             // Stopping the node ends the requests that the server waits for. The outcome of a
             // pending write is then reported as unknown.
             node.drain();
@@ -303,10 +303,10 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
     };
 
     if served.is_err() {
-        tracing::warn!("shutdown_grace has passed: closing connections with open requests");
+        log::warn!("shutdown_grace has passed: closing connections with open requests");
     }
     if timeout_at(deadline + STOP_MARGIN, node.stop()).await.is_err() {
-        tracing::warn!("the node's threads did not end in time");
+        log::warn!("the node's threads did not end in time");
     }
 }
 
@@ -332,7 +332,7 @@ async fn report_status(node: &Node) -> Infallible {
     loop {
         let line = status_line(&node.status());
         if line != last_line {
-            tracing::info!("{line}");
+            log::info!("{line}");
             last_line = line;
             is_reported = false;
         }

@@ -1,13 +1,14 @@
 //! Builds the services around a node that has started.
 
+use quorumd_base::log;
 use tokio::sync::mpsc;
 
 use super::reload::Reloader;
-use crate::server::api::{ReloadRequest, Services, status_for_member};
-use crate::server::enroll::Enrolment;
-use crate::server::host::{AccessRules, Host, sees_all_users};
-use crate::server::node::Node;
-use crate::server::peer::JoinRequests;
+use crate::api::{ReloadRequest, Services, status_for_member};
+use crate::enroll::Enrolment;
+use crate::host::{AccessRules, Host, sees_all_users};
+use crate::node::Node;
+use crate::peer::JoinRequests;
 
 /// Largest number of queued requests for a reload.
 const RELOADS_MAX: usize = 16;
@@ -20,7 +21,7 @@ pub(super) fn start(
     joins: JoinRequests,
 ) -> (Services, mpsc::Receiver<ReloadRequest>) {
     if !sees_all_users() {
-        tracing::warn!(
+        log::warn!(
             "this daemon runs in its own user namespace (PrivateUsers=?): it cannot distinguish \
              users that are not mapped there, and no access rule matches them"
         );

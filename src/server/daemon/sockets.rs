@@ -10,11 +10,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use quorumd_base::log;
+use quorumd_support::os::decode_text;
 use tokio::net::UnixListener;
 
 use super::exit::{ExitCode, Failure};
-use crate::server::config;
-use crate::support::os::decode_text;
+use crate::config;
 
 /// Minimum length of the bearer token in bytes: 128 bits in hexadecimal.
 const TOKEN_BYTES_MIN: usize = 32;
@@ -68,7 +69,7 @@ impl SocketCleanup {
     pub fn remove(self) {
         let Some(path) = self.0 else { return };
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "cannot remove the socket");
+            log::warn!(path = %path.display(), %error, "cannot remove the socket");
         }
     }
 }
@@ -196,8 +197,8 @@ mod tests {
     use std::path::Path;
 
     use super::{LocalSocket, bind_local, find_group, read_token};
-    use crate::server::config::Socket;
-    use crate::server::daemon::exit::ExitCode;
+    use crate::config::Socket;
+    use crate::daemon::exit::ExitCode;
 
     fn socket(directory: &Path) -> Socket {
         Socket { path: directory.join("run/s"), mode: 0o640, group: None }

@@ -11,10 +11,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
+use quorumd_base::log;
+use quorumd_support::systemd::{feed_watchdog, watchdog_limit};
 use tokio::runtime::Handle;
 
-use crate::server::node::Node;
-use crate::support::systemd::{feed_watchdog, watchdog_limit};
+use crate::node::Node;
 
 /// Number of checks within the configured limit.
 const CHECKS_PER_LIMIT: u32 = 10;
@@ -60,7 +61,7 @@ fn run(limit: Duration, runtime: &Handle, node: &OnceLock<Node>, ended: &Receive
         } else if missed == CHECKS_PER_LIMIT / 2 {
             // systemd counts the other half of the limit.
             feed_watchdog(limit / 2);
-            tracing::warn!(waited = ?(limit / 2), "a thread does not respond to the watchdog");
+            log::warn!(waited = ?(limit / 2), "a thread does not respond to the watchdog");
         }
 
         // An earlier check may be queued behind a write that waits for the disk.
@@ -76,6 +77,6 @@ async fn check(node: Option<Node>, missed_checks: Arc<AtomicU32>) {
         return;
     }
     if missed_checks.swap(0, Ordering::Relaxed) > CHECKS_PER_LIMIT / 2 {
-        tracing::warn!("the threads are responding again");
+        log::warn!("the threads are responding again");
     }
 }

@@ -9,6 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use quorumd_base::{NodeId, Revision, Span, log};
+use quorumd_engine::raft;
+use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
+use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -17,14 +21,10 @@ use super::store::{
     Change, RECORDS_PER_CHANGE, find, has_expired, list, now_ms, wait_until_current,
 };
 use super::{joins, ownership};
-use crate::base::{NodeId, Revision, Span};
-use crate::engine::raft;
-use crate::engine::watch::{Delivery, Filter, WatchRequest};
-use crate::server::node::{
+use crate::node::{
     Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, Topic, WantedMembers,
     sleep_at_most,
 };
-use crate::support::os::Backoff;
 
 /// Wait between two checks of the joining hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -210,7 +210,7 @@ fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
 /// Submits a change of records. If it fails, a later check repeats it.
 async fn submit(node: &Node, change: Change) {
     if let Err(error) = change.submit_to(node).await {
-        tracing::debug!(%error, "cannot change the records of tokens and joins; retrying");
+        log::debug!(%error, "cannot change the records of tokens and joins; retrying");
     }
 }
 
@@ -259,7 +259,7 @@ async fn dial(
         match identified {
             // A removed or cancelled host of the same name may still run at this address.
             Ok((_, key)) if expected.is_some() && expected != key.map(|pin| pin.to_string()) => {
-                tracing::warn!(
+                log::warn!(
                     name,
                     address = %join.address,
                     "the daemon there does not have the key that joined, and is not added"
@@ -271,7 +271,7 @@ async fn dial(
                 responding.push((name, join, incarnation));
             }
             Err(error) => {
-                tracing::debug!(name, address = %join.address, %error, "joining host unreachable");
+                log::debug!(name, address = %join.address, %error, "joining host unreachable");
                 schedule.failed(name, Instant::now());
             }
         }
@@ -319,7 +319,7 @@ async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRec
         }
     };
     if order(node, edit).await {
-        tracing::info!(names = names.join(","), "joining hosts added to the cluster");
+        log::info!(names = names.join(","), "joining hosts added to the cluster");
     }
 }
 
@@ -330,7 +330,7 @@ async fn promote(node: &Node, name: &str, member: NodeId) {
         }
     };
     if order(node, edit).await {
-        tracing::info!(name, "a joining host becomes a voter when it has caught up");
+        log::info!(name, "a joining host becomes a voter when it has caught up");
     }
 }
 
@@ -355,18 +355,18 @@ async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> b
             | MembersRefusal::NotLeader
             | MembersRefusal::UnderWay),
         )) => {
-            tracing::debug!(%refusal, "cannot add joining hosts now; retrying");
+            log::debug!(%refusal, "cannot add joining hosts now; retrying");
             false
         }
         Ok(MembersReply::Refused(refusal)) => {
-            tracing::warn!(%refusal, "cannot add joining hosts");
+            log::warn!(%refusal, "cannot add joining hosts");
             // The reason for the refusal will last for a while. The wait avoids several log lines a
             // second.
             sleep(PAUSE_LONGEST).await;
             false
         }
         Err(error) => {
-            tracing::debug!(%error, "cannot add joining hosts now; retrying");
+            log::debug!(%error, "cannot add joining hosts now; retrying");
             false
         }
     }
@@ -388,7 +388,7 @@ async fn delete_expired(node: &Node) {
         // A member that has not reported its key yet needs the record for a renewal.
         let is_needed = |added| ownership::is_unreported(node, &name, NodeId(added));
         if has_expired(found.record.expires_ms, now) && !found.record.added.is_some_and(is_needed) {
-            tracing::info!(name, "a host got a certificate but never started; giving up on it");
+            log::info!(name, "a host got a certificate but never started; giving up on it");
             expired.push((format!("{JOINS}{name}"), found.revision));
         }
     }

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use quorumd_base::{Span, log};
+use quorumd_engine::replica::Seed;
+use quorumd_engine::wire::{JoinAnswer, JoinRequest};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -16,12 +19,9 @@ use super::store::{Change, Stored, find, list};
 use super::{
     EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
 };
-use crate::base::Span;
-use crate::engine::replica::Seed;
-use crate::engine::wire::{JoinAnswer, JoinRequest};
-use crate::server::node::{Node, Topic, sleep_at_most};
-use crate::server::peer::JoinRequester;
-use crate::server::pki::GuardedFiles;
+use crate::node::{Node, Topic, sleep_at_most};
+use crate::peer::JoinRequester;
+use crate::pki::GuardedFiles;
 
 /// Wait between two checks of this node's record as a signer.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ impl Enrolment {
 
         let keyring = Arc::new(Keyring::new(options.clone()));
         if let Err(error) = keyring.load() {
-            tracing::warn!(%error, "cannot use the key of the authority (`ca`)");
+            log::warn!(%error, "cannot use the key of the authority (`ca`)");
         }
         let issuer = Issuer {
             node: node.clone(),
@@ -301,7 +301,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
         let able = keyring.signer(&node, &status);
         if able.is_none() && status.replica.ready && !warned && keyring.has_key() {
             warned = true;
-            tracing::warn!(
+            log::warn!(
                 "this node has a key of the authority (`ca`) and cannot sign with it: it is \
                  not a voter, or the authority was rotated; `quorumctl status` says which"
             );
@@ -321,7 +321,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
             if let Some(change) = change
                 && let Err(error) = change.submit_to(&node).await
             {
-                tracing::debug!(%error, "cannot announce this node as a signer; retrying");
+                log::debug!(%error, "cannot announce this node as a signer; retrying");
             }
         }
 

@@ -1,6 +1,6 @@
 //! Errors of requests about tokens and certificates.
 
-use crate::engine::replica::RequestError;
+use quorumd_engine::replica::RequestError;
 
 /// The reason why a request was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

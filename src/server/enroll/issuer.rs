@@ -9,6 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use quorumd_base::{Revision, Span, limits, log};
+use quorumd_engine::replica::MemberStatus;
+use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+use quorumd_support::os::millis_since_1970;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
@@ -20,13 +24,9 @@ use super::records::{
     TokenState,
 };
 use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
-use crate::base::{Revision, Span, limits};
-use crate::engine::replica::MemberStatus;
-use crate::engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
-use crate::server::node::{Member, Node, NodeStatus};
-use crate::server::peer::{JoinRequester, is_member_address};
-use crate::server::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
-use crate::support::os::millis_since_1970;
+use crate::node::{Member, Node, NodeStatus};
+use crate::peer::{JoinRequester, is_member_address};
+use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
 
 /// How long a host with a new certificate may take to start and be added.
 const PENDING_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -99,7 +99,7 @@ impl Issuer {
         order: &JoinWithToken,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let is_sound = is_token_id(&order.token)
-            && crate::base::is_node_name(&order.name)
+            && quorumd_base::is_node_name(&order.name)
             && is_member_address(&order.address);
         if !is_sound {
             return Err(JoinRefusal::Malformed);
@@ -222,7 +222,7 @@ impl Issuer {
             .put(&join_key, &join);
         let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
         if made {
-            tracing::info!(name = %order.name, token = %order.token, ?role, "join token accepted");
+            log::info!(name = %order.name, token = %order.token, ?role, "join token accepted");
         }
         Ok(made.then_some(role))
     }
@@ -261,11 +261,11 @@ impl Issuer {
             if !is_after_outage || self.has_newer_certificate(&member.name, end) {
                 return Err(JoinRefusal::NotMember);
             }
-            tracing::warn!("{} returns with an expired certificate", member.name);
+            log::warn!("{} returns with an expired certificate", member.name);
         }
 
         let role = if member.voter { Role::Voter } else { Role::Learner };
-        tracing::info!(name = %member.name, "renewing the certificate of a member");
+        log::info!(name = %member.name, "renewing the certificate of a member");
         self.issue(signer, &request.renewing(requester.first_key), &member.name, role).await
     }
 
@@ -314,12 +314,12 @@ impl Issuer {
         role: Role,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let certificate = signer.sign(request, name).map_err(|error| {
-            tracing::error!(%error, name, "cannot sign a certificate");
+            log::error!(%error, name, "cannot sign a certificate");
             JoinRefusal::NoAuthority
         })?;
         let file = self.options.borrow().roots.clone();
         let roots = read_pem(&file).map_err(|error| {
-            tracing::error!(%error, file = %file.display(), "cannot read the trusted roots");
+            log::error!(%error, file = %file.display(), "cannot read the trusted roots");
             JoinRefusal::NoAuthority
         })?;
 
@@ -374,10 +374,10 @@ fn check_token(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_engine::wire::{JoinRefusal, JoinWithToken};
 
     use super::check_token;
-    use crate::engine::wire::{JoinRefusal, JoinWithToken};
-    use crate::server::enroll::records::{Role, TokenRecord, TokenState};
+    use crate::enroll::records::{Role, TokenRecord, TokenState};
 
     fn token() -> TokenRecord {
         TokenRecord {

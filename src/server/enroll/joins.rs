@@ -6,12 +6,13 @@
 
 use std::time::{Duration, Instant};
 
+use quorumd_base::log;
 use tokio::time::sleep;
 
 use super::EnrollError;
 use super::records::{JOINS, JoinRecord, TOKENS, TokenRecord, TokenState};
 use super::store::{Change, RECORDS_PER_CHANGE, Stored, find, list, wait_until_current};
-use crate::server::node::Node;
+use crate::node::Node;
 
 /// How long a cancellation waits for the leader to delete the record. A leader that takes longer
 /// is still dialing, and reads the record again before it adds the host.
@@ -79,7 +80,7 @@ pub(super) async fn cancel(
         if join.record.member(&name, &status.replica.membership).is_some() {
             added.push(name);
         } else {
-            tracing::info!(name, token = %join.record.token, "pending join cancelled");
+            log::info!(name, token = %join.record.token, "pending join cancelled");
             cancelled.push(view(name, join.record));
         }
     }
@@ -106,7 +107,7 @@ pub(crate) async fn record_added_hosts(node: &Node) {
         let record = JoinRecord { added: Some(member.get()), ..record };
         let change = Change::default().only_if(&key, revision).put(&key, &record);
         if let Err(error) = change.submit_to(node).await {
-            tracing::debug!(%error, name, "cannot record that a joining host was added");
+            log::debug!(%error, name, "cannot record that a joining host was added");
             return;
         }
     }

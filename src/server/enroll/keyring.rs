@@ -13,12 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorumd_support::os::{create_directories, sync_name};
+
 use super::clock_steps::ClockSteps;
 use super::enrolment::{AuthorityOptions, LiveOptions};
 use super::rotation::pin_in_force;
-use crate::server::node::{Node, NodeStatus};
-use crate::server::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
-use crate::support::os::{create_directories, sync_name};
+use crate::node::{Node, NodeStatus};
+use crate::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
 
 /// The key of a CA, loaded into memory.
 pub(super) struct Signer {
@@ -156,10 +157,11 @@ fn signer(options: &AuthorityOptions, directory: &Path) -> Result<Signer, PkiErr
 mod tests {
     use std::fs;
 
+    use quorumd_base::Span;
+
     use super::{AuthorityOptions, Keyring};
-    use crate::base::Span;
-    use crate::server::enroll::{EnrollOptions, MemberFile};
-    use crate::server::pki::Authority;
+    use crate::enroll::{EnrollOptions, MemberFile};
+    use crate::pki::Authority;
 
     #[test]
     fn a_crash_between_any_two_steps_leaves_one_whole_authority() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::engine::replica::{ReplicaStatus, Seed};
+use quorumd_engine::replica::{ReplicaStatus, Seed};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
 /// differences are only reported: after the first boot, the file only has addresses to dial.

@@ -11,15 +11,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumd_base::log;
+use quorumd_engine::replica::Seed;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::enrolment::{EnrollOptions, LiveOptions};
 use super::records::decode;
-use crate::engine::replica::Seed;
-use crate::server::node::{Node, NodeStatus, Past, Topic, sleep_at_most};
-use crate::server::pki::{PkiError, replace_file};
+use crate::node::{Node, NodeStatus, Past, Topic, sleep_at_most};
+use crate::pki::{PkiError, replace_file};
 
 /// Longest time between two comparisons of the file with the members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -172,7 +173,7 @@ pub(super) async fn keep(node: Node, mut options: LiveOptions) {
         if let Some(error) = &error
             && !has_failed
         {
-            tracing::warn!("this host cannot remember its cluster: {error}");
+            log::warn!("this host cannot remember its cluster: {error}");
         }
         has_failed = error.is_some();
 

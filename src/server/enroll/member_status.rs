@@ -3,10 +3,10 @@
 //! `issuer.rs` handles such requests. `api/cluster.rs` knows what a status contains.
 
 use bytes::Bytes;
+use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 
-use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
-use crate::server::node::{NO_MAJORITY, Node};
-use crate::server::peer::PeerError;
+use crate::node::{NO_MAJORITY, Node};
+use crate::peer::PeerError;
 
 /// Returns the status of the member `name` at `address`, or the reason why there is none.
 pub(super) async fn request(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {

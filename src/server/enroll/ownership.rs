@@ -3,11 +3,12 @@
 //! A member reports its first key (`pki/first_key.rs`) through its links, which are tied to its
 //! incarnation. A removed host has no links, so it can report nothing until it is added again.
 
+use quorumd_base::{Feature, NodeId};
+
 use super::records::{JOINS, JoinRecord, NODES, NodeRecord};
 use super::store::find;
-use crate::base::{Feature, NodeId};
-use crate::server::node::Node;
-use crate::server::pki::Pin;
+use crate::node::Node;
+use crate::pki::Pin;
 
 /// Whose certificate a host has presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,11 +4,11 @@
 //! fields are ignored, so that members of different versions can read each other's records.
 
 use bytes::Bytes;
+use quorumd_base::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::base::NodeId;
-use crate::server::node::Membership;
+use crate::node::Membership;
 
 /// Prefix of the records of tokens, by id.
 pub(super) const TOKENS: &str = "_tokens/";

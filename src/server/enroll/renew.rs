@@ -14,15 +14,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use quorumd_base::log;
+use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use tokio::task::block_in_place;
 
 use super::enrolment::LiveOptions;
 use super::keyring::Keyring;
 use super::records::{SIGNERS, SignerRecord};
 use super::store::list;
-use crate::engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
-use crate::server::node::{Node, NodeStatus, sleep_at_most};
-use crate::server::pki::{
+use crate::node::{Node, NodeStatus, sleep_at_most};
+use crate::pki::{
     CheckedRequest, Credentials, KeyRequest, Pair, PkiError, PreviousCertificates, Renewal,
     read_pem, replace_file, replace_obstacle,
 };
@@ -48,7 +49,7 @@ pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions
             None => (Renewal::ByHand, CHECK_INTERVAL_MAX),
         };
         if let (Renewal::Failed(reason), false) = (&renewal, has_failed) {
-            tracing::warn!(reason, "cannot renew the certificate of this node; retrying");
+            log::warn!(reason, "cannot renew the certificate of this node; retrying");
         }
         has_failed = matches!(renewal, Renewal::Failed(_));
         node.tls().set_renewal(renewal);
@@ -97,7 +98,7 @@ fn return_to_previous(node: &Node, own: &Path, roots: &Path) -> Result<(), PkiEr
     let previous = PreviousCertificates::read(own, &trusted);
     if let Some(pair) = previous.better_than(&node.tls().credentials(), SystemTime::now()) {
         install(node, own, &trusted, &pair)?;
-        tracing::warn!("a clock is or was wrong: this node has returned to a previous certificate");
+        log::warn!("a clock is or was wrong: this node has returned to a previous certificate");
     }
     Ok(())
 }
@@ -108,7 +109,7 @@ fn install(node: &Node, own: &Path, trusted: &str, pair: &Pair) -> Result<(), Pk
 
     let kept = read_pem(own).and_then(|pem| PreviousCertificates::read(own, trusted).keep(&pem));
     if let Err(error) = kept {
-        tracing::warn!(%error, "cannot keep the previous certificate of this node");
+        log::warn!(%error, "cannot keep the previous certificate of this node");
     }
 
     replace_file(own, 0o600, &pair.pem)?;
@@ -156,7 +157,7 @@ pub(super) async fn renew(
 
     let pair = Pair { pem: certificate + &key, credentials };
     block_in_place(|| install(node, own, &trusted, &pair)).map_err(|error| error.to_string())?;
-    tracing::info!("the certificate of this node has been renewed");
+    log::info!("the certificate of this node has been renewed");
     Ok(())
 }
 

@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use quorumd_base::{Feature, Revision, log};
+use quorumd_support::os::millis_since_1970;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
@@ -27,10 +29,8 @@ use super::records::{
 };
 use super::store::{Change, Stored, find, list, wait_until_current};
 use super::{EnrollError, joins, ownership, renew, tokens};
-use crate::base::{Feature, Revision};
-use crate::server::node::{Node, NodeStatus, sleep_at_most};
-use crate::server::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
-use crate::support::os::millis_since_1970;
+use crate::node::{Node, NodeStatus, sleep_at_most};
+use crate::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 
 /// Wait between two checks of the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -61,7 +61,7 @@ pub(super) async fn follow(
             let before = failure.send_replace(reason.clone());
             if let Some(reason) = reason {
                 if before.as_ref() != Some(&reason) {
-                    tracing::warn!(reason, "cannot update certificates; retrying");
+                    log::warn!(reason, "cannot update certificates; retrying");
                 }
                 sleep(RETRY_DELAY).await;
             }
@@ -121,7 +121,7 @@ async fn update_certificates(
         let replaced = block_in_place(|| replace_file(&options.roots, 0o644, &wanted));
         replaced.map_err(|error| error.to_string())?;
         node.tls().replace(&credentials).map_err(|error| error.to_string())?;
-        tracing::info!(phase = ?rotation.phase, "trusted authorities updated");
+        log::info!(phase = ?rotation.phase, "trusted authorities updated");
     }
 
     if rotation.phase != Phase::Trust && !is_new(&node.tls().credentials()) {
@@ -220,7 +220,7 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
 
     let made = change.submit_to(node).await.map_err(|error| error.to_string())?;
     if made {
-        tracing::info!(now = ?next, "the rotation of the authority has advanced");
+        log::info!(now = ?next, "the rotation of the authority has advanced");
     }
     Ok(())
 }
@@ -287,7 +287,7 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
         let sentence = "another rotation has just started: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));
     }
-    tracing::info!(new = %rotation.new_pin, "the rotation of the authority has started");
+    log::info!(new = %rotation.new_pin, "the rotation of the authority has started");
     Ok(())
 }
 
@@ -303,14 +303,14 @@ pub(super) async fn force(node: &Node) -> Result<(), EnrollError> {
         let sentence = "the rotation has changed meanwhile: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));
     }
-    tracing::warn!(phase = ?record.phase, "a phase of the rotation was ended by force");
+    log::warn!(phase = ?record.phase, "a phase of the rotation was ended by force");
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Phase, RotationRecord, check_successor};
-    use crate::server::pki::Authority;
+    use crate::pki::Authority;
 
     #[test]
     fn only_a_successor_signed_by_a_trusted_authority_is_accepted() {

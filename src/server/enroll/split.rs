@@ -7,13 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorumd_base::{DRAINED_KEY, Index, Revision, log};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::store::{Change, now_ms};
-use crate::base::{DRAINED_KEY, Index, Revision};
-use crate::server::node::{Node, NodeStatus};
+use crate::node::{Node, NodeStatus};
 
 /// How long after its first start a node can be blocked.
 const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
@@ -46,9 +46,9 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
             let change =
                 Change::default().only_if(DRAINED_KEY, Revision(0)).put(DRAINED_KEY, &drained);
             match change.submit_to(&node).await {
-                Ok(true) => return tracing::error!("{split}"),
+                Ok(true) => return log::error!("{split}"),
                 Ok(false) => return,
-                Err(error) => tracing::debug!(%error, "cannot block this node; retrying"),
+                Err(error) => log::debug!(%error, "cannot block this node; retrying"),
             }
         } else {
             undecided.take_if(|_| status.uptime.as_duration() > DIALED_WITHIN);

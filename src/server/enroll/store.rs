@@ -6,17 +6,17 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use quorumd_base::{Revision, Span};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{
+    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
+};
+use quorumd_support::os::millis_since_1970;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::records::{decode, encode};
-use crate::base::{Revision, Span};
-use crate::engine::replica::RequestError;
-use crate::engine::state::{
-    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
-};
-use crate::server::node::{Consistency, Node};
-use crate::support::os::millis_since_1970;
+use crate::node::{Consistency, Node};
 
 /// Timeout of one read or change.
 pub(super) const TIMEOUT: Span = Span::from_secs(5);

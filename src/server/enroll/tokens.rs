@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use quorumd_base::{Revision, Span, limits, log};
 use tokio::time::sleep;
 
 use super::records::{
@@ -13,9 +14,8 @@ use super::records::{
 };
 use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
 use super::{EnrollError, joins};
-use crate::base::{Revision, Span, limits};
-use crate::server::node::{Node, NodeStatus};
-use crate::server::pki::{JoinToken, Pin, is_token_id};
+use crate::node::{Node, NodeStatus};
+use crate::pki::{JoinToken, Pin, is_token_id};
 
 /// How long to wait for a voter that can sign.
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ pub async fn create_token(
             "the lifetime of a join token must be from 1s to 24h".to_owned(),
         ));
     }
-    if order.name.as_deref().is_some_and(|name| !crate::base::is_node_name(name)) {
+    if order.name.as_deref().is_some_and(|name| !quorumd_base::is_node_name(name)) {
         return Err(EnrollError::Invalid("\"name\" is not a valid node name".to_owned()));
     }
     if order.replace && order.name.is_none() {
@@ -129,7 +129,7 @@ pub async fn create_token(
     }
 
     let token_info = token_info(token.id.clone(), record, now);
-    tracing::info!(token = %token.id, role = ?order.role, uid = order.uid, "join token created");
+    log::info!(token = %token.id, role = ?order.role, uid = order.uid, "join token created");
     Ok((token.reveal(), token_info))
 }
 
@@ -213,7 +213,7 @@ pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollErro
         }
         record.state = TokenState::Revoked;
         if Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await? {
-            tracing::info!(token = %id, "join token revoked");
+            log::info!(token = %id, "join token revoked");
             break (record, pending);
         }
     };

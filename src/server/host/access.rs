@@ -9,12 +9,12 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use quorumd_base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
 use super::Caller;
 use super::credentials::{OverflowIds, unit_of};
 use super::quota::{Counted, Quota};
 use super::resource::Resource;
-use crate::base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
 /// The access rules of a configuration, as written there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::KeyRange;
 
 use super::{
     AccessOptions, AccessRuleOptions, AccessRules, Decision, Facts, RequiredRight, Subject,
 };
-use crate::base::KeyRange;
 
 fn subject(uid: u32, gids: &[u32], cgroup: Option<&str>) -> Subject {
     let facts = Facts::new(gids.iter().copied(), cgroup.map(str::to_owned));

@@ -9,11 +9,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumd_base::{LeaseId, Span, limits, log};
+use quorumd_engine::state::Bind;
+
 use super::fd_store::STORED_PROCESS_PREFIX;
 use super::{Bindings, Found, Process, ProcessIdentity, lost_leases};
-use crate::base::{LeaseId, Span, limits};
-use crate::engine::state::Bind;
-use crate::server::node::{Consistency, Node};
+use crate::node::{Consistency, Node};
 
 /// Time limit of one attempt to get the complete state.
 const STATE_TIMEOUT: Span = Span::from_secs(10);
@@ -104,7 +105,7 @@ impl Bindings {
             // Watch the process first: if it exits from now on, its lease ends, adopted or not.
             match self.bind(*lease, process) {
                 Ok(()) => alive.push(*lease),
-                Err(error) => tracing::error!(%error, %lease, "cannot adopt a lease"),
+                Err(error) => log::error!(%error, %lease, "cannot adopt a lease"),
             }
         }
         for alive in alive.chunks(limits::BOUND_LEASES_BATCH_MAX) {
@@ -112,7 +113,7 @@ impl Bindings {
         }
 
         if !alive.is_empty() || !checked_leases.ended.is_empty() || checked_leases.unknown > 0 {
-            tracing::info!(
+            log::info!(
                 alive = alive.len(),
                 ended = checked_leases.ended.len(),
                 unknown = checked_leases.unknown,
@@ -120,13 +121,13 @@ impl Bindings {
             );
         }
         if checked_leases.of_other_kernel > 0 {
-            tracing::info!(
+            log::info!(
                 leases = checked_leases.of_other_kernel,
                 "leases that were bound to processes before this host booted are left to expire"
             );
         }
         if checked_leases.unknown > 0 {
-            tracing::warn!(
+            log::warn!(
                 leases = checked_leases.unknown,
                 recognizable = checked_leases.recognizable.len(),
                 "cannot find the processes of some leases, which expire unless their process is \
@@ -193,9 +194,10 @@ mod tests {
     use std::collections::BTreeMap;
     use std::process::Command;
 
+    use quorumd_base::LeaseId;
+
     use super::check_leases;
-    use crate::base::LeaseId;
-    use crate::server::host::Process;
+    use crate::host::Process;
 
     #[test]
     fn each_lease_follows_its_process_and_unknown_texts_are_ignored() {

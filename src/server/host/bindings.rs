@@ -10,14 +10,14 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::Duration;
 
+use quorumd_base::{LeaseId, Priority, limits, log};
+use quorumd_support::os::watch_readable;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 
 use super::fd_store::FdStore;
 use super::{Process, ProcessIdentity, priority_for_file};
-use crate::base::{LeaseId, Priority, limits};
-use crate::server::node::{Node, sleep_at_most};
-use crate::support::os::watch_readable;
+use crate::node::{Node, sleep_at_most};
 
 /// The leases of this host that are bound to processes. Clones are cheap and share the same table.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ impl Bindings {
     pub(super) fn new(node: Node) -> Self {
         let exits = epoll::create(epoll::CreateFlags::CLOEXEC);
         let exits = exits.inspect_err(|error| {
-            tracing::error!(%error, "cannot watch processes: no lease can be bound to one");
+            log::error!(%error, "cannot watch processes: no lease can be bound to one");
         });
         let shared = BindingsInner {
             node,
@@ -146,7 +146,7 @@ impl Bindings {
                 true => "unless the process sends a request within its ttl, as the clients do",
                 false => "because Linux before 6.9 cannot identify the process again",
             };
-            tracing::warn!(
+            log::warn!(
                 "a lease is bound to a process outside of this daemon's pid namespace, and expires \
                  after a restart of the daemon {outcome}: start the daemon's container with \
                  --pid=host"
@@ -206,7 +206,7 @@ impl BindingsInner {
                 Ok(_) => {}
                 Err(rustix::io::Errno::INTR) => continue,
                 Err(error) => {
-                    tracing::error!(%error, "cannot read which processes have exited");
+                    log::error!(%error, "cannot read which processes have exited");
                     break;
                 }
             }
@@ -215,7 +215,7 @@ impl BindingsInner {
             let before = ended.len();
             for number in events.iter().map(|event| event.data.u64()) {
                 if let Some(bound) = self.forget(&mut table, number) {
-                    tracing::info!(
+                    log::info!(
                         pid = bound.process.pid(),
                         leases = bound.leases.len(),
                         "a process has exited: ending its leases"
@@ -249,7 +249,7 @@ impl BindingsInner {
         if let Some(exits) = &self.exits
             && let Err(error) = epoll::delete(exits, &bound.process)
         {
-            tracing::error!(%error, "cannot stop watching a process");
+            log::error!(%error, "cannot stop watching a process");
         }
         self.store.drop_process(identity);
         Some(bound)
@@ -281,7 +281,7 @@ impl BindingsInner {
 async fn watch(bindings: Weak<BindingsInner>) {
     let watched = bindings.upgrade().and_then(|shared| {
         let exits = shared.exits.as_ref()?.try_clone().and_then(watch_readable);
-        exits.inspect_err(|error| tracing::error!(%error, "cannot watch processes")).ok()
+        exits.inspect_err(|error| log::error!(%error, "cannot watch processes")).ok()
     });
     let Some(exits) = watched else { return };
 
@@ -300,7 +300,7 @@ async fn watch(bindings: Weak<BindingsInner>) {
                 ready.clear_ready();
             }
             Some(Err(error)) => {
-                tracing::error!(%error, "no longer watching processes: their leases do not end");
+                log::error!(%error, "no longer watching processes: their leases do not end");
                 return;
             }
             None => {

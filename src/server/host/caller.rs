@@ -5,10 +5,11 @@
 use std::io;
 use std::sync::Arc;
 
+use quorumd_base::log;
+use quorumd_support::socket_owner::loopback_user;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::Process;
-use super::socket_owner::socket_owner;
 
 /// The process that called `connect(2)`, as the kernel recorded it then (unix(7), `SO_PEERCRED`).
 ///
@@ -45,7 +46,7 @@ impl Caller {
         let process = match Process::of_peer(socket, pid.unwrap_or(0), uid) {
             Ok(process) => Some(Arc::new(process)),
             Err(error) => {
-                tracing::debug!(%error, ?pid, "cannot open the process of a caller");
+                log::debug!(%error, ?pid, "cannot open the process of a caller");
                 None
             }
         };
@@ -54,10 +55,7 @@ impl Caller {
 
     /// Identifies the user that made a connection to a loopback port.
     pub fn of_loopback(socket: &TcpStream) -> io::Result<Self> {
-        let client = socket.peer_addr()?;
-        let uid = socket_owner(client, socket.local_addr()?)?;
-        // If the connection is closed by now, another user's socket may have the same port.
-        socket.peer_addr()?;
+        let uid = loopback_user(socket)?;
         Ok(Self { uid, is_user_only: true, ..Self::unknown() })
     }
 
@@ -88,7 +86,7 @@ fn supplementary_groups(socket: &UnixStream) -> Arc<[u32]> {
         Ok(peer) => peer.groups.into_iter().flatten().map(zocket::Gid::as_raw).collect(),
         // Rules only ever allow, so a caller gains nothing from missing groups.
         Err(error) => {
-            tracing::debug!(%error, "cannot read the groups of a caller");
+            log::debug!(%error, "cannot read the groups of a caller");
             Arc::default()
         }
     }

@@ -11,10 +11,11 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
+use quorumd_base::log;
+use quorumd_support::systemd::{self, NotifyState};
 use tokio::sync::mpsc;
 
 use super::{Process, ProcessIdentity};
-use crate::support::systemd::{self, NotifyState};
 
 /// The prefix in the names of stored pidfds. The identity of the process follows it.
 pub const STORED_PROCESS_PREFIX: &str = "process-";
@@ -77,7 +78,7 @@ impl FdStore {
         if let Some(messages) = &self.messages
             && messages.try_send(message()).is_err()
         {
-            tracing::debug!("dropped a message to systemd's descriptor store: the queue is full");
+            log::debug!("dropped a message to systemd's descriptor store: the queue is full");
         }
     }
 }
@@ -124,8 +125,8 @@ mod tests {
     use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
     use super::{FdStore, Message, send, stored_name};
-    use crate::server::host::process::Found;
-    use crate::server::host::{Process, ProcessIdentity};
+    use crate::host::process::Found;
+    use crate::host::{Process, ProcessIdentity};
 
     #[test]
     fn a_pidfd_goes_to_the_store_with_its_name_and_comes_back_as_the_same_process() {

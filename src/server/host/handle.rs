@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use quorumd_base::log;
 use tokio::sync::watch;
 
 use super::refusal_log::RefusalLog;
 use super::usage::{CountUsage, Usage, UsageSource};
 use super::{AccessRules, Bindings, Denied};
-use crate::server::node::Node;
+use crate::node::Node;
 
 /// The services that one daemon offers on its host. Clones are cheap and share the same state.
 #[derive(Clone, Debug)]
@@ -83,7 +84,7 @@ fn warn_of_hidden_cgroups(rules: &AccessRules) {
     let by_cgroup = rules.list().filter(|rule| rule.unit.is_some() || rule.cgroup.is_some());
     let by_cgroup: Vec<&str> = by_cgroup.map(|rule| rule.name.as_str()).collect();
     if !by_cgroup.is_empty() && !super::credentials::sees_cgroups() {
-        tracing::warn!(
+        log::warn!(
             rules = by_cgroup.join(", "),
             "access rules with `unit` or `cgroup` match no program of the host, because this \
              daemon cannot see their control groups: start its container with --pid=host \

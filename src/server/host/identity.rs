@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, stat, statx};
 /// daemon's pid namespace, and a mark that is unique under that kernel.
 ///
 /// As text it is `<kernel>.<pid namespace>.<pid>.<mark>`, with at most
-/// [`PROCESS_IDENTITY_BYTES_MAX`](crate::base::limits::PROCESS_IDENTITY_BYTES_MAX) bytes.
+/// [`PROCESS_IDENTITY_BYTES_MAX`](quorumd_base::limits::PROCESS_IDENTITY_BYTES_MAX) bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProcessIdentity {
     /// The boot id of the kernel, or the creation time of `/run` if the boot id is hidden.
@@ -192,8 +192,9 @@ fn run_creation_time() -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::limits;
+
     use super::{Mark, ProcessIdentity, boot_id, run_creation_time};
-    use crate::base::limits;
 
     #[test]
     fn an_identity_is_read_back_from_its_text() {

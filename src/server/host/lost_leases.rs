@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::base::LeaseId;
-use crate::server::node::{Node, Topic};
+use quorumd_base::{LeaseId, log};
+
+use crate::node::{Node, Topic};
 
 const FILE: &str = "lost_leases";
 
@@ -37,7 +38,7 @@ pub(super) async fn record(node: Node, mut written: BTreeSet<LeaseId>) {
             let text = lost.iter().map(|it| format!("{it}\n")).collect();
             match tokio::task::spawn_blocking(move || replace(&path, text)).await {
                 Ok(Ok(())) => written = lost,
-                error => tracing::warn!(?error, "a restart may renew leases that were lost"),
+                error => log::warn!(?error, "a restart may renew leases that were lost"),
             }
         }
         changes.changed().await;

@@ -29,8 +29,6 @@ mod process;
 mod quota;
 mod refusal_log;
 mod resource;
-#[path = "../../support/socket_owner.rs"]
-mod socket_owner;
 mod target;
 mod usage;
 

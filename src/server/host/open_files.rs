@@ -3,9 +3,8 @@
 
 use std::os::fd::{AsFd, AsRawFd};
 
+use quorumd_base::Priority;
 use rustix::process::{Resource, getrlimit};
-
-use crate::base::Priority;
 
 /// Open files per connection of a caller: its socket and its process.
 const PER_CONNECTION: u64 = 2;

@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sys::socket::{getsockopt, sockopt};
+use quorumd_support::os::watch_readable;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{fstat, fstatfs};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -17,7 +18,6 @@ use tokio::net::UnixStream;
 use super::ProcessIdentity;
 use super::identity::Mark;
 use super::proc_files::{self, Owner};
-use crate::support::os::watch_readable;
 
 /// A process that was alive when this was created. The pidfd refers to this process for ever. The
 /// kernel may reuse the process id after the process has ended and was reaped.

@@ -137,7 +137,7 @@ async fn a_process_that_connected_and_exited_is_dead_though_its_child_keeps_the_
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("socket");
     let listener = UnixListener::bind(&path).unwrap();
-    let program = "server::host::process_test::a_program_that_leaves_its_connection_to_a_child";
+    let program = "host::process_test::a_program_that_leaves_its_connection_to_a_child";
     let mut parent = Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", program])
         .env(SOCKET, &path)

@@ -8,15 +8,15 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quorumd_base::{KeyRange, NamePattern, NodeId, Priority, limits};
+use quorumd_engine::state::{
+    Holder, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn, TxnOperation,
+    UserTotals, is_coordination, queue_key, stored_bytes,
+};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::AccessRuleOptions;
-use crate::base::{KeyRange, NamePattern, NodeId, Priority, limits};
-use crate::engine::state::{
-    Holder, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn, TxnOperation,
-    UserTotals, is_coordination, queue_key, stored_bytes,
-};
 
 /// Further leases above `max_leases` for a user's supervisors and jobs.
 const LEASES_RESERVE: u64 = 32;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorumd_base::log;
+
 use super::Denied;
 
 /// Time after a logged refusal in which further refusals of the same user are only counted.
@@ -24,9 +26,9 @@ impl RefusalLog {
     /// Logs a refusal, or only counts it.
     pub(super) fn note(&self, denied: &Denied, pid: Option<u32>, now: Instant) {
         let Denied { uid, what, name, rule } = denied;
-        tracing::debug!(uid, pid, what, name, rule, "a caller was refused");
+        log::debug!(uid, pid, what, name, rule, "a caller was refused");
         let Some(suppressed) = self.is_due(*uid, now) else { return };
-        tracing::warn!(
+        log::warn!(
             uid,
             pid,
             what,

@@ -6,8 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-
-use crate::base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX, UNMANAGED_PREFIX};
+use quorumd_base::{DRAINED_KEY, KeyRange, MOVE_PREFIX, PAUSE_PREFIX, UNMANAGED_PREFIX};
 
 /// The names to which one or more keys belong.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,10 +101,10 @@ pub fn percent_decoded(text: &[u8]) -> Option<Cow<'_, [u8]>> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_base::KeyRange;
+    use quorumd_engine::state::{QueueKind, QueueName, queue_prefix};
 
     use super::Resource;
-    use crate::base::KeyRange;
-    use crate::engine::state::{QueueKind, QueueName, queue_prefix};
 
     fn key(text: &'static str) -> KeyRange {
         KeyRange::Key(Bytes::from_static(text.as_bytes()))

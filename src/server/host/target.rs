@@ -143,7 +143,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::TargetError;
-    use crate::server::host::{Caller, Process};
+    use crate::host::{Caller, Process};
 
     fn caller(uid: u32) -> Caller {
         let pid = std::process::id();

@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use quorumd_base::{Feature, NodeId, limits, log};
+use quorumd_engine::raft::Role;
+use quorumd_engine::replica::{AddressChange, Event, Seed};
+use quorumd_engine::wire::PeerMessage;
+use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::runner::Runner;
 use super::{IntroductionError, Member, Node, Topic};
-use crate::base::{Feature, NodeId, limits};
-use crate::engine::raft::Role;
-use crate::engine::replica::{AddressChange, Event, Seed};
-use crate::engine::wire::PeerMessage;
-use crate::support::os::Backoff;
 
 /// Shortest time between two checks, so that hosts that start together share one log entry.
 const CHECK_GAP: Duration = Duration::from_millis(300);
@@ -201,7 +201,7 @@ impl Node {
         if !self.responds_at(*node, name, new).await {
             return Found::NotAtNew;
         }
-        tracing::info!(name, %old, %new, "a member has moved to a new address");
+        log::info!(name, %old, %new, "a member has moved to a new address");
         Found::OnlyAtNew
     }
 

@@ -6,14 +6,13 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use quorumd_base::{Instant, Span};
+use quorumd_support::os::watch_readable;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
 use tokio::io::unix::AsyncFd;
-
-use crate::base::{Instant, Span};
-use crate::support::os::watch_readable;
 
 /// The shortest wait. Work that is due more often, such as appends to a few learners, is combined.
 const WAIT_MIN: Span = Span::from_millis(1);
@@ -74,9 +73,10 @@ fn needs_setting(rings_at: Option<Instant>, deadline: Instant, now: Instant) -> 
 mod tests {
     use std::time::Duration;
 
+    use quorumd_base::{Instant, Span};
+
     use super::{Alarm, needs_setting};
-    use crate::base::{Instant, Span};
-    use crate::server::node::Clock;
+    use crate::node::Clock;
 
     #[test]
     fn an_earlier_deadline_is_always_followed_and_a_later_one_only_in_time() {

@@ -8,17 +8,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumd_base::{Rng, Span};
+use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
+use quorumd_engine::wire::{Genesis, Hello, HelloRefusal, LinkClass};
+use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 
 use super::error::StartError;
 use super::peer_auth::NodePeerAuth;
 use super::{Clock, StartPhase, Starting};
-use crate::base::{Rng, Span};
-use crate::engine::replica::{Bootstrap, BootstrapStep, Seed};
-use crate::engine::wire::{Genesis, Hello, HelloRefusal, LinkClass};
-use crate::server::peer::{PeerAuth, introduce};
-use crate::server::pki::LiveTls;
-use crate::support::os::Backoff;
+use crate::peer::{PeerAuth, introduce};
+use crate::pki::LiveTls;
 
 /// The pauses between two rounds. They grow while nothing changes.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));

@@ -4,10 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use nix::time::{ClockId, clock_gettime};
-
-use crate::base::{Instant, KernelClocks, Span, WallMillis};
-use crate::engine::replica::Now;
-use crate::support::os::millis_since_1970;
+use quorumd_base::{Instant, KernelClocks, Span, WallMillis};
+use quorumd_engine::replica::Now;
+use quorumd_support::os::millis_since_1970;
 
 /// The longest suspension that any reading has shown, in microseconds. A single reading is too
 /// short by the time between two calls, and would let the result jump back.

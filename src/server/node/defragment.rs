@@ -7,9 +7,8 @@
 //! compacted revisions.
 
 use bytes::Bytes;
-
-use crate::base::{Instant, Span, limits};
-use crate::engine::replica::View;
+use quorumd_base::{Instant, Span, limits, log};
+use quorumd_engine::replica::View;
 
 /// A store that has shrunk by less than this is not worth a pass.
 const SHRUNK_BYTES_MIN: u64 = 8 * 1024 * 1024;
@@ -80,7 +79,7 @@ impl Defragmenter {
         let last = view.machine.reallocate(after.as_ref(), STEP_BYTES);
         if last.is_none() {
             let store_bytes = view.machine.history_bytes();
-            tracing::info!(store_bytes, "repacked the remaining keys after a large deletion");
+            log::info!(store_bytes, "repacked the remaining keys after a large deletion");
         }
         self.next_step = last.map(|last| Step { at: now + STEP_PAUSE, after: Some(last) });
     }

@@ -15,11 +15,12 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use quorumd_base::log;
+use quorumd_engine::replica::Event;
 use rustix::fs::FallocateFlags;
 
 use super::mailbox::Mailbox;
 use super::runner::Gauges;
-use crate::engine::replica::Event;
 
 /// Time between two checks of the free space.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -186,9 +187,9 @@ fn is_copy_on_write(path: &Path) -> bool {
 
 fn log(is_low: bool, free_bytes: u64, reserve_bytes: u64) {
     if is_low {
-        tracing::error!(free_bytes, reserve_bytes, "the disk is nearly full: free some space");
+        log::error!(free_bytes, reserve_bytes, "the disk is nearly full: free some space");
     } else {
-        tracing::info!(free_bytes, "the disk has space again");
+        log::info!(free_bytes, "the disk has space again");
     }
 }
 

@@ -8,8 +8,9 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use quorumd_engine::replica::Divergence;
+
 use super::StartError;
-use crate::engine::replica::Divergence;
 
 const NAME: &str = "diverged";
 
@@ -36,9 +37,10 @@ pub(super) fn write(data_dir: &Path, divergence: &Divergence) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::Index;
+    use quorumd_engine::replica::Divergence;
+
     use super::{NAME, refuse_diverged, write};
-    use crate::base::Index;
-    use crate::engine::replica::Divergence;
 
     #[test]
     fn node_with_a_wrong_state_does_not_start_again() {

@@ -1,10 +1,11 @@
 //! Why a node does not start, and why a running node stops.
 
-use crate::engine::replica::{Divergence, RecoverError};
-use crate::engine::storage::StorageError;
-use crate::engine::wire::HelloRefusal;
-use crate::server::peer::PeerError;
-use crate::server::pki::PkiError;
+use quorumd_engine::replica::{Divergence, RecoverError};
+use quorumd_engine::storage::StorageError;
+use quorumd_engine::wire::HelloRefusal;
+
+use crate::peer::PeerError;
+use crate::pki::PkiError;
 
 /// The reason why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +54,7 @@ pub enum StartError {
     },
     /// The saved state is inconsistent.
     #[error("state.redb cannot be used: {0}")]
-    State(#[from] crate::engine::state::RestoreError),
+    State(#[from] quorumd_engine::state::RestoreError),
     /// A file in the data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),

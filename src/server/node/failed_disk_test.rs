@@ -7,17 +7,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
 
+use quorumd_base::{Epoch, Index, NodeId, Term};
+use quorumd_engine::raft::{Entry, HardState, Payload, PersistToken};
+use quorumd_engine::replica::{Event, OpenSnapshots};
+use quorumd_engine::state::StateMachine;
+use quorumd_engine::storage::{Identity, LogBatch, RaftStore, StateStore, StorageError};
+use quorumd_testkit::disk::Disk;
+
 use super::disk_wait::DiskWait;
 use super::duration_histogram;
 use super::error::Ended;
 use super::mailbox::{Inbox, Mail, Mailbox};
 use super::saver::{Saver, Work};
 use super::writer::{Write, Writer};
-use crate::base::{Epoch, Index, NodeId, Term};
-use crate::engine::raft::{Entry, HardState, Payload, PersistToken};
-use crate::engine::replica::{Event, OpenSnapshots};
-use crate::engine::state::StateMachine;
-use crate::engine::storage::{Disk, Identity, LogBatch, RaftStore, StateStore, StorageError};
 
 fn identity() -> Identity {
     Identity { node: NodeId(7), name: "alpha".to_owned(), cluster_name: "test".to_owned() }

@@ -4,6 +4,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
+use quorumd_base::{Index, Instant, LeaseId, Priority, Revision, Span, Token, limits};
+use quorumd_engine::replica::{
+    Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
+};
+use quorumd_engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
+use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
+use quorumd_engine::wire::{MembersAction, MembersReply};
 use tokio::sync::{oneshot, watch};
 
 use super::error::Ended;
@@ -12,13 +19,6 @@ use super::mailbox::{Mail, Mailbox, RequestResult};
 use super::timings::{Timings, observe};
 use super::wakeups::Wakeups;
 use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
-use crate::base::{Index, Instant, LeaseId, Priority, Revision, Span, Token, limits};
-use crate::engine::replica::{
-    Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
-};
-use crate::engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
-use crate::engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
-use crate::engine::wire::{MembersAction, MembersReply};
 
 /// The state that a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

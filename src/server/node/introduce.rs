@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use quorumd_base::{NodeId, Span};
+use quorumd_engine::raft::Member;
+use quorumd_engine::wire::{
+    Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
+};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Node;
 use super::peer_auth::NodePeerAuth;
-use crate::base::{NodeId, Span};
-use crate::engine::raft::Member;
-use crate::engine::wire::{
-    Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
-};
-use crate::server::peer::{
+use crate::peer::{
     AddressHints, JoinCall, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
 };
-use crate::server::pki::{LiveTls, Pin};
+use crate::pki::{LiveTls, Pin};
 
 /// The data with which this node introduces itself to others.
 pub(super) struct Introducer {

@@ -14,13 +14,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorumd_base::{Priority, limits};
+use quorumd_engine::replica::{Event, RequestError, Ticket, UnavailableReason};
+use quorumd_engine::state::Outcome;
+use quorumd_engine::wire::MembersReply;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
-
-use crate::base::{Priority, limits};
-use crate::engine::replica::{Event, RequestError, Ticket, UnavailableReason};
-use crate::engine::state::Outcome;
-use crate::engine::wire::MembersReply;
 
 /// The response to a caller's request.
 pub(super) type RequestResult = Result<Outcome, RequestError>;
@@ -158,9 +157,10 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Priority, limits};
+    use quorumd_engine::replica::{Event, RequestError};
+
     use super::{Mail, Mailbox};
-    use crate::base::{Priority, limits};
-    use crate::engine::replica::{Event, RequestError};
 
     #[test]
     fn full_mailbox_rejects_callers_but_accepts_disk_reports() {

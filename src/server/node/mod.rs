@@ -57,8 +57,8 @@ mod timings;
 mod wakeups;
 mod writer;
 
-pub use crate::server::peer::PeerStatus;
-pub use crate::server::pki::{Expiry, ExpiryKind};
+pub use crate::peer::PeerStatus;
+pub use crate::pki::{Expiry, ExpiryKind};
 pub use bootstrap::Past;
 pub use clock::Clock;
 pub use disk::free_bytes;
@@ -76,7 +76,7 @@ pub use wakeups::{Subscription, Topic, Watcher};
 
 /// The types of orders about the members and their replies. The local API and the leader use the
 /// same ones.
-pub use crate::engine::raft::{Goal, Member, Membership};
-pub use crate::engine::wire::{
+pub use quorumd_engine::raft::{Goal, Member, Membership};
+pub use quorumd_engine::wire::{
     ChangeReport, MembersAction, MembersRefusal, MembersReply, Newcomer, WantedMembers,
 };

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumd_base::{Revision, Span};
+use quorumd_engine::replica::Seed;
+use quorumd_engine::state::{Condition, Operation, Outcome};
+use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 
 use super::{Consistency, Node, Options, StartError, StartPhase, Starting, Topic};
-use crate::base::{Revision, Span};
-use crate::engine::replica::Seed;
-use crate::engine::state::{Condition, Operation, Outcome};
-use crate::engine::watch::{Delivery, Filter, WatchRequest};
-use crate::server::pki::{Authority, Credentials, LiveTls, Validity};
+use crate::pki::{Authority, Credentials, LiveTls, Validity};
 
 const CLUSTER: &str = "test";
 const TIMEOUT: Span = Span::from_secs(10);
@@ -87,16 +87,10 @@ impl Cluster {
             seeds: self.seeds.clone(),
             data_dir: path.to_owned(),
             reserve_bytes: 0,
-            replica: crate::engine::replica::Options::default(),
+            replica: quorumd_engine::replica::Options::default(),
         };
-        Node::start(
-            options,
-            listener,
-            host.tls.clone(),
-            crate::server::peer::join_queue().0,
-            starting,
-        )
-        .await
+        Node::start(options, listener, host.tls.clone(), crate::peer::join_queue().0, starting)
+            .await
     }
 
     async fn start_all(&mut self) -> Vec<Node> {

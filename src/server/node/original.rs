@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorumd_base::Boot;
+use quorumd_engine::wire::{Claim, Hello, HelloAnswer, LinkClass};
+use quorumd_support::os::random_u64;
 use tokio::sync::Notify;
 
 use super::Node;
 use super::error::Ended;
 use super::introduce::Introducer;
-use crate::base::Boot;
-use crate::engine::wire::{Claim, Hello, HelloAnswer, LinkClass};
-use crate::server::peer::{PeerAuth, introduce};
-use crate::support::os::random_u64;
+use crate::peer::{PeerAuth, introduce};
 
 /// The hello that a daemon sends to its own member address.
 pub(super) struct SelfProbe {

@@ -1,7 +1,7 @@
 //! Measures for how long the replica thread is busy without taking events. Meanwhile the node
 //! responds to no request, and sends no heartbeats.
 
-use crate::base::{Instant, Span};
+use quorumd_base::{Instant, Span};
 
 /// The time after which a pause is forgotten, at the earliest.
 const MEMORY: Span = Span::from_secs(60);
@@ -35,8 +35,9 @@ impl Pauses {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, Span};
+
     use super::Pauses;
-    use crate::base::{Instant, Span};
 
     #[test]
     fn a_pause_is_remembered_for_at_least_a_minute() {

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorumd_base::{NodeId, limits};
+use quorumd_engine::replica::KnownPeers;
+use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
 use super::Past;
 use super::error::Ended;
 use super::original::SelfProbe;
-use crate::base::{NodeId, limits};
-use crate::engine::replica::KnownPeers;
-use crate::engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
-use crate::server::peer::PeerAuth;
+use crate::peer::PeerAuth;
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
@@ -229,24 +229,23 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
 
+    use quorumd_base::{Boot, Index, NodeId};
+    use quorumd_engine::replica::KnownPeers;
+    use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::{NodePeerAuth, Past, PeerReport};
-    use crate::base::{Boot, Index, NodeId};
-
-    use crate::engine::replica::KnownPeers;
-    use crate::engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
-    use crate::server::peer::PeerAuth;
+    use crate::peer::PeerAuth;
 
     fn claim(node: u64) -> Claim {
-        let state = crate::engine::fixtures::member_state();
+        let state = crate::fixtures::member_state();
         Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
     fn peer_auth(count: u64) -> (std::sync::Arc<NodePeerAuth>, UnboundedReceiver<PeerReport>) {
-        let membership = crate::engine::fixtures::voters(count);
-        let genesis = crate::engine::fixtures::genesis(membership.clone());
+        let membership = crate::fixtures::voters(count);
+        let genesis = crate::fixtures::genesis(membership.clone());
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.

@@ -1,11 +1,11 @@
 //! Carries out the announcements of a planned restart, as `replica/leases/restart.rs` decides.
 
+use quorumd_base::{Span, limits, log};
+use quorumd_engine::replica::{PlannedRestart, RestartStep, StopReason};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Clock, Node};
-use crate::base::{Span, limits};
-use crate::engine::replica::{PlannedRestart, RestartStep, StopReason};
 
 impl Node {
     /// Announces that this daemon stops, and resolves when it should. A healthy cluster responds
@@ -46,8 +46,8 @@ impl Node {
             StopReason::NoMajority => "no majority responds",
             StopReason::TimedOut => "the cluster or the holder of a lease was too slow",
         };
-        let error = last_error.map(tracing::field::display);
-        tracing::warn!(reason, error, "short leases may not outlast a restart");
+        let error = last_error.map(log::display);
+        log::warn!(reason, error, "short leases may not outlast a restart");
         stop_reason
     }
 

@@ -8,6 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, PoisonError};
 
+use quorumd_base::{Instant, NodeId, Span, log};
+use quorumd_engine::raft::{Member, PersistToken};
+use quorumd_engine::replica::{
+    Action, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
+};
+use quorumd_engine::wire::PeerMessage;
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -24,13 +30,7 @@ use super::saver::Work;
 use super::timings::RoundTrips;
 use super::writer::Write;
 use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
-use crate::base::{Instant, NodeId, Span};
-use crate::engine::raft::{Member, PersistToken};
-use crate::engine::replica::{
-    Action, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
-};
-use crate::engine::wire::PeerMessage;
-use crate::server::peer::{Inbound, Links, Target};
+use crate::peer::{Inbound, Links, Target};
 
 /// Maximum number of events from each queue between two polls of the replica. Large enough that
 /// many requests share one disk write, and small enough that callers do not wait long for each
@@ -265,7 +265,7 @@ impl Runner {
                 if let Err(error) =
                     diverged_file::write(Path::new(&self.facts.data_dir), &divergence)
                 {
-                    tracing::error!(%error, "the file `diverged` could not be written");
+                    log::error!(%error, "the file `diverged` could not be written");
                 }
                 return Err(Ended::Diverged(divergence));
             }
@@ -389,7 +389,7 @@ pub(super) fn collect(
     NodeStatus {
         name: facts.name.clone(),
         cluster_name: facts.cluster_name.clone(),
-        version: crate::base::VERSION,
+        version: quorumd_base::VERSION,
         replica,
         revision: machine.revision(),
         compact_revision: machine.compact_revision(),

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 
+use quorumd_base::{Span, log};
+use quorumd_engine::replica::{Event, OpenSnapshots, SnapshotJob};
+use quorumd_engine::state::UnsavedRows;
+use quorumd_engine::storage::{Identity, StateStore, StorageError};
+
 use super::error::Ended;
 use super::heap;
 use super::mailbox::Mailbox;
-use crate::base::Span;
-use crate::engine::replica::{Event, OpenSnapshots, SnapshotJob};
-use crate::engine::state::UnsavedRows;
-use crate::engine::storage::{Identity, StateStore, StorageError};
 
 /// Time between two attempts to write on a full disk.
 const FULL_DISK_RETRY: Span = Span::from_millis(500);
@@ -47,7 +48,7 @@ impl Saver {
                     match self.store.save(&changes) {
                         Ok(()) => {}
                         Err(StorageError::Full { .. }) => {
-                            tracing::error!(
+                            log::error!(
                                 "the disk is full: state.redb cannot grow; saves wait for space"
                             );
                             self = self.retry_when_disk_has_space(|store| store.save(&changes))?;
@@ -62,7 +63,7 @@ impl Saver {
                     let done = match self.open_snapshots.perform(&mut self.store, &job) {
                         Ok(done) => done,
                         Err(StorageError::Full { .. }) => {
-                            tracing::error!("the disk is full: a snapshot cannot be installed");
+                            log::error!("the disk is full: a snapshot cannot be installed");
                             self = self.retry_when_disk_has_space(|_| Ok(()))?;
                             job.failed()
                         }

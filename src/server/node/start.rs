@@ -5,6 +5,14 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorumd_base::{Index, NodeId, Rng, log};
+use quorumd_engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
+use quorumd_engine::state::{Row, StateMachine};
+use quorumd_engine::storage::{
+    Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
+};
+use quorumd_engine::wire::{Claim, ClaimedState};
+use quorumd_support::os::{create_directories, random_u64};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -17,16 +25,8 @@ use super::introduce::Introducer;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
 use super::{Clock, Node, Past, StartPhase, Starting, addresses};
-use crate::base::{Index, NodeId, Rng};
-use crate::engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
-use crate::engine::state::{Row, StateMachine};
-use crate::engine::storage::{
-    Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
-};
-use crate::engine::wire::{Claim, ClaimedState};
-use crate::server::peer::{self, JoinSender, Links};
-use crate::server::pki::LiveTls;
-use crate::support::os::{create_directories, random_u64};
+use crate::peer::{self, JoinSender, Links};
+use crate::pki::LiveTls;
 
 /// The settings of a node.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub struct Options {
     /// Writes are rejected below this many free bytes.
     pub reserve_bytes: u64,
     /// Settings of the replica.
-    pub replica: crate::engine::replica::Options,
+    pub replica: quorumd_engine::replica::Options,
 }
 
 /// Capacity of the channel between `peer/` and the replica thread. While it is full, nothing is
@@ -102,7 +102,7 @@ impl Node {
             }
             let genesis = genesis?;
             raft_store.set_genesis(&genesis)?;
-            tracing::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
+            log::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
             log.genesis = Some(genesis);
         }
 

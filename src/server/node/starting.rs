@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use quorumd_base::{NodeId, log};
 use tokio::sync::watch;
 
 use super::Past;
-use crate::base::NodeId;
 
 /// A starting node. All clones share its status.
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ impl Starting {
         self.status.send_if_modified(|status| {
             let is_news = status.phase != phase;
             if is_news {
-                tracing::info!("{}", phase.sentence());
+                log::info!("{}", phase.sentence());
                 status.phase = phase;
             }
             is_news

@@ -1,9 +1,10 @@
 //! The status of a node: a copy that is refreshed regularly.
 
-use crate::base::{Epoch, Revision, Span};
-use crate::engine::replica::ReplicaStatus;
-use crate::server::peer::PeerStatus;
-use crate::server::pki::Expiry;
+use quorumd_base::{Epoch, Revision, Span};
+use quorumd_engine::replica::ReplicaStatus;
+
+use crate::peer::PeerStatus;
+use crate::pki::Expiry;
 
 /// A copy of a node's most important values.
 #[derive(Clone, Debug)]

@@ -6,6 +6,10 @@ use std::sync::mpsc;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
 
+use quorumd_base::Priority;
+use quorumd_engine::replica::{OpenSnapshots, Replica};
+use quorumd_engine::storage::{Identity, RaftStore, StateStore};
+use quorumd_engine::watch::MessageCache;
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
@@ -23,11 +27,7 @@ use super::timings::{RoundTrips, Timings};
 use super::wakeups::Wakeups;
 use super::writer::Writer;
 use super::{Clock, Node, Options, courier, disk, heap, sleep_at_most};
-use crate::base::Priority;
-use crate::engine::replica::{OpenSnapshots, Replica};
-use crate::engine::storage::{Identity, RaftStore, StateStore};
-use crate::engine::watch::MessageCache;
-use crate::server::peer::{Inbound, Links};
+use crate::peer::{Inbound, Links};
 
 /// The two open files, and the identity of the node that they belong to.
 pub(super) struct Stores {

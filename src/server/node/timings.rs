@@ -5,11 +5,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
+use quorumd_base::{Instant, NodeId, Revision, Span};
+use quorumd_engine::raft::{Body, Member};
+use quorumd_engine::wire::PeerMessage;
 
 use super::Clock;
-use crate::base::{Instant, NodeId, Revision, Span};
-use crate::engine::raft::{Body, Member};
-use crate::engine::wire::PeerMessage;
 
 /// The upper bounds of the buckets of all histograms, in seconds.
 pub const DURATION_BUCKETS: [f64; 14] =
@@ -159,12 +159,12 @@ mod tests {
     use prometheus_client::encoding::text::encode;
     use prometheus_client::metrics::histogram::Histogram;
     use prometheus_client::registry::Registry;
+    use quorumd_base::{Index, Instant, NodeId, Revision, Span, Term};
+    use quorumd_engine::raft::{Body, Member, Message};
+    use quorumd_engine::wire::PeerMessage;
 
     use super::{PUBLISHED_MAX, RoundTrips, Timings};
-    use crate::base::{Index, Instant, NodeId, Revision, Span, Term};
-    use crate::engine::raft::{Body, Member, Message};
-    use crate::engine::wire::PeerMessage;
-    use crate::server::node::Clock;
+    use crate::node::Clock;
 
     /// Returns the number and the sum of the measured durations.
     fn measured(histogram: &Histogram) -> (u64, f64) {

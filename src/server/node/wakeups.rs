@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorumd_base::{LeaseId, Token, limits};
+use quorumd_engine::replica::Published;
+use quorumd_engine::state::{LeaseChange, QueueName, StateMachine};
+use quorumd_engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
 use tokio::sync::Notify;
 
 use super::Node;
-use crate::base::{LeaseId, Token, limits};
-use crate::engine::replica::Published;
-use crate::engine::state::{LeaseChange, QueueName, StateMachine};
-use crate::engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
 
 /// Something other than keys whose changes a task can follow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

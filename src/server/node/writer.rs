@@ -10,6 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use prometheus_client::metrics::histogram::Histogram;
+use quorumd_base::{Span, log};
+use quorumd_engine::raft::PersistToken;
+use quorumd_engine::replica::Event;
+use quorumd_engine::storage::{Identity, LogBatch, RaftStore, StorageError};
 use tokio::sync::oneshot;
 
 use super::disk_wait::DiskWait;
@@ -17,10 +21,6 @@ use super::error::Ended;
 use super::mailbox::Mailbox;
 use super::timings::observe;
 use super::{Clock, heap};
-use crate::base::Span;
-use crate::engine::raft::PersistToken;
-use crate::engine::replica::Event;
-use crate::engine::storage::{Identity, LogBatch, RaftStore, StorageError};
 
 /// One item of work for the writer thread.
 pub(super) enum Write {
@@ -133,7 +133,7 @@ impl Writer {
         token: &mut PersistToken,
         batch: &mut LogBatch,
     ) -> Result<Self, Ended> {
-        tracing::error!("the disk is full: raft.log cannot grow; writes wait until space is freed");
+        log::error!("the disk is full: raft.log cannot grow; writes wait until space is freed");
         let Self { store, path, identity, queue, mut next, mailbox, last_write, durations } = self;
         drop(store);
         mailbox.send_always(Event::Disk { full: true });
@@ -145,7 +145,7 @@ impl Writer {
                 .and_then(|(mut store, _)| store.write(batch).map(|()| store));
             match written {
                 Ok(store) => {
-                    tracing::info!("the disk has space again: writes continue");
+                    log::info!("the disk has space again: writes continue");
                     mailbox.send_always(Event::Disk { full: false });
                     return Ok(Self {
                         store,
@@ -232,9 +232,10 @@ mod tests {
     use std::sync::mpsc;
     use std::time::{Duration, Instant};
 
+    use quorumd_base::NodeId;
+
     use super::*;
-    use crate::base::NodeId;
-    use crate::server::node::timings::duration_histogram;
+    use crate::node::timings::duration_histogram;
 
     #[test]
     fn steady_work_does_not_postpone_the_retry_on_a_full_disk() {

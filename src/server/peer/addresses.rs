@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use quorumd_base::{NodeId, limits};
+
 use super::links::{PEERS_MAX, lock};
-use crate::base::{NodeId, limits};
 
 /// The addresses that this node knows besides those in the membership. Nothing here is saved.
 #[derive(Debug, Default)]

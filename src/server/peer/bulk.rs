@@ -8,13 +8,14 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorumd_base::log;
+use quorumd_engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
 use tokio::time::sleep;
 
 use super::hello::{self, Accepted};
 use super::links::{LinkContext, Peer};
 use super::outbox::Outbox;
 use super::{PeerError, Search, link};
-use crate::engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
 
 /// Wait after the connection failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
 async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
     let opened = hello::open_connection(shared, peer, Search::Announced).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
-    tracing::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
+    log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
     dialed.connection.carry(&peer.bulk, shared).await
 }
 

@@ -7,6 +7,9 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use quorumd_base::NodeId;
+use quorumd_engine::wire::{LinkDecoder, LinkFrame};
+use quorumd_support::when_woken::when_woken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
@@ -16,9 +19,6 @@ use super::framer::Framer;
 use super::links::{LinkContext, lock};
 use super::outbox::Outbox;
 use super::{Inbound, PeerError, PeerFault};
-use crate::base::NodeId;
-use crate::engine::wire::{LinkDecoder, LinkFrame};
-use crate::support::when_woken::when_woken;
 
 /// A write buffer that has grown beyond this size is freed after use. A leader has one for each of
 /// hundreds of learners, and each of them needs a large one only while it catches up.

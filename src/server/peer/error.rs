@@ -6,10 +6,10 @@
 
 use std::io;
 
+use quorumd_engine::wire::{HelloRefusal, JoinRefusal, WireError};
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-use crate::engine::wire::{HelloRefusal, JoinRefusal, WireError};
-use crate::server::pki::IdentityFault;
+use crate::pki::IdentityFault;
 
 /// The reason why there is no link with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,14 +4,14 @@
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-
-use super::outbox::Outbox;
-use super::window::Window;
-use crate::base::Feature;
-use crate::engine::wire::{
+use quorumd_base::Feature;
+use quorumd_engine::wire::{
     PeerMessage, WireError, encode_fragment_into, encode_frame_into, encode_receipt_into,
     encode_receipt_request_into,
 };
+
+use super::outbox::Outbox;
+use super::window::Window;
 
 /// Frames are gathered up to this many bytes before they are written.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -117,9 +117,10 @@ impl Framer {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_engine::wire::{FrameDecoder, LinkDecoder, LinkFrame};
+
     use super::*;
-    use crate::engine::wire::{FrameDecoder, LinkDecoder, LinkFrame};
-    use crate::server::peer::harness::{append, message};
+    use crate::peer::harness::{append, message};
 
     const SHARE: usize = 64 * 1024;
 
@@ -153,7 +154,7 @@ mod tests {
         assert!(outbox.push(append(0, 100)));
         let mut buffer = BytesMut::new();
         framer.fill(&mut buffer, &outbox, SHARE, Instant::now());
-        assert_eq!(buffer, crate::engine::wire::encode_frame(&append(0, 100)));
+        assert_eq!(buffer, quorumd_engine::wire::encode_frame(&append(0, 100)));
     }
 
     #[test]

@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Index, NodeId, ReadContext, Term};
+use quorumd_engine::raft::{Body, Entry, Message, Payload};
+use quorumd_engine::wire::{
+    Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, SnapshotChunk,
+    SnapshotMessage, StoredRow,
+};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use super::{Inbound, Links, Options, PeerAuth, PeerError, Target};
-use crate::base::{Boot, Index, NodeId, ReadContext, Term};
-use crate::engine::raft::{Body, Entry, Message, Payload};
-use crate::engine::wire::{
-    Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, SnapshotChunk,
-    SnapshotMessage, StoredRow,
-};
-use crate::server::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
+use crate::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
 
 /// Longest time that a test waits for an expected event.
 pub(super) const DEADLINE: Duration = Duration::from_secs(20);
@@ -69,7 +69,7 @@ impl PeerAuth for TestPeerAuth {
 }
 
 pub(super) fn claim(node: NodeId) -> Claim {
-    let state = crate::engine::fixtures::member_state();
+    let state = crate::fixtures::member_state();
     Claim { node, boot: Boot(1), format: FORMAT, state }
 }
 

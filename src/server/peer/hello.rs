@@ -10,6 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use quorumd_base::{NodeId, limits};
+use quorumd_engine::wire::{
+    Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
+    read_hello, read_hello_answer,
+};
 use rustls::AlertDescription::{BadCertificate, DecryptError, UnknownCA};
 use rustls::pki_types::{CertificateDer, DnsName, ServerName};
 use rustls::server::Acceptor;
@@ -22,12 +27,7 @@ use super::connection::Connection;
 use super::incumbent::{Conflict, Remote};
 use super::links::{LinkContext, Peer, lock};
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join, socket};
-use crate::base::{NodeId, limits};
-use crate::engine::wire::{
-    Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
-    read_hello, read_hello_answer,
-};
-use crate::server::pki::{
+use crate::pki::{
     ALPN, ALPN_JOIN, Identity, Pin, TlsConfigs, TlsFollower, first_key, peer_identity,
 };
 
@@ -272,12 +272,7 @@ pub(super) async fn receive(
     // Released versions send no name. Other programs, such as probes, do not offer our protocol.
     let own = server_name(&shared.options.name);
     let is_meant = start.client_hello().server_name().is_none_or(|name| name == own)
-        && start
-            .client_hello()
-            .alpn()
-            .into_iter()
-            .flatten()
-            .any(|it| it == crate::server::pki::ALPN);
+        && start.client_hello().alpn().into_iter().flatten().any(|it| it == crate::pki::ALPN);
 
     let config = Arc::clone(&tls.current().server);
     let stream = start.into_stream(config).await.map_err(PeerError::from);

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::base::Boot;
+use quorumd_base::Boot;
 
 /// How long this node expects to be dialed after the incumbent has refused a renewal.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::{Rng, Span};
+use quorumd_base::{Rng, Span};
 
 /// Returns a random duration from `least` to `most`.
 pub(super) fn between(rng: &mut Rng, least: Duration, most: Duration) -> Duration {
@@ -17,8 +17,9 @@ pub(super) fn upper_half(rng: &mut Rng, most: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_support::os::Backoff;
+
     use super::{Duration, Rng, upper_half};
-    use crate::support::os::Backoff;
 
     #[test]
     fn waits_double_and_are_bounded() {

@@ -7,6 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
+use quorumd_base::limits;
+use quorumd_engine::wire::{
+    HelloRefusal, JoinAnswer, JoinRefusal, JoinRequest, encode_join_answer, encode_join_request,
+    read_join_answer, read_join_request,
+};
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, DnsName, ServerName};
 use tokio::io::AsyncWriteExt;
@@ -17,12 +22,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use super::hello::{HANDSHAKE_TIMEOUT, first_frame};
 use super::links::LinkContext;
 use super::{JoinRequester, PeerError, PeerFault, socket};
-use crate::base::limits;
-use crate::engine::wire::{
-    HelloRefusal, JoinAnswer, JoinRefusal, JoinRequest, encode_join_answer, encode_join_request,
-    read_join_answer, read_join_request,
-};
-use crate::server::pki::{ALPN_JOIN, Identity, first_key, not_after, peer_identity};
+use crate::pki::{ALPN_JOIN, Identity, first_key, not_after, peer_identity};
 
 /// How long a member may take to respond. It may have to ask the leader first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::time::SystemTime;
 
+use quorumd_base::limits::JOINS_AT_ONCE_MAX;
+use quorumd_engine::wire::{JoinAnswer, JoinRequest};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::base::limits::JOINS_AT_ONCE_MAX;
-use crate::engine::wire::{JoinAnswer, JoinRequest};
-use crate::server::pki::{Identity, Pin};
+use crate::pki::{Identity, Pin};
 
 /// The host that sent a request for a certificate.
 #[derive(Clone, Debug)]

@@ -6,6 +6,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorumd_base::{Rng, log};
+use quorumd_engine::wire::{HelloRefusal, LinkClass};
+use quorumd_support::os::Backoff;
+use quorumd_support::when_woken::when_woken;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -15,10 +19,6 @@ use super::jitter::upper_half;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::Renewal;
 use super::{Inbound, PeerError, Search, bulk};
-use crate::base::Rng;
-use crate::engine::wire::{HelloRefusal, LinkClass};
-use crate::support::os::Backoff;
-use crate::support::when_woken::when_woken;
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
 /// waiting.
@@ -68,7 +68,7 @@ pub(super) async fn run(
             Ok(first) => {
                 let since = Instant::now();
                 peer.linked(since);
-                tracing::info!(peer = %peer.name, node = %peer.node, "connected to peer");
+                log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
                 report_up(&shared, &peer).await;
                 let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
                 peer.unlinked();
@@ -82,7 +82,7 @@ pub(super) async fn run(
             }
             Err(error) => {
                 if std::mem::take(&mut lost) {
-                    tracing::info!(peer = %peer.name, node = %peer.node, "a peer is down");
+                    log::info!(peer = %peer.name, node = %peer.node, "a peer is down");
                     let down = Inbound::Down { peer: peer.node, name: peer.name.clone() };
                     // A closed channel means that the node has stopped, and shutdown follows.
                     let _ = shared.inbound.send(down).await;
@@ -189,7 +189,7 @@ async fn carry_frames(
             }
         };
 
-        tracing::debug!(peer = %peer.name, "a new connection replaces the old one");
+        log::debug!(peer = %peer.name, "a new connection replaces the old one");
         connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
     }
@@ -218,8 +218,8 @@ pub(super) fn record_failure(shared: &LinkContext, peer: &Peer, error: PeerError
     }
     let address = peer.address();
     if error.is_ordinary() {
-        tracing::info!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
+        log::info!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
     } else {
-        tracing::warn!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
+        log::warn!(peer = %peer.name, address, reason = %error, "no link to peer; retrying");
     }
 }

@@ -8,6 +8,8 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorumd_base::{NodeId, limits};
+use quorumd_engine::wire::{ForwardRefusal, PeerMessage};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -18,9 +20,7 @@ use super::incumbent::{Conflict, Incumbent, Remote};
 use super::outbox::Outbox;
 use super::refusals::RefusalLog;
 use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window};
-use crate::base::{NodeId, limits};
-use crate::engine::wire::{ForwardRefusal, PeerMessage};
-use crate::server::pki::LiveTls;
+use crate::pki::LiveTls;
 
 /// Timeout for writing the queued messages of a link after its outbox was closed.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,6 +5,10 @@ use std::net::TcpListener;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use quorumd_base::limits::PEER_QUEUE_FRAMES_MAX;
+use quorumd_engine::wire::{
+    Claim, FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, encode_hello_answer, read_hello,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener as TokioListener, TcpStream};
 use tokio::time::timeout;
@@ -13,10 +17,6 @@ use tokio_rustls::server::TlsStream;
 
 use super::harness::{Cluster, DEADLINE, append, chunk, claim, exchange, hello, message, node};
 use super::{Inbound, PeerError, Target, introduce};
-use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
-use crate::engine::wire::{
-    Claim, FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, encode_hello_answer, read_hello,
-};
 
 #[tokio::test]
 async fn frames_go_both_ways_in_order() {

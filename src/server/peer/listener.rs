@@ -7,6 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorumd_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
+use quorumd_base::log;
+use quorumd_support::accept::next_connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -15,8 +18,6 @@ use tokio::time::timeout;
 use super::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
 use super::links::{LinkContext, lock};
 use super::{PeerError, PeerFault, bulk, join};
-use crate::base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
-use crate::support::accept::next_connection;
 
 /// Accepts connections until it is aborted. Owns the tasks of all connections, which end with it.
 pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
@@ -33,7 +34,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
         let warn = |error: &io::Error| {
             let reason = PeerError::Unreachable(error.kind());
             if shared.refusals.record(reason, "accept", Instant::now()) {
-                tracing::warn!(%error, "cannot accept connections; raise LimitNOFILE");
+                log::warn!(%error, "cannot accept connections; raise LimitNOFILE");
             }
         };
         let (socket, from) = next_connection(|| listener.accept(), warn).await;
@@ -90,7 +91,7 @@ fn reject(shared: &LinkContext, from: SocketAddr, rejected: &Rejected) {
     let error = rejected.error;
     // Port scans and health checks close without sending anything. They are not worth a warning.
     if matches!(error, PeerError::Closed | PeerError::Unreachable(_)) {
-        tracing::debug!(%from, reason = %error, "a connection ended before it became a link");
+        log::debug!(%from, reason = %error, "a connection ended before it became a link");
         return;
     }
     if !shared.refusals.record(error, &from.ip().to_string(), Instant::now()) {
@@ -98,9 +99,9 @@ fn reject(shared: &LinkContext, from: SocketAddr, rejected: &Rejected) {
     }
     let certificate = rejected.identity.as_ref().map(ToString::to_string).unwrap_or_default();
     if error.is_ordinary() {
-        tracing::info!(%from, certificate, reason = %error, "no link with a connecting peer");
+        log::info!(%from, certificate, reason = %error, "no link with a connecting peer");
     } else {
-        tracing::warn!(%from, certificate, reason = %error, "refused a connection");
+        log::warn!(%from, certificate, reason = %error, "refused a connection");
     }
 }
 

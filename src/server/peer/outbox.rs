@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorumd_engine::wire::PeerMessage;
 use tokio::sync::Notify;
-
-use crate::engine::wire::PeerMessage;
 
 /// The queues between [`super::Links::send`], which any thread may call, and one connection, the
 /// only reader.
@@ -126,10 +125,11 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::limits::PEER_QUEUE_FRAMES_MAX;
+    use quorumd_engine::wire::{KeepaliveRequest, PeerMessage};
+
     use super::Outbox;
-    use crate::base::limits::PEER_QUEUE_FRAMES_MAX;
-    use crate::engine::wire::{KeepaliveRequest, PeerMessage};
-    use crate::server::peer::harness::append;
+    use crate::peer::harness::append;
 
     fn message(context: u64) -> PeerMessage {
         PeerMessage::Keepalive(KeepaliveRequest { context, ..Default::default() })

@@ -2,8 +2,8 @@
 //!
 //! The implementation is `replica/`'s `KnownPeers`, connected through `node/`.
 
-use crate::base::NodeId;
-use crate::engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
+use quorumd_base::NodeId;
+use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
 
 /// Decides about peers by the cluster's membership.
 ///

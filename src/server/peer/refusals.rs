@@ -8,8 +8,9 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorumd_base::limits::PEER_REFUSALS_MAX;
+
 use super::PeerError;
-use crate::base::limits::PEER_REFUSALS_MAX;
 
 /// Time after which the same refusal is logged again, so that a lasting problem is not forgotten.
 const REPEAT_AFTER: Duration = Duration::from_secs(60 * 60);
@@ -74,9 +75,10 @@ impl RefusalLog {
 mod tests {
     use std::time::Instant;
 
+    use quorumd_base::limits::PEER_REFUSALS_MAX;
+
     use super::{REPEAT_AFTER, RefusalLog};
-    use crate::base::limits::PEER_REFUSALS_MAX;
-    use crate::server::peer::{PeerError, PeerFault};
+    use crate::peer::{PeerError, PeerFault};
 
     #[test]
     fn each_reason_and_source_is_logged_once() {

@@ -7,6 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{BufMut, BytesMut};
+use quorumd_base::limits::{
+    FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX, HELLO_BYTES_MAX,
+};
+use quorumd_engine::wire::{
+    Hello, HelloAnswer, HelloRefusal, WireError, encode_frame, encode_hello, read_hello_answer,
+};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
@@ -22,13 +28,7 @@ use super::harness::{
     Cluster, DAY, DEADLINE, Node, TestPeerAuth, exchange, hello, message, node, tls,
 };
 use super::{Links, Options, PeerError, PeerFault, introduce};
-use crate::base::limits::{
-    FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX, HELLO_BYTES_MAX,
-};
-use crate::engine::wire::{
-    Hello, HelloAnswer, HelloRefusal, WireError, encode_frame, encode_hello, read_hello_answer,
-};
-use crate::server::pki::{Authority, TlsConfigs};
+use crate::pki::{Authority, TlsConfigs};
 
 /// Opens a TLS connection to `to` without sending a hello.
 async fn connect(config: &Arc<ClientConfig>, to: &Node) -> io::Result<TlsStream<TcpStream>> {

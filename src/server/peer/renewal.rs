@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use quorumd_base::{Rng, log};
+use quorumd_engine::wire::HelloRefusal;
+use quorumd_support::os::Backoff;
 use tokio::time::sleep_until;
 
 use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::jitter::{between, upper_half};
 use super::links::{LinkContext, Peer};
 use super::{PeerError, Search};
-use crate::base::Rng;
-use crate::engine::wire::HelloRefusal;
-use crate::support::os::Backoff;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
@@ -101,7 +101,7 @@ impl<'a> Renewal<'a> {
         let Peer { name, .. } = self.peer;
         self.peer.failed(error);
         if self.shared.refusals.record(error, name, Instant::now()) {
-            tracing::warn!(
+            log::warn!(
                 peer = %name, address = self.peer.address(), reason = %error,
                 "cannot renew the link to a peer; still using the old one"
             );

@@ -4,11 +4,12 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use quorumd_engine::raft::Body;
+use quorumd_engine::wire::PeerMessage;
+
 use super::harness::{Cluster, DEADLINE, Node, append, credentials, exchange, message, node};
 use super::{Inbound, Options, PeerError, PeerFault};
-use crate::engine::raft::Body;
-use crate::engine::wire::PeerMessage;
-use crate::server::pki::{Authority, Credentials};
+use crate::pki::{Authority, Credentials};
 
 /// Long enough to renew every link under load, and short enough for a test to wait for.
 const DISTRUSTED_AGE_MAX: Duration = Duration::from_secs(2);

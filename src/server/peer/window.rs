@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use crate::base::limits::INFLIGHT_BYTES_MAX;
-use crate::engine::wire::WireError;
+use quorumd_base::limits::INFLIGHT_BYTES_MAX;
+use quorumd_engine::wire::WireError;
 
 /// A receipt that takes this much longer than the fastest one shrinks the window. The window can
 /// double before that is noticed, and so can the delay. A keepalive crosses the leader's link up to

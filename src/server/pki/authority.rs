@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use quorumd_support::os::since_1970;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey, date_time_ymd,
@@ -21,7 +22,6 @@ use x509_parser::prelude::FromDer;
 
 use super::identity::single_uri;
 use super::{CheckedRequest, Identity, Pin, PkiError, files};
-use crate::support::os::since_1970;
 
 /// File name of the CA's certificate, which is public and copied to every node.
 const CERTIFICATE_FILE: &str = "ca.pem";
@@ -107,7 +107,7 @@ impl Authority {
         let cluster = single_uri(&certificate)
             .ok()
             .and_then(|uri| uri.strip_prefix("spiffe://").map(str::to_owned))
-            .filter(|cluster| crate::base::is_node_name(cluster))
+            .filter(|cluster| quorumd_base::is_node_name(cluster))
             .ok_or_else(|| unusable(&certificate_path, "authority made by quorumd"))?;
         if !matches_key(&certificate, &key) {
             return Err(PkiError::KeyMismatch { path: certificate_path, key: key_path });
@@ -215,7 +215,7 @@ pub fn is_signed_successor(trusted_pem: &str, successor_pem: &str, signature: &s
 }
 
 fn authority_params(cluster: &str, validity: Validity) -> Result<CertificateParams, PkiError> {
-    if !crate::base::is_node_name(cluster) {
+    if !quorumd_base::is_node_name(cluster) {
         return Err(PkiError::Name { name: cluster.to_owned() });
     }
     let common_name = format!("quorumd authority of {cluster}");

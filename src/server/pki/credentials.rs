@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorumd_support::os::since_1970;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -19,7 +20,6 @@ use x509_parser::prelude::FromDer;
 use super::identity::peer_identity;
 use super::tls::ChainVerifier;
 use super::{Expiry, Identity, Pin, PkiError, files};
-use crate::support::os::since_1970;
 
 /// A node's own certificate chain and key, and the roots that the node trusts.
 ///

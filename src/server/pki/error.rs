@@ -95,7 +95,7 @@ pub enum PkiError {
     /// wrong length.
     #[error(
         "{name:?} cannot be the name of a cluster or node; use {}",
-        crate::base::NODE_NAME_RULE
+        quorumd_base::NODE_NAME_RULE
     )]
     Name {
         /// The refused name.

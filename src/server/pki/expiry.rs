@@ -5,12 +5,12 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorumd_support::os::{rfc3339, since_1970};
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::Credentials;
-use crate::support::os::{rfc3339, since_1970};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The operator is warned when less than the longest of these times is left, and again at each

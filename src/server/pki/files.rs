@@ -7,8 +7,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use quorumd_support::os;
+
 use super::{PkiError, pem};
-use crate::support::os;
 
 /// Largest file that is read, in bytes. A bundle of some dozens of roots is smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

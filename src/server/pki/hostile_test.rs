@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorumd_testkit::fuzz::{mutate, mutate_text, run_cases};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::{Authority, Credentials, Validity, peer_identity};
-use crate::base::fuzz_test::{mutate, mutate_text, run_cases};
 
 #[test]
 fn damaged_files_are_accepted_or_refused_without_a_panic() {

@@ -27,7 +27,7 @@ impl Identity {
     /// allowed names need no escaping in a URI, so equal names have equal bytes.
     pub fn new(cluster: &str, name: &str) -> Result<Identity, PkiError> {
         for part in [cluster, name] {
-            if !crate::base::is_node_name(part) {
+            if !quorumd_base::is_node_name(part) {
                 return Err(PkiError::Name { name: part.to_owned() });
             }
         }
@@ -93,7 +93,7 @@ pub(super) fn single_uri(certificate: &CertificateDer<'_>) -> Result<String, Ide
 #[cfg(test)]
 mod tests {
     use super::Identity;
-    use crate::server::pki::IdentityFault;
+    use crate::pki::IdentityFault;
 
     #[test]
     fn only_the_exact_form_names_a_node() {

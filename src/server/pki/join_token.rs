@@ -19,12 +19,12 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use quorumd_base::limits;
+use quorumd_support::os::{is_invisible, random_bytes, random_u64};
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 use super::{Pin, TokenFault};
-use crate::base::limits;
-use crate::support::os::{is_invisible, random_bytes, random_u64};
 
 /// Prefix of every token in this format.
 const PREFIX: &str = "qd1.";
@@ -96,7 +96,8 @@ impl JoinToken {
             (1..=limits::ADDRESS_BYTES_MAX).contains(&address.len())
                 && address.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        if !crate::base::is_node_name(cluster) || !is_token_id(id) || !addresses.iter().all(plain) {
+        if !quorumd_base::is_node_name(cluster) || !is_token_id(id) || !addresses.iter().all(plain)
+        {
             return Err(TokenFault::Form);
         }
 
@@ -161,7 +162,7 @@ mod tests {
     use proptest::prelude::{ProptestConfig, any, proptest};
 
     use super::{JoinToken, is_valid_proof};
-    use crate::server::pki::{Authority, TokenFault};
+    use crate::pki::{Authority, TokenFault};
 
     fn token(cluster: &str, addresses: &[&str]) -> JoinToken {
         let pin = Authority::create("blue").unwrap().pin();

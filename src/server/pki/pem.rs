@@ -3,7 +3,7 @@
 //! The libraries find a block only if its markers fill whole lines, and skip all else in silence,
 //! so two files that `cat` has joined could lose a certificate. Here a block is kept or refused.
 
-use crate::support::os::decode_text;
+use quorumd_support::os::decode_text;
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -88,7 +88,7 @@ fn unusable(label: &str, body: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::strict;
-    use crate::server::pki::Authority;
+    use crate::pki::Authority;
 
     #[test]
     fn every_certificate_of_an_odd_file_is_found() {

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use quorumd_base::limits;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::ring::default_provider;
@@ -21,7 +22,6 @@ use rustls::{
 
 use super::tls::tls13_signatures;
 use super::{ALPN_JOIN, Pin, PkiError};
-use crate::base::limits;
 
 /// Returns the TLS settings for dialing a member without a certificate. The member's CA must have
 /// `pin`.

@@ -93,7 +93,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use super::{Pair, PreviousCertificates};
-    use crate::server::pki::{Authority, CheckedRequest, KeyRequest, Validity};
+    use crate::pki::{Authority, CheckedRequest, KeyRequest, Validity};
 
     fn day(number: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_hours(24 * (20_000 + number))

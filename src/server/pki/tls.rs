@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorumd_base::limits;
+use quorumd_support::os::since_1970;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::ring::default_provider;
@@ -19,9 +21,7 @@ use rustls::{
     PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
 
-use crate::base::limits;
-use crate::server::pki::{Credentials, Identity, Pin, PkiError, not_after};
-use crate::support::os::since_1970;
+use crate::pki::{Credentials, Identity, Pin, PkiError, not_after};
 
 /// The application protocol of links between members. A connection that did not agree on it is
 /// closed.

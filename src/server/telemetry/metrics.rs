@@ -12,10 +12,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use quorumd_base::{Span, limits};
+use quorumd_engine::raft::Role;
 
-use crate::base::{Span, limits};
-use crate::engine::raft::Role;
-use crate::server::node::{ExpiryKind, NodeStatus, Timings};
+use crate::node::{ExpiryKind, NodeStatus, Timings};
 
 /// The content type of the text that [`render`] returns.
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -240,11 +240,12 @@ fn duration(registry: &mut Registry, name: &str, help: &str, value: Span) {
 mod tests {
     use std::time::{Duration, SystemTime};
 
+    use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term};
+    use quorumd_engine::raft::{Progress, ProgressState, Role};
+    use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
+
     use super::{ConstGauge, render};
-    use crate::base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term};
-    use crate::engine::raft::{Progress, ProgressState, Role};
-    use crate::engine::replica::{MemberStatus, ReplicaStatus};
-    use crate::server::node::{
+    use crate::node::{
         Expiry, ExpiryKind, NodeStatus, PeerStatus, StorageStatus, Timings, observe,
     };
 

@@ -10,7 +10,7 @@ use nix::sys::socket::{LinkAddr, SockaddrStorage};
 
 /// An interface that is up and has a carrier.
 #[derive(Clone, Debug)]
-pub(crate) struct Interface {
+pub struct Interface {
     pub(super) name: String,
     pub(super) index: u32,
     /// `None` for other kinds of links, such as tunnels.
@@ -23,7 +23,7 @@ impl Interface {
     }
 
     /// Returns the interface, or the reason why it cannot carry traffic.
-    pub(crate) fn working(name: &str) -> Result<Self, String> {
+    pub fn working(name: &str) -> Result<Self, String> {
         let failed = |error| format!("cannot look at the interface {name}: {error}");
         // The entry of a link comes before those of its addresses.
         let entry = getifaddrs().map_err(failed)?.find(|entry| entry.interface_name == name);
@@ -44,7 +44,7 @@ impl Interface {
 }
 
 /// Returns the name of an interface that has this address.
-pub(crate) fn interface_with(ip: IpAddr) -> io::Result<Option<String>> {
+pub fn interface_with(ip: IpAddr) -> io::Result<Option<String>> {
     let is_it = |address: SockaddrStorage| match ip {
         IpAddr::V4(ip) => address.as_sockaddr_in().is_some_and(|it| it.ip() == ip),
         IpAddr::V6(ip) => address.as_sockaddr_in6().is_some_and(|it| it.ip() == ip),
@@ -59,7 +59,7 @@ pub(super) fn own_hardware_addresses() -> Vec<[u8; 6]> {
 }
 
 /// Parses the name of an interface.
-pub(crate) fn interface_name(text: &str) -> Result<String, String> {
+pub fn interface_name(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/:".contains(&byte);
     match (1..libc::IFNAMSIZ).contains(&text.len()) && text.bytes().all(is_allowed) {
         true => Ok(text.to_owned()),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// An address with the length of its network's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Address {
+pub struct Address {
     pub(crate) ip: IpAddr,
     pub(super) prefix_length: u8,
 }
@@ -19,7 +19,7 @@ impl fmt::Display for Address {
 }
 
 /// Parses an address. The error says what is expected.
-pub(crate) fn address(text: &str) -> Result<Address, String> {
+pub fn address(text: &str) -> Result<Address, String> {
     let expected = || "the address of one host, such as 10.0.0.100/24 or fd00::100".to_owned();
     let (ip, length) = text.split_once('/').map_or((text, None), |(ip, it)| (ip, Some(it)));
     let ip: IpAddr = ip.parse().map_err(|_| expected())?;

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
-use crate::base::Span;
-use crate::client::BootInstant;
+use quorumd_base::Span;
+use quorumd_client::BootInstant;
 
 /// The default, and the least: with a shorter lease, an address would vanish while the cluster
 /// elects a leader.

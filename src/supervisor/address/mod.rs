@@ -12,7 +12,7 @@ mod netlink;
 pub(super) mod work;
 
 pub(crate) use announce::Announcer;
-pub(crate) use interface::{Interface, interface_name, interface_with};
+pub use interface::{Interface, interface_name, interface_with};
 pub(crate) use ip::{Address, address};
 pub use lifetime::Renewal;
 pub(crate) use lifetime::{LIFETIME_MIN, SUCCESSOR_WAITS, TTL_MIN};

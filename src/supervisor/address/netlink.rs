@@ -9,6 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
+use quorumd_support::os::watch_readable;
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
@@ -16,7 +17,6 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::ip::Address;
-use crate::support::os::watch_readable;
 
 // From linux/netlink.h, linux/rtnetlink.h and linux/if_addr.h.
 const HEAD_BYTES: usize = 16;

@@ -9,22 +9,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, CandidateState, Hold, Place, StopCause};
+use quorumd_support::os::replace_file;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::conflict::other_owner;
 use super::{Address, Announcer, Assignment, Interface, LinkChanges, Renewal, SUCCESSOR_WAITS};
-use crate::client::{BootInstant, CandidateState, Hold, Place, StopCause};
-use crate::supervisor::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
-use crate::supervisor::listing::Listing;
-use crate::supervisor::machine::Cause;
-use crate::supervisor::policy::{Notice, Restart};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::rounds::Task;
-use crate::supervisor::runner::{Runner, Work};
-use crate::supervisor::timing::WorkKind;
-use crate::supervisor::watchdog::report;
-use crate::support::os::replace_file;
+use crate::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
+use crate::listing::Listing;
+use crate::machine::Cause;
+use crate::policy::{Notice, Restart};
+use crate::reporter::Reporter;
+use crate::rounds::Task;
+use crate::runner::{Runner, Work};
+use crate::timing::WorkKind;
+use crate::watchdog::report;
 
 /// An announcement can be lost, and a neighbour can be away. The pause between two of them doubles
 /// up to this.

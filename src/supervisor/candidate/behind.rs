@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use quorumd_base::DRAINED_KEY;
+use quorumd_client::messages::HealthNote;
+use quorumd_client::{Client, Error, ServiceId, StatusAnswer, Target};
 use tokio::time::sleep;
 
 use super::queue::watch_until;
 use super::requirement::Requirement;
-use crate::base::DRAINED_KEY;
-use crate::client::messages::HealthNote;
-use crate::client::{Client, Error, ServiceId, StatusAnswer, Target};
 
 /// How often a holder reads the status while its host is behind.
 const CHECK_EVERY: Duration = Duration::from_millis(500);

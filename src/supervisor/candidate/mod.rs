@@ -4,16 +4,17 @@
 //! the options here, and an address. Any other command under a lock is a job that runs once.
 
 pub(crate) mod behind;
-pub(crate) mod pause;
-pub(crate) mod queue;
-pub(crate) mod request;
-pub(crate) mod requirement;
+pub mod pause;
+pub mod queue;
+pub mod request;
+pub mod requirement;
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
+use quorumd_client::{Acquiring, Client, Error, HexId, ServiceId, ServiceKind, Turn};
 use tokio::sync::mpsc;
 
 use self::queue::Queue;
@@ -23,16 +24,15 @@ use super::policy::{
     Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
 };
 use super::reporter::Reporter;
-use crate::client::{Acquiring, Client, Error, HexId, ServiceId, ServiceKind, Turn};
 
 /// A request for a lock or election, with the conditions under which this host wants it.
 #[derive(Clone)]
-pub(crate) struct Candidate {
+pub struct Candidate {
     pub(crate) request: HoldRequest,
     pub(crate) queue: Queue,
     /// `None` unless this is a service.
     pub(crate) preference: Option<Preference>,
-    pub(crate) requirements: Vec<Requirement>,
+    pub requirements: Vec<Requirement>,
     /// Its entry in the list of services, which has only names in UTF-8.
     pub(crate) id: Option<ServiceId>,
     /// Further queues that the work needs under the same lease, each with its value.
@@ -41,7 +41,7 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     /// Returns a candidate that never yields.
-    pub(crate) fn new(request: HoldRequest, name: &[u8]) -> Self {
+    pub fn new(request: HoldRequest, name: &[u8]) -> Self {
         let name = Bytes::copy_from_slice(name);
         let (kind, queue) = match request {
             HoldRequest::Election(_) => (ServiceKind::Election, Queue::Election(name.clone())),
@@ -52,7 +52,7 @@ impl Candidate {
     }
 
     /// Lets this candidate obey pauses, drains, moves and priorities.
-    pub(crate) fn make_service(&mut self) -> &mut Preference {
+    pub fn make_service(&mut self) -> &mut Preference {
         if self.preference.is_none() {
             let names = match &self.id {
                 Some(id) => id.pause_names().into_iter().map(Bytes::from).collect(),
@@ -184,10 +184,7 @@ async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
 }
 
 /// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
-pub(crate) async fn next_turn(
-    acquiring: &mut Acquiring,
-    reporter: &Reporter,
-) -> Result<Turn, Error> {
+pub async fn next_turn(acquiring: &mut Acquiring, reporter: &Reporter) -> Result<Turn, Error> {
     loop {
         match acquiring.next().await {
             Err(error @ Error::TimedOut { .. }) => {
@@ -206,8 +203,10 @@ pub(crate) async fn next_turn(
 mod tests {
     use std::time::Duration;
 
+    use quorumd_client::AcquireOptions;
+    use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon, lease_granted, lease_revoked};
+
     use super::*;
-    use crate::client::{AcquireOptions, Reply, ScriptedDaemon, lease_granted, lease_revoked};
 
     #[tokio::test]
     async fn a_waiter_reports_why_the_daemon_refuses_it() {

@@ -1,20 +1,19 @@
 //! A paused service runs on no host. Its pause is the key `_paused/NAME`.
 
 use bytes::Bytes;
+use quorumd_client::{Client, Error, ListOptions, ReadOptions, Record};
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
-use crate::client::{Client, Error, ListOptions, ReadOptions, Record};
-use crate::support::terminal::escaped;
+const PREFIX: &[u8] = quorumd_base::PAUSE_PREFIX.as_bytes();
 
-const PREFIX: &[u8] = crate::base::PAUSE_PREFIX.as_bytes();
-
-pub(crate) fn pause_key(name: &[u8]) -> Bytes {
+pub fn pause_key(name: &[u8]) -> Bytes {
     [PREFIX, name].concat().into()
 }
 
 /// A name that is paused.
 #[derive(Debug, Serialize)]
-pub(crate) struct Paused {
+pub struct Paused {
     name: String,
     /// Since when, and why.
     note: String,
@@ -27,12 +26,12 @@ impl Paused {
     }
 
     /// Returns all pauses that this node knows.
-    pub(crate) async fn all(client: &Client) -> Result<Vec<Self>, Error> {
+    pub async fn all(client: &Client) -> Result<Vec<Self>, Error> {
         let options = ListOptions { read: ReadOptions::local(), ..ListOptions::default() };
         Ok(client.list_all_with(PREFIX, options).await?.iter().map(Self::of).collect())
     }
 
-    pub(crate) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         format!("\"{}\" is paused {}", self.name, self.note)
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use tokio::time::sleep;
-
-use crate::client::{
+use quorumd_client::{
     AcquireRequest, CampaignRequest, Client, Code, DurationText, Error, HexId, Mode, Place, Target,
     WatchMessage, WatchOptions, WatchStep,
 };
-use crate::supervisor::policy::QueueEntries;
-use crate::support::terminal::escaped;
+use quorumd_support::terminal::escaped;
+use tokio::time::sleep;
+
+use crate::policy::QueueEntries;
 
 /// The bytes of a name that are escaped in the keys of queue entries.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'~').remove(b'-');
@@ -23,7 +23,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// The name of a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Queue {
+pub enum Queue {
     Election(Bytes),
     Lock(Bytes),
 }
@@ -73,7 +73,7 @@ impl Queue {
         name
     }
 
-    pub(crate) async fn places(&self, client: &Client) -> Result<QueueEntries, Error> {
+    pub async fn places(&self, client: &Client) -> Result<QueueEntries, Error> {
         Ok(match self {
             Self::Election(name) => {
                 let view = client.election(name).await?;
@@ -96,11 +96,7 @@ impl Queue {
     }
 
     /// Waits until `find` finds something among the queue entries.
-    pub(crate) async fn until<T>(
-        &self,
-        client: &Client,
-        find: impl Fn(&QueueEntries) -> Option<T>,
-    ) -> T {
+    pub async fn until<T>(&self, client: &Client, find: impl Fn(&QueueEntries) -> Option<T>) -> T {
         watch_until(client, self.keys(), async || Ok(find(&self.places(client).await?))).await
     }
 }
@@ -136,7 +132,7 @@ pub(crate) async fn watch_until<T>(
 }
 
 /// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.
-pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
+pub fn waiting_line(position: u64, holders: &[Place]) -> String {
     let line = |place: &Place| {
         let value = place.value.clone().filter(|value| !value.is_empty());
         entry_line(&Place { value, ..place.clone() })
@@ -147,7 +143,7 @@ pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
 }
 
 /// Formats a queue entry on one line.
-pub(crate) fn entry_line(place: &Place) -> String {
+pub fn entry_line(place: &Place) -> String {
     let node = place.node.as_deref().unwrap_or("?");
     let holder = holder(node, place.pid, place.uid);
     let mut line = format!("token {} on {holder} lease {}", place.token, place.lease);
@@ -164,7 +160,7 @@ pub(crate) fn entry_line(place: &Place) -> String {
 }
 
 /// Formats the host, process and user of a holder, as far as they are known.
-pub(crate) fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
+pub fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
     let mut text = node.to_owned();
     for (name, id) in [("pid", pid), ("uid", uid)] {
         if let Some(id) = id {

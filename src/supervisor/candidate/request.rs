@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use crate::client::{AcquireOptions, Acquiring, CampaignOptions, Client};
-use crate::supervisor::policy::Preference;
+use quorumd_client::{AcquireOptions, Acquiring, CampaignOptions, Client};
+
+use crate::policy::Preference;
 
 /// A request for a lock or an election.
 #[derive(Clone, Debug)]
-pub(crate) enum HoldRequest {
+pub enum HoldRequest {
     Election(CampaignOptions),
     Lock(AcquireOptions),
 }
 
 impl HoldRequest {
     /// Returns a waiter that has not entered the queue yet.
-    pub(crate) fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
+    pub fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
         match self {
             Self::Election(options) => Acquiring::for_election(client, name, options),
             Self::Lock(options) => Acquiring::for_lock(client, name, options),

@@ -3,22 +3,22 @@
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
+use quorumd_base::{DRAINED_KEY, MOVE_PREFIX};
+use quorumd_client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
+use quorumd_support::terminal::escaped;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::behind;
 use super::pause::{Paused, pause_key};
 use super::queue::{Queue, RETRY_PAUSE, watch_until};
-use crate::base::{DRAINED_KEY, MOVE_PREFIX};
-use crate::client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
-use crate::supervisor::address::{Interface, LinkChanges, interface_with};
-use crate::supervisor::policy::{Obstacle, ObstacleKind, Placement, Preference};
-use crate::support::terminal::escaped;
+use crate::address::{Interface, LinkChanges, interface_with};
+use crate::policy::{Obstacle, ObstacleKind, Placement, Preference};
 
 /// One condition. While the daemon is unavailable, the result does not change, and the lease
 /// decides.
 #[derive(Clone, Debug)]
-pub(crate) enum Requirement {
+pub enum Requirement {
     /// This host does not have the address yet, and no member is reached at it. One that a killed
     /// process has left vanishes by itself, and any other must not be taken away from its owner.
     AddressAbsent(IpAddr),
@@ -43,7 +43,7 @@ pub(crate) enum Requirement {
 }
 
 /// Returns the key that exists while a service is moved.
-pub(crate) fn move_key(id: &ServiceId) -> Bytes {
+pub fn move_key(id: &ServiceId) -> Bytes {
     format!("{MOVE_PREFIX}{}", id.queue_name().unwrap_or_default()).into()
 }
 
@@ -74,7 +74,7 @@ impl Requirement {
     }
 
     /// Returns why the need is not met, or `None` if it is.
-    pub(crate) async fn unmet(&self, client: &Client) -> Result<Option<String>, Error> {
+    pub async fn unmet(&self, client: &Client) -> Result<Option<String>, Error> {
         Ok(match self {
             Self::AddressAbsent(ip) => match interface_with(*ip) {
                 Ok(Some(name)) => Some(format!("{ip} is on {name} already")),

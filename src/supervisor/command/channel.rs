@@ -22,15 +22,15 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, HexId, Hold, HoldNote};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use tokio::io::Interest;
 
-use crate::client::{BootInstant, HexId, Hold, HoldNote};
-use crate::supervisor::machine::{Event, Supervisor};
-use crate::supervisor::timing::Validity;
+use crate::machine::{Event, Supervisor};
+use crate::timing::Validity;
 
 /// Longest message in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

@@ -10,6 +10,9 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
+use quorumd_base::Priority;
+use quorumd_client::{BootInstant, Client};
+use quorumd_support::terminal::print_note;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, kill_process_group, set_child_subreaper,
     set_parent_process_death_signal, setpgid, setsid,
@@ -20,18 +23,15 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::channel::{GuardReceiver, StartMessage};
 use super::guarded::OwnProgram;
 use super::processes::{Descendants, group_of, is_stopped, reap};
-use crate::base::Priority;
-use crate::client::{BootInstant, Client};
-use crate::supervisor::exit::{CANNOT_RUN, Failure, HOLD_LOST};
-use crate::supervisor::machine::{Action, Cause, Event, Supervisor};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::runner::{Runner, Work, reached, revoke};
-use crate::supervisor::timing::{KILL_AGAIN_AFTER, WorkKind};
-use crate::support::terminal::print_note;
+use crate::exit::{CANNOT_RUN, Failure, HOLD_LOST};
+use crate::machine::{Action, Cause, Event, Supervisor};
+use crate::reporter::Reporter;
+use crate::runner::{Runner, Work, reached, revoke};
+use crate::timing::{KILL_AGAIN_AFTER, WorkKind};
 
 /// Runs `__guard`: waits for the request to begin, and runs the command. Returns the exit status of
 /// the command after all its descendants have ended too.
-pub(crate) async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
+pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     leave_terminal();
 
@@ -246,7 +246,7 @@ fn leave_terminal() {
 
 /// Runs `__exec`: replaces this process with the command, if `parent` is still its parent. Returns
 /// only if that fails.
-pub(crate) fn exec(parent: i32, command: &[OsString]) -> Failure {
+pub fn exec(parent: i32, command: &[OsString]) -> Failure {
     // The kernel forgets this when a set-user-ID program is executed (prctl(2)).
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return Failure::new(CANNOT_RUN, format!("cannot tie CMD to its guard: {error}"));

@@ -8,6 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorumd_client::{HexId, Hold};
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
 };
@@ -15,9 +16,8 @@ use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 
 use super::channel::GuardSender;
 use super::processes::{Descendants, is_stopped, reap};
-use crate::client::{HexId, Hold};
-use crate::supervisor::exit::FAILED;
-use crate::supervisor::timing::KILL_AGAIN_AFTER;
+use crate::exit::FAILED;
+use crate::timing::KILL_AGAIN_AFTER;
 
 /// How this program starts itself again.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl OwnProgram {
         Self { path, arguments }
     }
 
-    pub(crate) fn command(&self, name: &str) -> Command {
+    pub fn command(&self, name: &str) -> Command {
         let mut command = Command::new(&self.path);
         command.args(&self.arguments).arg(name);
         command
@@ -70,7 +70,7 @@ impl Drop for Guard {
 ///
 /// - Each of them is a descendant of this process until it has ended.
 /// - A guard that ends by itself leaves no descendant of its command.
-pub(crate) struct GuardedCommand {
+pub struct GuardedCommand {
     own: OwnProgram,
     children: Arrivals,
     guard: Option<Guard>,
@@ -78,7 +78,7 @@ pub(crate) struct GuardedCommand {
 
 impl GuardedCommand {
     /// Makes this process a subreaper. If a guard is killed, all other children are killed too.
-    pub(crate) fn new(own: OwnProgram) -> io::Result<Self> {
+    pub fn new(own: OwnProgram) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         Ok(Self { own, children: signal(SignalKind::child())?, guard: None })
     }
@@ -96,7 +96,7 @@ impl GuardedCommand {
 
     /// Starts `command` under a guard. `environment` is added to the environment of this process.
     /// The guard takes `hold` over if this process fails.
-    pub(crate) fn start(
+    pub fn start(
         &mut self,
         command: &[OsString],
         environment: &[(&str, &OsStr)],
@@ -133,7 +133,7 @@ impl GuardedCommand {
     }
 
     /// Sends a signal to the process group of the command.
-    pub(crate) fn forward(&self, signal: Signal) {
+    pub fn forward(&self, signal: Signal) {
         if let Some(guard) = self.running_guard() {
             // This fails if the command ends at this moment.
             let _ = kill_process(guard, signal);
@@ -167,7 +167,7 @@ impl GuardedCommand {
 
     /// Waits until the command and all its descendants have ended and were reaped, and returns the
     /// exit status of the command. This future may be dropped at any time.
-    pub(crate) async fn ended(&mut self) -> io::Result<u8> {
+    pub async fn ended(&mut self) -> io::Result<u8> {
         loop {
             let no_child_left = self.reap()?;
             let guard = self.guard.as_ref().expect("a command was started");

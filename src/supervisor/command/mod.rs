@@ -19,18 +19,9 @@
 //! - CMD changes to another user: it cannot be signalled.
 
 pub(super) mod channel;
-pub(crate) mod guard;
+pub mod guard;
 pub(crate) mod guarded;
-#[cfg(test)]
-#[path = "../../ctl/commands/lock/lock_scene.rs"]
-mod lock_scene;
-#[cfg(test)]
-#[path = "../../ctl/commands/lock/lock_test.rs"]
-mod lock_test;
-pub(super) mod processes;
-#[cfg(test)]
-#[path = "../../ctl/commands/lock/running_test.rs"]
-mod running_test;
+pub mod processes;
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -39,6 +30,8 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use quorumd_client::{CandidateState, Client, HexId, Hold, Place};
+use quorumd_support::terminal::escaped;
 use rustix::process::Signal;
 
 use self::guarded::{GuardedCommand, OwnProgram};
@@ -52,12 +45,10 @@ use super::reporter::Reporter;
 use super::rounds::Task;
 use super::runner::{Runner, Work};
 use super::timing::{COMMAND_TTL, WorkKind};
-use crate::client::{CandidateState, Client, HexId, Hold, Place};
-use crate::support::terminal::escaped;
 
 /// Waits for the lock or the election, runs the command, and repeats both if asked to. Returns the
 /// exit status.
-pub(crate) async fn run_command(
+pub async fn run_command(
     client: &Client,
     own: &OwnProgram,
     mut candidate: Candidate,

@@ -94,8 +94,7 @@ fn descendants_of(root: i32, processes: &BTreeMap<i32, ProcessStat>) -> Vec<(i32
 }
 
 /// Returns the living descendants of `root`, without `root` itself.
-#[cfg(test)]
-pub(crate) fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
+pub fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
     let processes = all_processes()?;
     let found = descendants_of(root.as_raw_pid(), &processes);
     Ok(found

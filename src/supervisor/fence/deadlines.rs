@@ -10,10 +10,11 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, HexId};
+
 use super::Fence;
 use super::host::runtime_directory;
 use super::schedule::Deadline;
-use crate::client::{BootInstant, HexId};
 
 /// The deadline of a host that must be reset at once. No renewal postpones it.
 const AT_ONCE: Duration = Duration::ZERO;

@@ -6,18 +6,18 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
-
-use crate::client::messages::Reboots;
-use crate::client::{
+use quorumd_client::messages::Reboots;
+use quorumd_client::{
     CandidateState, Client, DeleteOptions, Error, HexId, MemberRole, PutCondition, PutOptions,
     ReadOptions, Record, ServiceId, ServiceState, StatusAnswer,
 };
-use crate::supervisor::candidate::requirement::Requirement;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::candidate::requirement::Requirement;
 
 /// The key that records the last reset of a host.
-pub(crate) const RESET_KEY: &str = "quorumd-reset";
+pub const RESET_KEY: &str = "quorumd-reset";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The value of [`RESET_KEY`], which is deleted when the service runs again.

@@ -13,6 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::mman::{MlockAllFlags, mlockall};
+use quorumd_client::BootInstant;
+use quorumd_support::systemd::{NotifyState, notify};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::retry_on_intr;
 
@@ -22,9 +24,7 @@ use super::reboot_unless_watched;
 use super::requests::{self, Request, Response};
 use super::schedule::{self, Deadline, Feeding};
 use super::watchdog::{Chooser, Watchdog};
-use crate::client::BootInstant;
-use crate::supervisor::reporter::Reporter;
-use crate::support::systemd::{NotifyState, notify};
+use crate::reporter::Reporter;
 
 /// Each stack is locked in memory as a whole.
 const STACK_BYTES: usize = 256 * 1024;
@@ -43,7 +43,7 @@ struct Fencer {
 }
 
 /// Runs the fencer until it is killed. An armed watchdog keeps running then.
-pub(crate) fn run() -> io::Result<Infallible> {
+pub fn run() -> io::Result<Infallible> {
     deadlines::create_directory().map_err(cannot(&format!("write to {RUNTIME_ROOT}")))?;
     let directory = File::open(runtime_directory())?;
     directory.try_lock().map_err(cannot("become the only fencer of this host"))?;

@@ -9,8 +9,8 @@
 //! and their health checks stay in a sandbox without devices, sysrq or `CAP_SYS_ADMIN`.
 
 pub(super) mod deadlines;
-pub(crate) mod failed_stop;
-pub(crate) mod fencer;
+pub mod failed_stop;
+pub mod fencer;
 mod host;
 pub(super) mod record;
 pub(super) mod requests;
@@ -30,7 +30,7 @@ pub(super) const WATCHDOG_TTL: Duration = schedule::least_ttl(watchdog::WANTED_T
 /// What happens if units still run when their lease is about to end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Fence {
+pub enum Fence {
     #[default]
     None,
     /// The fencer resets the host.

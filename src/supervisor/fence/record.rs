@@ -9,10 +9,9 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
 use std::time::SystemTime;
 
+use quorumd_client::ServiceFailure;
+use quorumd_support::os::{millis_since_1970, replace_file};
 use serde::{Deserialize, Serialize};
-
-use crate::client::ServiceFailure;
-use crate::support::os::{millis_since_1970, replace_file};
 
 #[derive(Serialize, Deserialize)]
 struct Note {

@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::deadlines::{self, Deadlines};
 use super::host::{RUNTIME_ROOT, runtime_directory};
 use super::{Fence, watchdog};
-use crate::supervisor::kernel::disk::Disk;
-use crate::supervisor::unit::systemctl;
+use crate::kernel::disk::Disk;
+use crate::unit::systemctl;
 
 const UNIT: &str = "quorumd-fence.service";
 /// The check also starts a fencer that was stopped, well within the timeout of the watchdog.

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+
 use super::Fence;
-use crate::client::BootInstant;
 
 /// Longest pause while there is a deadline. The fencer's timer does not count a suspend.
 const PAUSE_MAX: Duration = Duration::from_millis(500);

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorumd_client::DurationText;
+
 use super::host::{WholeMachine, runtime_directory};
 use super::schedule::{Feeding, least_ttl};
-use crate::client::DurationText;
 
 /// A host that stalls for longer is reset, and a longer timeout needs a longer lease.
 pub(super) const WANTED_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
+use quorumd_client::{HexId, ServiceId};
+use quorumd_support::os::replace_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::parts::Parts;
-use crate::client::{HexId, ServiceId};
-use crate::supervisor::fence::record::boot_id;
-use crate::support::os::replace_file;
+use crate::fence::record::boot_id;
 
 /// The default is stored as no file. After an upgrade, the next version reads it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorumd_base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
+use quorumd_client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -35,8 +37,6 @@ use super::signals::asks_to_end;
 use super::unit::notes::RuntimeDir;
 use super::unit::systemctl;
 use super::watchdog::report;
-use crate::base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
-use crate::client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a new supervisor waits for the record, before it stops units that should not run.
@@ -376,7 +376,7 @@ impl<'a> Management<'a> {
 }
 
 /// Waits until the record of a service, or its absence, is wanted. Outlasts all errors.
-pub(crate) async fn until_record(
+pub async fn until_record(
     client: &Client,
     id: &ServiceId,
     is_wanted: impl Fn(Option<&Maintenance>) -> bool,

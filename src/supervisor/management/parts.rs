@@ -3,18 +3,18 @@
 use std::io;
 
 use nix::net::if_::if_nametoindex;
+use quorumd_client::HexId;
 use serde::{Deserialize, Serialize};
 
-use crate::client::HexId;
-use crate::supervisor::address::work::forget_leftovers;
-use crate::supervisor::address::{Address, Assignment, interface_with};
-use crate::supervisor::exit::Failure;
-use crate::supervisor::fence::Fence;
-use crate::supervisor::fence::deadlines::DeadlineLink;
-use crate::supervisor::service::file::ServiceOptions;
-use crate::supervisor::unit::group::{Job, UnitGroup};
-use crate::supervisor::unit::notes::RuntimeDir;
-use crate::supervisor::unit::{refuse_stale_mounts, stop_verified};
+use crate::address::work::forget_leftovers;
+use crate::address::{Address, Assignment, interface_with};
+use crate::exit::Failure;
+use crate::fence::Fence;
+use crate::fence::deadlines::DeadlineLink;
+use crate::service::file::ServiceOptions;
+use crate::unit::group::{Job, UnitGroup};
+use crate::unit::notes::RuntimeDir;
+use crate::unit::{refuse_stale_mounts, stop_verified};
 
 /// The lifetime of an address that never expires (`INFINITY_LIFE_TIME`).
 const FOREVER: u32 = u32::MAX;

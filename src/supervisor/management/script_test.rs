@@ -3,12 +3,13 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use super::step::{Action, Mode, next};
-use crate::base::scripts_test::run_all;
-use crate::base::{Boot, Feature, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
-use crate::engine::state::{
+use quorumd_base::{Boot, Feature, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
+use quorumd_engine::state::{
     self, Candidacy, ManageRequest, Operation, Outcome, QueueKind, QueueName, StateMachine,
 };
+use quorumd_testkit::scripts::run_all;
+
+use super::step::{Action, Mode, next};
 
 const NAME: &str = "service/db";
 
@@ -142,5 +143,5 @@ impl goldenscript::Runner for Scene {
 
 #[test]
 fn scripts() {
-    assert!(run_all("src/supervisor/management/testscripts", Scene::new) > 0);
+    assert!(run_all("management/testscripts", Scene::new) > 0);
 }

@@ -5,7 +5,7 @@
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
-use crate::base::{LeaseId, Maintenance, ManageStep, Stage};
+use quorumd_base::{LeaseId, Maintenance, ManageStep, Stage};
 
 /// What this host does with the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

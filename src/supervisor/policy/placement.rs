@@ -3,8 +3,9 @@
 //! Both only make hosts leave the queue. The lock still decides who runs the service, so a
 //! supervisor that learns of them late, or never, cannot cause a second holder.
 
-use crate::client::ServiceKind;
-use crate::client::messages::{Drained, Move};
+use quorumd_base::mutant;
+use quorumd_client::ServiceKind;
+use quorumd_client::messages::{Drained, Move};
 
 /// What operators have ordered about the hosts of one service.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use crate::client::{HexId, Place};
+use quorumd_client::{HexId, Place};
 
 /// The entries of a queue, in order.
 #[derive(Debug)]

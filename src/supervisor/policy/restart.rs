@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use quorumd_client::StopCause;
+use quorumd_support::os::Backoff;
 use rustix::process::Signal;
 
 use super::rounds::{Notice, RETRY_PAUSE, Step};
-use crate::client::StopCause;
-use crate::supervisor::exit::{HOLD_LOST, SUCCESS};
-use crate::supervisor::machine::Outcome;
-use crate::supervisor::signals::{asks_to_end, status_of};
-use crate::support::os::Backoff;
+use crate::exit::{HOLD_LOST, SUCCESS};
+use crate::machine::Outcome;
+use crate::signals::{asks_to_end, status_of};
 
 /// The pauses before restarts of a command. They start over after a run that outlasted the longest.
 const COMMAND_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), COMMAND_PAUSE_MAX);

@@ -5,15 +5,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, CandidateState, ServiceView, StopCause};
+
 use super::preference::Preference;
 use super::restart::{Restart, Restarts};
 use super::tenure::{Obstacle, ObstacleKind, Tenure};
-use crate::client::{BootInstant, CandidateState, ServiceView, StopCause};
-use crate::supervisor::address::Renewal;
-use crate::supervisor::exit::SUCCESS;
-use crate::supervisor::machine::{Cause, Outcome};
-use crate::supervisor::signals::asks_to_end;
-use crate::supervisor::timing::{Validity, WorkKind};
+use crate::address::Renewal;
+use crate::exit::SUCCESS;
+use crate::machine::{Cause, Outcome};
+use crate::signals::asks_to_end;
+use crate::timing::{Validity, WorkKind};
 
 /// Pause before a request is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);

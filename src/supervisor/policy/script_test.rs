@@ -6,13 +6,13 @@
 use std::error::Error;
 use std::time::Duration;
 
+use quorumd_base::Span;
+use quorumd_client::{BootInstant, Condition, HexId, HoldState, Place, StopCause};
+use quorumd_testkit::scripts::run_all;
 use rustix::process::Signal;
 
 use super::*;
-use crate::base::Span;
-use crate::base::scripts_test::run_all;
-use crate::client::{BootInstant, Condition, HexId, HoldState, Place, StopCause};
-use crate::supervisor::{Action, Event, Supervisor, Validity, WorkKind};
+use crate::{Action, Event, Supervisor, Validity, WorkKind};
 
 const TICK: Duration = Duration::from_millis(20);
 
@@ -344,5 +344,5 @@ impl goldenscript::Runner for Script {
 
 #[test]
 fn scripts() {
-    assert!(run_all("src/supervisor/policy/testscripts", Script::default) > 0);
+    assert!(run_all("policy/testscripts", Script::default) > 0);
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use quorumd_base::mutant;
+use quorumd_client::{BootInstant, CandidateState, StopCause};
+
 use super::rounds::{Settings, Survey};
-use crate::client::{BootInstant, CandidateState, StopCause};
-use crate::supervisor::address::{LIFETIME_MIN, Renewal};
-use crate::supervisor::timing::{Validity, WorkKind};
+use crate::address::{LIFETIME_MIN, Renewal};
+use crate::timing::{Validity, WorkKind};
 
 /// Even under the shortest lease, a holder waits this long for its carrier.
 const CARRIER_WAIT_MIN: Duration = Duration::from_millis(500);

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use quorumd_client::messages::FileReport;
+use quorumd_client::{Client, ServiceFailure, ServiceId, ServiceKind};
+use quorumd_support::os::millis_since_1970;
 use tokio::sync::watch;
 
 use super::file::{Followed, ServiceOptions, load};
-use crate::client::messages::FileReport;
-use crate::client::{Client, ServiceFailure, ServiceId, ServiceKind};
-use crate::supervisor::fence::Fence;
-use crate::supervisor::listing::{Listing, clipped};
-use crate::support::os::millis_since_1970;
+use crate::fence::Fence;
+use crate::listing::{Listing, clipped};
 
 const REREAD_EVERY: Duration = Duration::from_secs(2);
 /// A checksum stands for the rest of a longer setting, so that every file fits into a report.
@@ -28,12 +28,8 @@ pub(super) async fn report_file(
     options: &ServiceOptions,
     listing: &Listing,
 ) -> Option<watch::Receiver<Option<String>>> {
-    let file = FileReport {
-        settings: shared_settings(options),
-        since_ms: millis_since_1970(SystemTime::now()),
-        has_work: options.has_work(),
-        edit: None,
-    };
+    let since_ms = millis_since_1970(SystemTime::now());
+    let file = FileReport::new(shared_settings(options), since_ms, options.has_work());
     listing.set_file(file.clone());
 
     // A pipe can be read only once. The thread keeps a hung disk from delaying renewals.

@@ -9,6 +9,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
+use quorumd_client::{BootInstant, DurationText};
+use quorumd_support::terminal::escaped;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
@@ -18,10 +20,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::file::CheckOptions;
 use super::health::{FIRST_INTERVAL_MAX, Health, Verdict};
-use crate::client::{BootInstant, DurationText};
-use crate::supervisor::unit::lifecycle::CheckPolicy;
-use crate::supervisor::unit::systemctl;
-use crate::support::terminal::escaped;
+use crate::unit::lifecycle::CheckPolicy;
+use crate::unit::systemctl;
 
 /// How much of the end of a command's output is kept.
 const OUTPUT_BYTES_MAX: usize = 300;
@@ -33,7 +33,7 @@ const PRIVILEGED: [&str; 6] = ["kill", "killall", "pkill", "runuser", "su", "sud
 
 /// A check whose user exists.
 #[derive(Clone, Debug)]
-pub(crate) struct Check {
+pub struct Check {
     options: CheckOptions,
     /// `None`: the user of this process, who is not root.
     user: Option<User>,
@@ -53,7 +53,7 @@ impl Drop for Run {
 }
 
 impl Check {
-    pub(crate) fn new(options: &CheckOptions) -> Result<Self, String> {
+    pub fn new(options: &CheckOptions) -> Result<Self, String> {
         let own = geteuid();
         let name = options.user.as_deref().or(own.is_root().then_some("nobody"));
         let find = |name: &str| match User::from_name(name) {
@@ -77,7 +77,7 @@ impl Check {
     }
 
     /// Says why the user of the check cannot run it, as far as that is known without running it.
-    pub(crate) fn obstacle(&self) -> Option<String> {
+    pub fn obstacle(&self) -> Option<String> {
         let name = &self.options.command[0];
         let Some(program) = find_program(name) else {
             return Some(format!("there is no program {name:?}: write [PROGRAM, ARGUMENT, ...]"));
@@ -228,7 +228,7 @@ impl Check {
 }
 
 /// Describes the units that are unknown, masked or invalid. Finds none without systemd.
-pub(crate) fn unusable_units(units: &[String]) -> Vec<String> {
+pub fn unusable_units(units: &[String]) -> Vec<String> {
     units.iter().filter_map(|unit| systemctl::show_blocking(unit)?.load_failure()).collect()
 }
 

@@ -6,25 +6,26 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorumd_client::ServiceKind;
+use quorumd_support::os::replace_file;
+
 use super::file::{load, units_despite_errors};
-use crate::client::ServiceKind;
-use crate::support::os::replace_file;
 
 /// Has the `StateDirectory=` of each `quorumd-service@NAME`.
-pub(crate) const STATES: &str = "/var/lib/quorumd-service";
+pub const STATES: &str = "/var/lib/quorumd-service";
 /// Has the file of each service.
-pub(crate) const FILES: &str = "/etc/quorumd/services";
+pub const FILES: &str = "/etc/quorumd/services";
 const LIST: &str = "units";
 
 /// The claims of all services, as the service `name` sees them.
-pub(crate) struct Claims<'a> {
+pub struct Claims<'a> {
     name: &'a str,
     states: PathBuf,
     files: PathBuf,
 }
 
 impl<'a> Claims<'a> {
-    pub(crate) fn new(name: &'a str) -> Self {
+    pub fn new(name: &'a str) -> Self {
         Self { name, states: STATES.into(), files: FILES.into() }
     }
 
@@ -43,12 +44,12 @@ impl<'a> Claims<'a> {
     }
 
     /// Returns true if systemd has ever started the supervisor of this service on this host.
-    pub(crate) fn has_been_candidate(&self) -> bool {
+    pub fn has_been_candidate(&self) -> bool {
         self.states.join(self.name).is_dir()
     }
 
     /// Says which other service has `unit`, if one has started with it and still names it.
-    pub(crate) fn conflict(&self, unit: &str) -> Option<String> {
+    pub fn conflict(&self, unit: &str) -> Option<String> {
         let states = fs::read_dir(&self.states).ok()?.flatten();
         let mut names = states.filter_map(|entry| entry.file_name().into_string().ok());
         names.find_map(|other| {
@@ -60,7 +61,7 @@ impl<'a> Claims<'a> {
     }
 
     /// Returns the units that may start only where this service runs, whatever its file is like.
-    pub(crate) fn guarded_units(&self, file: &Path) -> Vec<String> {
+    pub fn guarded_units(&self, file: &Path) -> Vec<String> {
         let mut units = units_despite_errors(file);
         if load(file, ServiceKind::Service).is_err() {
             let missing: Vec<String> =

@@ -4,14 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::base::{Span, limits};
-use crate::client::{DurationText, ServiceKind};
-use crate::supervisor::Queue;
-use crate::supervisor::address::{Address, TTL_MIN, address, interface_name};
-use crate::supervisor::fence::{Fence, WATCHDOG_TTL};
-use crate::support::yaml::{
+use quorumd_base::{Span, limits};
+use quorumd_client::{DurationText, ServiceKind};
+use quorumd_support::yaml::{
     self, ConfigError, Finding, Node, NodeIndex, Report, Section, Setting, read_texts,
 };
+
+use crate::Queue;
+use crate::address::{Address, TTL_MIN, address, interface_name};
+use crate::fence::{Fence, WATCHDOG_TTL};
 
 const HOUR_MS: u64 = 3_600_000;
 const UNIT_TYPES: [&str; 8] =
@@ -19,39 +20,39 @@ const UNIT_TYPES: [&str; 8] =
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ServiceOptions {
+pub struct ServiceOptions {
     /// Where the file was read.
     pub(crate) path: PathBuf,
     /// In the order of their start.
-    pub(crate) units: Vec<String>,
-    pub(crate) addresses: Vec<Address>,
+    pub units: Vec<String>,
+    pub addresses: Vec<Address>,
     /// Present if there are addresses.
-    pub(crate) interface: Option<String>,
+    pub interface: Option<String>,
     /// `None`: any host may run the service.
-    pub(crate) follows: Option<Followed>,
-    pub(crate) check: Option<CheckOptions>,
-    pub(crate) fence: Fence,
+    pub follows: Option<Followed>,
+    pub check: Option<CheckOptions>,
+    pub fence: Fence,
     /// The queues of the units `quorumd-elect@`, `-lock@` and `-address@` that the file names.
     pub(crate) replaces: Vec<Queue>,
     /// `None`: it depends on how long the units take to stop.
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) priority: u16,
-    pub(crate) preempts: bool,
+    pub ttl: Option<Duration>,
+    pub priority: u16,
+    pub preempts: bool,
 }
 
 impl ServiceOptions {
     /// Returns false if the service consists only of its election.
-    pub(crate) fn has_work(&self) -> bool {
+    pub fn has_work(&self) -> bool {
         !self.units.is_empty() || !self.addresses.is_empty()
     }
 }
 
 /// A health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CheckOptions {
+pub struct CheckOptions {
     pub(crate) command: Vec<String>,
     pub(crate) user: Option<String>,
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     pub(crate) timeout: Duration,
     /// How many failures in a row count as a failure of the service.
     pub(crate) failures: u64,
@@ -61,7 +62,7 @@ pub(crate) struct CheckOptions {
 
 /// What decides which host may run the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Followed {
+pub enum Followed {
     Election(String),
     /// `value` stands for this host. `None`: the name of its node does.
     Key {
@@ -72,10 +73,7 @@ pub(crate) enum Followed {
 }
 
 /// Returns the content of the file of a service or an address, and warnings.
-pub(crate) fn load(
-    path: &Path,
-    kind: ServiceKind,
-) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
+pub fn load(path: &Path, kind: ServiceKind) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
     yaml::load(path, |root, _, report| {
         Some(ServiceOptions { path: path.to_owned(), ..read(root, kind, report) })
     })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::BootInstant;
+use quorumd_client::BootInstant;
 
 /// Longest pause between two runs until the first success, for which a failover waits.
 pub(crate) const FIRST_INTERVAL_MAX: Duration = Duration::from_millis(500);

@@ -9,14 +9,17 @@
 //! its own lease before it starts anything.
 
 mod agreement;
-pub(crate) mod check;
-pub(crate) mod claimed;
-pub(crate) mod file;
+pub mod check;
+pub mod claimed;
+pub mod file;
 pub(super) mod health;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use quorumd_client::{CampaignOptions, Client, ServiceId, ServiceKind};
+use quorumd_support::systemd::{NotifyState, notify};
 
 use self::check::Check;
 use self::file::{Followed, ServiceOptions};
@@ -35,14 +38,12 @@ use super::unit::group::Job;
 use super::unit::notes::RuntimeDir;
 use super::unit::{UnitOptions, announce_start, run_units, stop_leftovers, systemctl};
 use super::watchdog::Watchdog;
-use crate::client::{CampaignOptions, Client, ServiceId, ServiceKind};
-use crate::support::systemd::{NotifyState, notify};
 
 const NO_SYSTEMD: &str = "the service has `units`, but this host does not run systemd: remove \
                           them, and run the program with `quorumctl elect`";
 
 /// Runs the service whenever this host leads its election, until a signal requests termination.
-pub(crate) async fn run_service(
+pub async fn run_service(
     client: &Client,
     id: &ServiceId,
     options: &ServiceOptions,

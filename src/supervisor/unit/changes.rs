@@ -3,13 +3,13 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use quorumd_support::os::watch_readable;
 use rustix::fs::inotify;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::lifecycle::{LOOK_AGAIN_AFTER, LOOK_OFTEN};
-use crate::support::os::watch_readable;
 
 /// systemd keeps a link `invocation:NAME` in this directory for each unit that runs. That is not
 /// documented, so it only saves time.

@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumd_support::terminal::print_note;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
@@ -14,10 +15,9 @@ use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::Leftovers;
 use super::systemctl;
-use crate::supervisor::fence::requests::release_disk;
-use crate::supervisor::kernel::cgroup::{BlockedThread, Cgroup};
-use crate::supervisor::kernel::disk::Disk;
-use crate::support::terminal::print_note;
+use crate::fence::requests::release_disk;
+use crate::kernel::cgroup::{BlockedThread, Cgroup};
+use crate::kernel::disk::Disk;
 
 /// The time between SIGTERM and SIGKILL for processes that systemd has left (`KillMode=process`).
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);

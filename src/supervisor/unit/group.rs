@@ -6,6 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, ServiceId, StopCause};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -18,12 +19,11 @@ use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
 use super::systemctl::{self, Order};
-use crate::client::{BootInstant, ServiceId, StopCause};
-use crate::supervisor::candidate::requirement::Requirement;
-use crate::supervisor::fence::Fence;
-use crate::supervisor::kernel::cgroup::BlockedThread;
-use crate::supervisor::kernel::disk::Disk;
-use crate::supervisor::timing::WorkKind;
+use crate::candidate::requirement::Requirement;
+use crate::fence::Fence;
+use crate::kernel::cgroup::BlockedThread;
+use crate::kernel::disk::Disk;
+use crate::timing::WorkKind;
 
 /// Pause before a unit that does not stop is stopped again.
 const STOP_AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ const FAILED_QUERIES_MAX: u32 = 2;
 
 /// A unit that requires one of these targets waits for a stage of the boot, and not for a service,
 /// although a line in `/etc/fstab` or a `RequiredBy=` may make the target require the service.
-pub(crate) const BOOT_TARGETS: [&str; 15] = [
+pub const BOOT_TARGETS: [&str; 15] = [
     "basic.target",
     "cryptsetup.target",
     "default.target",
@@ -54,7 +54,7 @@ pub(crate) const BOOT_TARGETS: [&str; 15] = [
 /// use the [`JobPolicy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Job {
+pub enum Job {
     /// `quorumctl` is the main process of this unit, and systemd starts those that are bound to it.
     Is(String),
     /// `quorumctl` starts and stops this unit.

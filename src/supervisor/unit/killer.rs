@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use quorumd_support::terminal::print_note;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
 use super::group::UnitGroup;
 use super::systemctl;
-use crate::supervisor::fence::Fence;
-use crate::supervisor::fence::record::PendingReset;
-use crate::supervisor::kernel::disk::Disk;
-use crate::supervisor::kernel::mount_users;
-use crate::support::terminal::print_note;
+use crate::fence::Fence;
+use crate::fence::record::PendingReset;
+use crate::kernel::disk::Disk;
+use crate::kernel::mount_users;
 
 /// Pause before units are killed again. systemd finds all their processes at once, and the pause
 /// lets an `ExecStop=` that begins afterwards do its work, such as removing an address.

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, StopCause};
+
 use super::group::failed;
 use super::state::UnitState;
-use crate::client::{BootInstant, StopCause};
-use crate::supervisor::service::health::{FIRST_INTERVAL_MAX, Health, Verdict};
+use crate::service::health::{FIRST_INTERVAL_MAX, Health, Verdict};
 
 /// After this time a unit may have changed without an event.
 pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@
 
 pub(super) mod changes;
 mod footprint;
-pub(crate) mod group;
+pub mod group;
 mod killer;
 pub(super) mod lifecycle;
 pub(super) mod notes;
@@ -28,6 +28,8 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use quorumd_client::{BootInstant, Client, ServiceId};
+use quorumd_support::systemd::{NotifyState, notify};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -44,8 +46,6 @@ use super::reporter::Reporter;
 use super::runner::Runner;
 use super::service::check::Check;
 use super::watchdog::Watchdog;
-use crate::client::{BootInstant, Client, ServiceId};
-use crate::support::systemd::{NotifyState, notify};
 
 /// Pause before this host waits for the lock again after its unit has ended.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub(super) struct UnitOptions<'a> {
 /// Acquires the lock and runs the unit again and again, until a signal requests termination.
 /// Returns the exit status. `pause` is how long this host yields to the others after the unit has
 /// ended.
-pub(crate) async fn run_unit(
+pub async fn run_unit(
     client: &Client,
     candidate: Candidate,
     job: Job,
@@ -147,7 +147,7 @@ pub(super) async fn refuse_stale_mounts(units: &UnitGroup) -> Result<(), Failure
 }
 
 /// Runs `unit-stop`, the guard of a unit.
-pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
+pub async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
     stop_leftovers(&mut Runner::new(client, &Reporter::start())?, &RuntimeDir::new(notes)).await?;
     Ok(SUCCESS)
 }
@@ -155,7 +155,7 @@ pub(crate) async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Resul
 /// Asks the supervisor of a unit to end, and waits for that. This runs as `ExecStop=`, because
 /// systemd turns its watchdog off when a stop begins, and would wait forever for a supervisor that
 /// hangs just then.
-pub(crate) fn stop_supervisor(pid: Pid, notes: Option<PathBuf>) -> io::Result<()> {
+pub fn stop_supervisor(pid: Pid, notes: Option<PathBuf>) -> io::Result<()> {
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(Errno::SRCH) => return Ok(()),
         process => process?,

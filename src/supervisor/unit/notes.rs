@@ -8,11 +8,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use quorumd_client::{HexId, Hold, HoldNote};
 use serde::{Deserialize, Serialize};
 
 use super::footprint::Resources;
 use super::group::{Job, UnitGroup};
-use crate::client::{HexId, Hold, HoldNote};
 
 /// The [`UnitNote`]. After an upgrade, the next version reads it.
 const NOTE: &str = "held.json";

@@ -4,11 +4,12 @@
 use std::error::Error;
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+use quorumd_testkit::scripts::run_all;
+
 use super::lifecycle::{CheckPolicy, CleanEnd, Lifecycle, UnitStep};
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep};
-use crate::base::scripts_test::run_all;
-use crate::client::BootInstant;
 
 #[derive(goldenscript::Command)]
 pub(super) enum Command {
@@ -196,5 +197,5 @@ impl goldenscript::Runner for Host {
 
 #[test]
 fn scripts() {
-    assert!(run_all("src/supervisor/unit/testscripts", Host::default) > 0);
+    assert!(run_all("unit/testscripts", Host::default) > 0);
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use quorumd_client::Hold;
+use quorumd_support::os::replace_file;
 use rustix::process::Signal;
 
 use super::Activity;
@@ -11,14 +13,12 @@ use super::group::UnitGroup;
 use super::killer::Killer;
 use super::notes::{ENVIRONMENT, RuntimeDir};
 use super::systemctl;
-use crate::client::Hold;
-use crate::supervisor::exit::{FAILED, SUCCESS};
-use crate::supervisor::machine::Cause;
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::runner::Work;
-use crate::supervisor::signals::status_of;
-use crate::supervisor::timing::WorkKind;
-use crate::support::os::replace_file;
+use crate::exit::{FAILED, SUCCESS};
+use crate::machine::Cause;
+use crate::reporter::Reporter;
+use crate::runner::Work;
+use crate::signals::status_of;
+use crate::timing::WorkKind;
 
 pub(crate) struct UnitRun<'a> {
     units: &'a UnitGroup,

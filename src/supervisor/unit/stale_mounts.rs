@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::supervisor::candidate::requirement::Requirement;
-use crate::supervisor::kernel::disk::earlier_mount;
+use crate::candidate::requirement::Requirement;
+use crate::kernel::disk::earlier_mount;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 

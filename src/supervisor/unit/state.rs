@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::Span;
+use quorumd_base::Span;
 
 /// The option of `systemctl show` for everything that [`UnitState::read`] needs.
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\

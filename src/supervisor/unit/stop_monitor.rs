@@ -4,19 +4,19 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
+use quorumd_client::messages::ServiceReport;
+use quorumd_client::{CandidateState, Client, HexId};
 use tokio::time::{Instant, sleep};
 
 use super::group::UnitGroup;
 use super::killer::{Killer, kill_bystanders};
-use crate::client::messages::ServiceReport;
-use crate::client::{CandidateState, Client, HexId};
-use crate::supervisor::fence::Fence;
-use crate::supervisor::fence::deadlines::DeadlineLink;
-use crate::supervisor::fence::failed_stop::claim_reset;
-use crate::supervisor::kernel::cgroup::BlockedThread;
-use crate::supervisor::listing::Listing;
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::watchdog::report;
+use crate::fence::Fence;
+use crate::fence::deadlines::DeadlineLink;
+use crate::fence::failed_stop::claim_reset;
+use crate::kernel::cgroup::BlockedThread;
+use crate::listing::Listing;
+use crate::reporter::Reporter;
+use crate::watchdog::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// A stop has failed when it has had an obstacle for this long.

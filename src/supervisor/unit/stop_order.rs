@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+
 use super::state::UnitState;
-use crate::client::BootInstant;
 
 /// How long a mount of a service file may stay busy after all other units have stopped. Then its
 /// users are killed even if the lease is valid, because a forgotten shell must not block a move.

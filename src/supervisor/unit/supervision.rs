@@ -3,6 +3,8 @@
 use std::future::pending;
 use std::io;
 
+use quorumd_client::{BootInstant, CandidateState, ServiceReport, StopCause};
+use quorumd_support::systemd::{NotifyState, notify};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -12,12 +14,10 @@ use super::lifecycle::{Lifecycle, SILENCE, UnitCondition, UnitStep};
 use super::state::UnitState;
 use super::stop_monitor::until_other_stop_hangs;
 use super::{Activity, systemctl};
-use crate::client::{BootInstant, CandidateState, ServiceReport, StopCause};
-use crate::supervisor::listing::Listing;
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::service::check::Check;
-use crate::supervisor::watchdog::report;
-use crate::support::systemd::{NotifyState, notify};
+use crate::listing::Listing;
+use crate::reporter::Reporter;
+use crate::service::check::Check;
+use crate::watchdog::report;
 
 pub(super) struct Supervision<'a> {
     pub(super) units: &'a UnitGroup,

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::io;
 use std::time::Duration;
 
+use quorumd_client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
 use tokio::time::{sleep, timeout};
 
 use super::group::{UnitGroup, failed};
@@ -13,22 +14,21 @@ use super::notes::RuntimeDir;
 use super::stop_monitor::StopMonitor;
 use super::supervision::Supervision;
 use super::{Activity, stale_mounts, systemctl};
-use crate::client::{CandidateState, Client, DurationText, HexId, Hold, Place, StopCause};
-use crate::supervisor::address::SUCCESSOR_WAITS;
-use crate::supervisor::address::work::AddressTask;
-use crate::supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
-use crate::supervisor::fence::deadlines::DeadlineLink;
-use crate::supervisor::fence::failed_stop::forget_reset;
-use crate::supervisor::fence::{self, Fence, WATCHDOG_TTL};
-use crate::supervisor::listing::Listing;
-use crate::supervisor::machine::Cause;
-use crate::supervisor::policy::{Notice, Restart};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::rounds::Task;
-use crate::supervisor::runner::{Runner, Work, granted};
-use crate::supervisor::service::check::Check;
-use crate::supervisor::timing::{Validity, WorkKind, units_ttl};
-use crate::supervisor::watchdog::report;
+use crate::address::SUCCESSOR_WAITS;
+use crate::address::work::AddressTask;
+use crate::exit::{Failure, SUCCESS, UNAVAILABLE};
+use crate::fence::deadlines::DeadlineLink;
+use crate::fence::failed_stop::forget_reset;
+use crate::fence::{self, Fence, WATCHDOG_TTL};
+use crate::listing::Listing;
+use crate::machine::Cause;
+use crate::policy::{Notice, Restart};
+use crate::reporter::Reporter;
+use crate::rounds::Task;
+use crate::runner::{Runner, Work, granted};
+use crate::service::check::Check;
+use crate::timing::{Validity, WorkKind, units_ttl};
+use crate::watchdog::report;
 
 enum Phase<'a> {
     /// Nothing is held. Ends with a report when it has stopped units that ran all the same.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use notify::event::{AccessKind, AccessMode};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
+use quorumd_base::log;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -132,7 +133,7 @@ impl FileWatch {
             }
         }
         if let Err(error) = self.arm() {
-            tracing::warn!(%error, "files cannot be watched; they are polled once a minute");
+            log::warn!(%error, "files cannot be watched; they are polled once a minute");
         }
         self.untold = None;
         self.silent_until = Instant::now() + self.silence_max;

@@ -73,14 +73,18 @@ fn run(queue: &Receiver<Job>, backlog: &Backlog) {
 
         let lines = backlog.dropped.swap(0, Ordering::Relaxed);
         if lines > 0 {
-            tracing::warn!(lines, "log lines were dropped, because the log did not accept them");
+            tracing::warn!(
+                target: "quorumd::server::telemetry::log_writer",
+                lines,
+                "log lines were dropped, because the log did not accept them"
+            );
         }
         backlog.is_late.store(false, Ordering::Relaxed);
     }
 }
 
 /// Waits briefly for the lines that are not written yet.
-pub(crate) fn flush_log() {
+pub fn flush_log() {
     LOG_WRITER.write_within(FLUSH_WITHIN, || {});
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The code that emits an event decides its level.
 
+mod journal;
+mod log_writer;
+
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::MetadataExt;
 
@@ -13,8 +16,9 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-use super::journal::Journal;
-use super::log_writer::{Stderr, flush_log};
+use journal::Journal;
+use log_writer::Stderr;
+pub use log_writer::flush_log;
 
 /// Name of the environment variable that overrides the level with directives, such as
 /// `info,quorumd::raft=debug`.

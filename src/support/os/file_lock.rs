@@ -3,10 +3,10 @@
 use std::fs::{File, TryLockError};
 
 #[derive(Debug)]
-pub(crate) struct FileLock(File);
+pub struct FileLock(File);
 
 impl FileLock {
-    pub(crate) fn try_new(file: File) -> Result<Self, TryLockError> {
+    pub fn try_new(file: File) -> Result<Self, TryLockError> {
         file.try_lock().map(|()| Self(file))
     }
 }

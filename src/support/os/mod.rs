@@ -14,12 +14,12 @@ mod time;
 pub use backoff::Backoff;
 pub use directory::{create_directories, sync_name};
 #[cfg(feature = "daemon")]
-pub(crate) use file_lock::FileLock;
+pub use file_lock::FileLock;
 pub use random::{random_bytes, random_u64};
-pub(crate) use readable::watch_readable;
+pub use readable::watch_readable;
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;
 pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};
 pub use time::{millis_since_1970, since_1970};
 #[cfg(feature = "daemon")]
-pub(crate) use time::{rfc3339, time_text};
+pub use time::{rfc3339, time_text};

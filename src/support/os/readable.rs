@@ -12,6 +12,6 @@ use tokio::io::unix::AsyncFd;
 /// `OwnedFd` keeps the same one until it is dropped, and the unsafe constructor requires nothing
 /// else.
 #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd keeps its contract")]
-pub(crate) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(descriptor, Interest::READABLE)
 }

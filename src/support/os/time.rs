@@ -10,7 +10,7 @@ pub fn since_1970(time: SystemTime) -> Duration {
 /// Formats a time since 1970 as in RFC 3339, in UTC. A fraction of a second is shown only if there
 /// is one. Returns `None` after the year 9999.
 #[cfg(feature = "daemon")]
-pub(crate) fn rfc3339(since_1970: Duration) -> Option<String> {
+pub fn rfc3339(since_1970: Duration) -> Option<String> {
     // A `jiff::Timestamp` ends a day before the date of certificates that never expire.
     let time = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since_1970).ok()?;
     Some(format!("{time}Z"))
@@ -18,7 +18,7 @@ pub(crate) fn rfc3339(since_1970: Duration) -> Option<String> {
 
 /// Formats a time since 1970 for people: as in RFC 3339, with whole seconds.
 #[cfg(feature = "daemon")]
-pub(crate) fn time_text(since_1970: Duration) -> String {
+pub fn time_text(since_1970: Duration) -> String {
     rfc3339(Duration::from_secs(since_1970.as_secs())).unwrap_or_else(|| "unknown".to_owned())
 }
 

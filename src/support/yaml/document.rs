@@ -9,7 +9,7 @@ use super::report::{ConfigError, Finding};
 use super::section::Report;
 use super::source::{self, LineColumn, Node, NodeIndex};
 use super::typos;
-use crate::support::os::decode_text;
+use crate::os::decode_text;
 
 /// Longest file in bytes: a thousand members take a tenth of it.
 const FILE_BYTES_MAX: usize = 1024 * 1024;

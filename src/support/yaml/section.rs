@@ -2,9 +2,10 @@
 //!
 //! The caller decides which keys a section has.
 
+use quorumd_base::Span;
+
 use super::source::{Node, NodeIndex, Value};
 use super::{typos, values};
-use crate::base::Span;
 
 /// The errors and warnings found so far, each with its position.
 #[derive(Debug, Default)]

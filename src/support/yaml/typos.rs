@@ -4,7 +4,7 @@
 //! The search looks at lines and does not parse them, so it never refuses a file by itself.
 
 use super::source::LineColumn;
-use crate::support::os::is_invisible;
+use crate::os::is_invisible;
 
 /// The byte of a line at which a slip is, and its description.
 type Slip = Option<(usize, String)>;

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use crate::base::{NODE_NAME_RULE, Span, is_node_name};
+use quorumd_base::{NODE_NAME_RULE, Span, is_node_name};
 
 /// Parses a duration, such as `10s`, `250ms` or `1m30s`.
 pub fn duration(text: &str) -> Result<Span, String> {
@@ -121,8 +121,9 @@ fn split_number(text: &str) -> Option<(u64, &str)> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::Span;
+
     use super::{address, duration, duration_text, listen, mode, name, size, size_text};
-    use crate::base::Span;
 
     #[test]
     fn durations_and_sizes_are_read_and_written_in_the_same_form() {

@@ -79,6 +79,11 @@ fn configuration_mistakes_are_reported_before_anything_starts() {
 
 #[test]
 fn the_log_filter_accepts_the_released_module_paths() {
+    assert_logs_only_raft("off,quorumd::raft=debug");
+    assert_logs_only_raft("off,quorumd::engine::raft=debug");
+}
+
+fn assert_logs_only_raft(filter: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let config = prepare_one_of_two_nodes(directory.path());
     let text = fs::read_to_string(&config).unwrap();
@@ -87,7 +92,7 @@ fn the_log_filter_accepts_the_released_module_paths() {
     let path = directory.path().join("log");
     let mut command = quorumd();
     command.args(["run", "--config", &config]).stderr(fs::File::create(&path).unwrap());
-    let _node = Process::spawn(command.env("QUORUMD_LOG", "off,quorumd::raft=debug"));
+    let _node = Process::spawn(command.env("QUORUMD_LOG", filter));
     let log = || fs::read_to_string(&path).unwrap();
     until("Raft logs its election", || log().contains("role=Leader"));
     assert!(log().lines().all(|line| line.contains("DEBUG quorumd::engine::raft")), "{}", log());

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, NodeId, Term};
-use quorumd::engine::raft::{ProgressState, Raft};
+use quorumd_base::{Index, NodeId, Term};
+use quorumd_engine::raft::{ProgressState, Raft};
 
 /// The members that catch up, by the term of the leader that has sent their snapshot.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 //! Peers remember acknowledgements, and refuse a node that claims less because its disk seems to be
 //! rolled back.
 
-use quorumd::engine::raft::{Body, Raft};
-use quorumd::engine::wire::{Claim, ClaimedState, PeerMessage};
+use quorumd_engine::raft::{Body, Raft};
+use quorumd_engine::wire::{Claim, ClaimedState, PeerMessage};
 
 /// Checks a message before it leaves a node. `claim` is what the node would claim in a hello now.
 pub fn check(message: &PeerMessage, claim: &Claim, raft: &Raft) {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use quorumd::base::{Index, NodeId, Term};
-use quorumd::engine::raft::{Entry, Membership, Raft};
+use quorumd_base::{Index, NodeId, Term};
+use quorumd_engine::raft::{Entry, Membership, Raft};
 
 /// All entries that any node has committed.
 #[derive(Debug, Default)]

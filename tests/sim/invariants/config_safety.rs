@@ -6,12 +6,12 @@
 //! redpanda#17675). More than one voter changes only through a joint configuration, and a leader
 //! leaves this one only after it is committed (camunda#60086).
 //!
-//! `quorumd::engine::raft::check` checks that the newest configuration in a log is in force.
+//! `quorumd_engine::raft::check` checks that the newest configuration in a log is in force.
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, NodeId};
-use quorumd::engine::raft::{Entry, Membership, Payload, Raft, Role};
+use quorumd_base::{Index, NodeId};
+use quorumd_engine::raft::{Entry, Membership, Payload, Raft, Role};
 
 /// All committed configurations.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 //! figure 2). The check compares the message with what the disk would hold after a crash at this
 //! moment.
 
-use quorumd::engine::raft::{Body, Campaign, Message, Raft};
+use quorumd_engine::raft::{Body, Campaign, Message, Raft};
 
 use crate::expected_log::ExpectedLog;
 

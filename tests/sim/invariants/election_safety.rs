@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{NodeId, Term};
+use quorumd_base::{NodeId, Term};
 
 /// The leader of each term.
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Checks that no entry does more than a bounded amount of work, however large the store is. Each
 //! member applies every entry, and applies some of them again after a restart.
 
-use quorumd::engine::raft::Entry;
-use quorumd::engine::state::{Applied, Outcome, TxnResult};
+use quorumd_engine::raft::Entry;
+use quorumd_engine::state::{Applied, Outcome, TxnResult};
 
 /// Largest number of keys that one entry reads or changes, together with the leases that it begins
 /// or ends.

@@ -13,9 +13,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd::base::Revision;
-use quorumd::engine::replica::RequestError;
-use quorumd::engine::state::{Condition, EventKind, Outcome, Refusal};
+use quorumd_base::Revision;
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Condition, EventKind, Outcome, Refusal};
 
 use super::state_agrees::StateAgrees;
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, Term, WallMillis};
-use quorumd::engine::raft::Entry;
-use quorumd::engine::state::{Applied, Outcome, StateMachine};
-use quorumd::engine::storage::LogBatch;
+use quorumd_base::{Index, Term, WallMillis};
+use quorumd_engine::raft::Entry;
+use quorumd_engine::state::{Applied, Outcome, StateMachine};
+use quorumd_engine::storage::LogBatch;
 
 /// The wall clock of the first node that wrote each entry, which is its leader.
 #[derive(Debug, Default)]

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{LeaseId, Span, Token};
-use quorumd::engine::state::{Mode, QueueName};
+use quorumd_base::{LeaseId, Span, Token};
+use quorumd_engine::state::{Mode, QueueName};
 
 /// All promises to lock holders.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{LeaseId, Span, limits};
-use quorumd::engine::state::{Applied, Bind, LeaseChange, Operation, StateMachine};
+use quorumd_base::{LeaseId, Span, limits};
+use quorumd_engine::state::{Applied, Bind, LeaseChange, Operation, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
 

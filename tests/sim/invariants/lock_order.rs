@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, Revision, Token};
-use quorumd::engine::raft::Entry;
-use quorumd::engine::state::{
+use quorumd_base::{LeaseId, Revision, Token};
+use quorumd_engine::raft::Entry;
+use quorumd_engine::state::{
     Applied, Command, EventKind, LeaseChange, Operation, Outcome, QueueKind, QueueName, Record,
     StateMachine, queue_prefix,
 };
@@ -152,7 +152,7 @@ impl LockOrder {
         );
     }
 
-    fn follow(&mut self, event: &quorumd::engine::state::Event) {
+    fn follow(&mut self, event: &quorumd_engine::state::Event) {
         let key = &event.record.key;
         if !is_place(key) {
             return;
@@ -186,7 +186,7 @@ impl LockOrder {
         for name in &applied.queues {
             let Some(queue) = self.queues.get(&queue_prefix(name)) else { continue };
             let view = machine.queue(name);
-            let tokens = |places: &[quorumd::engine::state::QueueEntry]| {
+            let tokens = |places: &[quorumd_engine::state::QueueEntry]| {
                 places.iter().map(|place| (place.token, place.lease)).collect::<Vec<_>>()
             };
             let (holders, waiters) = view
@@ -207,7 +207,7 @@ impl LockOrder {
             for &SeenPlace { token, lease, released, .. } in &queue.places {
                 let place = machine.place(name, token);
                 let ahead = queue.ahead(name.kind, token);
-                let as_seen = |it: quorumd::engine::state::Place| {
+                let as_seen = |it: quorumd_engine::state::Place| {
                     Some(it.ahead) == ahead && it.lease == lease && it.released == released
                 };
                 crate::ensure!(

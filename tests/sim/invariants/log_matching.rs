@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, NodeId, Term};
-use quorumd::engine::raft::{Entry, Payload};
+use quorumd_base::{Index, NodeId, Term};
+use quorumd_engine::raft::{Entry, Payload};
 
 /// All entries that were ever in a log.
 #[derive(Debug, Default)]

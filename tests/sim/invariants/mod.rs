@@ -58,7 +58,7 @@
 //! | | all members have the same index for their configuration | `run.rs` |
 //! | | the times of holds are those of the leader's wall clock | `hold_time` |
 //!
-//! `quorumd::engine::raft::check` also checks R12 and R13 within a process, after each poll. L4 is
+//! `quorumd_engine::raft::check` also checks R12 and R13 within a process, after each poll. L4 is
 //! about reads under a leader's lease, which do not exist here. W10 is about access rules of the
 //! local API, which is not simulated.
 

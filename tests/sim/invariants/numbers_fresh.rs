@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use quorumd::base::{Epoch, Index, LeaseId, Revision};
-use quorumd::engine::state::{Applied, LeaseChange, StateMachine};
+use quorumd_base::{Epoch, Index, LeaseId, Revision};
+use quorumd_engine::state::{Applied, LeaseChange, StateMachine};
 
 /// All numbers that were given out.
 #[derive(Debug, Default)]

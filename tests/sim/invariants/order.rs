@@ -1,13 +1,13 @@
 //! Checks that a node can start again from its disks: the log begins at the saved state or before,
 //! and the saved state is not ahead of the durable log (braft#461, etcd#13766).
 //!
-//! This file also checks that the applied index never decreases. `quorumd::engine::raft::check`
+//! This file also checks that the applied index never decreases. `quorumd_engine::raft::check`
 //! compares the commit and applied indexes within a process.
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, NodeId, Term};
-use quorumd::engine::storage::LogBatch;
+use quorumd_base::{Index, NodeId, Term};
+use quorumd_engine::storage::LogBatch;
 
 use crate::expected_log::ExpectedLog;
 

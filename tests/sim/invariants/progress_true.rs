@@ -2,8 +2,8 @@
 //! earlier term, a rejection or a guess must not increase this count (openraft commit cecb5de8,
 //! CCF#5674).
 
-use quorumd::base::{Index, NodeId};
-use quorumd::engine::raft::{Raft, Role};
+use quorumd_base::{Index, NodeId};
+use quorumd_engine::raft::{Raft, Role};
 
 use crate::expected_log::ExpectedLog;
 

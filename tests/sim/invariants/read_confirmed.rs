@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd::base::{NodeId, Term};
-use quorumd::engine::raft::{Body, Membership, Message};
+use quorumd_base::{NodeId, Term};
+use quorumd_engine::raft::{Body, Membership, Message};
 
 /// The times at which followers are known to have followed a leader.
 #[derive(Debug, Default)]

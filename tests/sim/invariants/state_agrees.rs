@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd::base::{Index, NodeId, Revision};
-use quorumd::engine::raft::{Entry, Payload};
-use quorumd::engine::state::{
+use quorumd_base::{Index, NodeId, Revision};
+use quorumd_engine::raft::{Entry, Payload};
+use quorumd_engine::state::{
     Applied, Command, Event, EventKind, Operation, Record, RevisionEvents, Selection, StateMachine,
 };
-use quorumd::engine::wire::decode_stamped;
+use quorumd_engine::wire::decode_stamped;
 
 /// The state after each committed entry, and all events.
 #[derive(Debug)]

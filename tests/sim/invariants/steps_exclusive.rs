@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Span, Token};
-use quorumd::engine::state::{Lease, StateMachine};
+use quorumd_base::{Span, Token};
+use quorumd_engine::state::{Lease, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
 

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd::base::{LeaseId, RequestId, Revision};
-use quorumd::engine::raft::Entry;
-use quorumd::engine::state::{
+use quorumd_base::{LeaseId, RequestId, Revision};
+use quorumd_engine::raft::Entry;
+use quorumd_engine::state::{
     Applied, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
     IdempotencyKey, Operation, Outcome, Record, Refusal, Selection, StateMachine, TxnOperation,
 };

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{Index, NodeId, Term};
-use quorumd::engine::raft::{Body, Campaign, Message, Raft};
+use quorumd_base::{Index, NodeId, Term};
+use quorumd_engine::raft::{Body, Campaign, Message, Raft};
 
 use crate::expected_log::ExpectedLog;
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumd::base::{NodeId, Term};
-use quorumd::engine::raft::{Body, Campaign, HardState, Membership, Message};
+use quorumd_base::{NodeId, Term};
+use quorumd_engine::raft::{Body, Campaign, HardState, Membership, Message};
 
 /// The terms and votes of all nodes.
 #[derive(Debug, Default)]

@@ -3,10 +3,10 @@
 //! A watcher that has read everything is never too slow.
 
 use bytes::Bytes;
-use quorumd::base::Revision;
-use quorumd::engine::replica::{Published, View};
-use quorumd::engine::state::{Event, StateMachine};
-use quorumd::engine::watch::{
+use quorumd_base::Revision;
+use quorumd_engine::replica::{Published, View};
+use quorumd_engine::state::{Event, StateMachine};
+use quorumd_engine::watch::{
     Cursor, Delivery, Filter, Registry, WatchEnd, WatchRequest, WatcherId,
 };
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quorumd::base::{LeaseId, Priority, Span, Token};
-use quorumd::client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
-use quorumd::engine::replica::{self, RequestError, Ticket};
-use quorumd::engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
-use quorumd::engine::state::{QueueEntry, QueueKind, QueueName};
-use quorumd::supervisor::Event;
-use quorumd::supervisor::policy::QueueEntries;
+use quorumd_base::{LeaseId, Priority, Span, Token};
+use quorumd_client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
+use quorumd_engine::replica::{self, RequestError, Ticket};
+use quorumd_engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
+use quorumd_engine::state::{QueueEntry, QueueKind, QueueName};
+use quorumd_supervisor::Event;
+use quorumd_supervisor::policy::QueueEntries;
 
 use super::Role;
 use crate::cluster::{Cluster, SimEvent};

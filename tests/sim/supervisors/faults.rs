@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use quorumd::supervisor::policy::Preference;
-use quorumd::supervisor::{Event, Supervisor, WorkKind};
+use quorumd_supervisor::policy::Preference;
+use quorumd_supervisor::{Event, Supervisor, WorkKind};
 use rustix::process::Signal;
 
 use super::{Host, MILLISECOND, NEVER, Process, Role, Service};

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use quorumd::supervisor::WorkKind;
-use quorumd::supervisor::policy::Preference;
+use quorumd_supervisor::WorkKind;
+use quorumd_supervisor::policy::Preference;
 
 use super::work::CHECK_FAILURES;
 use super::{MILLISECOND, NEVER, Service};

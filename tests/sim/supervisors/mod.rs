@@ -14,11 +14,11 @@ mod work;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumd::base::LeaseId;
-use quorumd::client::{BootInstant, StopCause};
-use quorumd::engine::replica::Ticket;
-use quorumd::supervisor::policy::{Input, Obstacle, Preference, Restart, Rounds, Settings, Step};
-use quorumd::supervisor::{Event, Lifecycle, Outcome, Supervisor, Validity, WorkKind};
+use quorumd_base::LeaseId;
+use quorumd_client::{BootInstant, StopCause};
+use quorumd_engine::replica::Ticket;
+use quorumd_supervisor::policy::{Input, Obstacle, Preference, Restart, Rounds, Settings, Step};
+use quorumd_supervisor::{Event, Lifecycle, Outcome, Supervisor, Validity, WorkKind};
 
 use self::client::{Client, Request};
 use crate::cluster::{Cluster, SimEvent};

@@ -1,9 +1,9 @@
 //! Carries out the steps of the real policy, as `supervisor/rounds.rs` does.
 
-use quorumd::supervisor::policy::{
+use quorumd_supervisor::policy::{
     Input, Observation, Obstacle, ObstacleKind, Step, Survey, better_behind, preempting,
 };
-use quorumd::supervisor::{Action, Event, Supervisor};
+use quorumd_supervisor::{Action, Event, Supervisor};
 
 use super::client::Client;
 use super::{Process, Role};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumd::supervisor::{
+use quorumd_supervisor::{
     Action, CheckPolicy, CleanEnd, Event, Lifecycle, Renewal, Supervisor, UnitState, UnitStep,
     WorkKind,
 };

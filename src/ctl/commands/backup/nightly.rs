@@ -3,10 +3,10 @@
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use quorumd_client::{CandidateState, Client, ServiceId, ServiceKind};
+use quorumd_supervisor::listing::Listing;
 
-use crate::client::{CandidateState, Client, ServiceId, ServiceKind};
-use crate::ctl::commands::once::{Schedule, calendars_of};
-use crate::supervisor::listing::Listing;
+use crate::commands::once::{Schedule, calendars_of};
 
 /// How long the next backup may take, since only its end is reported.
 const DURATION_MAX: SignedDuration = SignedDuration::from_hours(1);

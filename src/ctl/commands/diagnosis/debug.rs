@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::os::{replace_file, rfc3339, since_1970};
+use quorumd_support::terminal::escaped;
 use serde_json::{Map, Value, json};
 
 use super::archive::archive;
 use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::findings::findings;
-use crate::ctl::VERSION;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::os::{replace_file, rfc3339, since_1970};
-use crate::support::terminal::escaped;
+use crate::VERSION;
+use crate::session::Session;
 
 /// Prints the recent messages of the daemon. It writes those of the level `info` with the priority
 /// `notice`, and those of the level `debug` with a lower one.

@@ -8,19 +8,19 @@ use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::{
+    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, ReadOptions,
+    StatusAnswer,
+};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_support::terminal::print_note;
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::findings::{Check, Facts, Finding, findings};
 use super::notes;
-use crate::client::{
-    Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, ReadOptions,
-    StatusAnswer,
-};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use crate::support::terminal::print_note;
+use crate::session::Session;
 
 /// The configuration file of `quorumd.service`.
 const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";

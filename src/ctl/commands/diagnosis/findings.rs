@@ -7,13 +7,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::Serialize;
-
-use crate::client::{
+use quorumd_client::{
     ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceProblemCode, ServiceView,
     StatusAnswer,
 };
-use crate::support::terminal::escaped;
+use quorumd_support::terminal::escaped;
+use serde::Serialize;
 
 /// Clocks that differ by less than this are not reported. A member has three seconds to respond, so
 /// the difference is known exactly enough.
@@ -439,9 +438,10 @@ fn names(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_client::{ClusterMemberView, HealthNote, LinkView, StatusAnswer};
+
     use super::{Check, Facts, Finding, HEALTH, NO_MAJORITY, findings, names};
-    use crate::client::{ClusterMemberView, HealthNote, LinkView, StatusAnswer};
-    use crate::ctl::commands::cluster::tests::healthy;
+    use crate::commands::cluster::tests::healthy;
 
     /// Returns the findings in a cluster of three healthy voters after a change.
     fn after(change: impl FnOnce(&mut [ClusterMemberView])) -> Vec<Finding> {

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use crate::base::SERVICE_REPORT_PREFIX;
-use crate::client::messages::FullReport;
-use crate::client::{
+use quorumd_base::SERVICE_REPORT_PREFIX;
+use quorumd_client::messages::FullReport;
+use quorumd_client::{
     Client, DurationText, ListOptions, ReadOptions, Record, ServiceId, ServiceView,
 };
-use crate::support::os::millis_since_1970;
-use crate::support::terminal::escaped;
+use quorumd_support::os::millis_since_1970;
+use quorumd_support::terminal::escaped;
 
 /// As in the alert `QuorumdServiceFlapping`. One failure on each of three hosts is below this.
 const FLAPPING_FAILOVERS: usize = 4;

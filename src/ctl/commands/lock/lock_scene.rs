@@ -8,21 +8,21 @@ use std::process::ExitStatus;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+use quorumd_supervisor::OwnProgram;
+use quorumd_supervisor::command::processes::descendants;
+use quorumd_testkit::scripted_daemon::{
+    Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use super::guarded::OwnProgram;
-use super::processes::descendants;
-use crate::client::{
-    BootInstant, Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
-};
-use crate::ctl::command::run;
+use crate::command::run;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 fn own() -> OwnProgram {
-    let arguments =
-        ["--exact", "supervisor::command::lock_scene::as_quorumctl", "--nocapture", "--"];
+    let arguments = ["--exact", "commands::lock::lock_scene::as_quorumctl", "--nocapture", "--"];
     OwnProgram::new(std::env::current_exe().unwrap(), arguments.map(Into::into).to_vec())
 }
 

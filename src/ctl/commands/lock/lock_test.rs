@@ -5,6 +5,12 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+use quorumd_supervisor::command::processes::descendants;
+use quorumd_supervisor::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
+use quorumd_testkit::scripted_daemon::{
+    Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
+};
 use rustix::process::{Signal, kill_process};
 use tokio::process::Command;
 
@@ -12,11 +18,6 @@ use super::lock_scene::{
     DEADLINE, Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
     pid_of, quorumctl,
 };
-use super::processes::descendants;
-use crate::client::{
-    BootInstant, Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
-};
-use crate::supervisor::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
 
 #[tokio::test]
 async fn command_gets_its_environment_and_its_status_is_returned() {

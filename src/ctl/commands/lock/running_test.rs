@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use quorumd_client::BootInstant;
+use quorumd_supervisor::command::processes::descendants;
+use quorumd_supervisor::exit::HOLD_LOST;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::lock_scene::{
     Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
 };
-use super::processes::descendants;
-use crate::client::BootInstant;
-use crate::supervisor::exit::HOLD_LOST;
 
 const LOST_LINE: &str = r#"{"state":"lost","reason":"revoked"}"#;
 /// A shell script that runs until the file `go` exists.

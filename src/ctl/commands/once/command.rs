@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
 use jiff::tz::TimeZone;
+use quorumd_base::JOB_KEY_PREFIX;
+use quorumd_supervisor::Program;
+use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
 
 use super::calendar::{Calendar, time_zone};
 use super::history::show_history;
 use super::job::Job;
 use super::runs::{Guarantee, RUNS_MAX};
 use super::schedule::Schedule;
-use crate::base::JOB_KEY_PREFIX;
-use crate::ctl::commands::diagnosis::doctor::output_of;
-use crate::ctl::json_key::JsonKey;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::Program;
-use crate::supervisor::exit::{FAILED, Failure, USAGE};
+use crate::commands::diagnosis::doctor::output_of;
+use crate::json_key::JsonKey;
+use crate::session::{Session, duration};
 
 /// What `1month` means in systemd.time(7).
 const AVERAGE_MONTH: Duration = Duration::from_secs(2_629_800);

@@ -1,14 +1,14 @@
 //! `quorumctl once NAME --history`: when a job ran, where, for how long, and how it ended.
 
 use jiff::SignedDuration;
+use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_support::terminal::escaped;
 use serde_json::json;
 
 use super::runs::{Run, Runs, State};
-use crate::ctl::json_key::JsonKey;
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{Failure, SUCCESS};
-use crate::support::terminal::escaped;
+use crate::json_key::JsonKey;
+use crate::output::table;
+use crate::session::Session;
 
 pub(super) async fn show_history(session: &Session, key: &JsonKey<'_>) -> Result<u8, Failure> {
     // The lock comes first, because a run that ends in between would seem interrupted.

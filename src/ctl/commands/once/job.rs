@@ -5,23 +5,23 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use quorumd_base::JOB_KEY_PREFIX;
+use quorumd_client::{Hold, LockView, StatusAnswer};
+use quorumd_supervisor::candidate::requirement::Requirement;
+use quorumd_supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
+use quorumd_supervisor::reporter::Reporter;
+use quorumd_supervisor::retry::retry_unavailable;
+use quorumd_supervisor::{Program, RunEnd, SingleRun};
+use quorumd_support::terminal::print_note;
 use tokio::time::sleep;
 
 use super::calendar::time_zone;
 use super::listed::ListedRun;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
 use super::schedule::Schedule;
-use crate::base::JOB_KEY_PREFIX;
-use crate::client::{Hold, LockView, StatusAnswer};
-use crate::ctl::commands::reboot::is_about_to_reboot;
-use crate::ctl::json_key::JsonKey;
-use crate::ctl::session::Session;
-use crate::supervisor::candidate::requirement::Requirement;
-use crate::supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::retry::retry_unavailable;
-use crate::supervisor::{Program, RunEnd, SingleRun};
-use crate::support::terminal::print_note;
+use crate::commands::reboot::is_about_to_reboot;
+use crate::json_key::JsonKey;
+use crate::session::Session;
 
 /// How many starts on one host wait for a long run: one to repeat it, and one for the due times
 /// that pass meanwhile. More would only pile up behind a job that hangs.

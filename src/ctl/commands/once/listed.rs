@@ -1,14 +1,14 @@
 //! Keeps the entry of a job in `quorumctl services` up to date during one run.
 
 use jiff::{SignedDuration, Timestamp};
+use quorumd_base::JOB_KEY_PREFIX;
+use quorumd_client::{CandidateState, ServiceId, ServiceKind, StopCause};
+use quorumd_supervisor::RunEnd;
+use quorumd_supervisor::exit::SUCCESS;
+use quorumd_supervisor::listing::{Listing, Publisher};
 
 use super::job::Job;
 use super::runs::{Run, Runs};
-use crate::base::JOB_KEY_PREFIX;
-use crate::client::{CandidateState, ServiceId, ServiceKind, StopCause};
-use crate::supervisor::RunEnd;
-use crate::supervisor::exit::SUCCESS;
-use crate::supervisor::listing::{Listing, Publisher};
 
 /// A run that the list of services shows.
 pub(super) struct ListedRun<'a> {

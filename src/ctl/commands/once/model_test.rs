@@ -8,10 +8,10 @@ use std::time::Duration;
 use jiff::civil::{Date, Weekday, date};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ToSpan};
+use quorumd_base::Rng;
 
 use super::runs::{Decision, Guarantee, Moment, Run, Runs, State};
 use super::schedule::Schedule;
-use crate::base::Rng;
 
 const DAY: i64 = 86_400;
 const AT_LEAST_ONCE: Guarantee = Guarantee::AtLeastOnce { retries: 0 };

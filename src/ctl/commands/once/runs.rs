@@ -1,9 +1,8 @@
 //! The last runs of a job, and the decision whether it must run now.
 
 use jiff::{SignedDuration, Timestamp};
+use quorumd_client::HexId;
 use serde::{Deserialize, Serialize};
-
-use crate::client::HexId;
 
 /// A clock that differs from another one by more than this is wrong.
 pub(super) const CLOCK_DIFFERENCE_MAX: SignedDuration = SignedDuration::from_mins(5);

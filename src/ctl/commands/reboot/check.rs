@@ -5,12 +5,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::DurationText;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::client::DurationText;
-use crate::ctl::files::command::Group;
-use crate::ctl::session::duration;
+use crate::files::command::Group;
+use crate::session::duration;
 
 #[derive(Args, Debug)]
 pub(super) struct HealthCheck {

@@ -7,6 +7,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use quorumd_client::messages::{Reboot, Reboots};
+use quorumd_supervisor::exit::{
+    CANNOT_RUN, COMMAND_NOT_FOUND, CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS,
+};
+use quorumd_supervisor::retry::{retry_unavailable, unless_signalled};
+use quorumd_supervisor::signals::Signals;
+use quorumd_support::os::time_text;
+use quorumd_support::terminal::{escaped, print_note};
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -17,16 +25,8 @@ use super::fleetlock::FleetLock;
 use super::rules::Decision;
 use super::slots::{self, boot_id, group_name, now_ms};
 use super::upgrade::Upgrade;
-use crate::client::messages::{Reboot, Reboots};
-use crate::ctl::output::table;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::exit::{
-    CANNOT_RUN, COMMAND_NOT_FOUND, CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS,
-};
-use crate::supervisor::retry::{retry_unavailable, unless_signalled};
-use crate::supervisor::signals::Signals;
-use crate::support::os::time_text;
-use crate::support::terminal::{escaped, print_note};
+use crate::output::table;
+use crate::session::{Session, duration};
 
 /// Pause before a host requests a slot again, or checks its health again.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -6,21 +6,21 @@ use std::future::pending;
 use std::path::Path;
 use std::time::Duration;
 
+use quorumd_client::messages::Reboots;
+use quorumd_client::{
+    CandidateState, CandidateView, Client, Code, ReadOptions, ServiceId, ServiceState, ServiceView,
+};
+use quorumd_supervisor::exit::Failure;
+use quorumd_support::os::Backoff;
+use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::Instant;
 
 use super::rules::{Decision, Obstacle};
 use super::slots::{self, key, now_ms};
-use crate::client::messages::Reboots;
-use crate::client::{
-    CandidateState, CandidateView, Client, Code, ReadOptions, ServiceId, ServiceState, ServiceView,
-};
-use crate::ctl::commands::diagnosis::doctor::output_of;
-use crate::ctl::commands::services::drain::running_job;
-use crate::ctl::commands::services::manage::obstacle_on;
-use crate::ctl::commands::services::moving::move_to;
-use crate::supervisor::exit::Failure;
-use crate::support::os::Backoff;
-use crate::support::terminal::{escaped, print_note};
+use crate::commands::diagnosis::doctor::output_of;
+use crate::commands::services::drain::running_job;
+use crate::commands::services::manage::obstacle_on;
+use crate::commands::services::moving::move_to;
 
 /// How long a service may take to run on a standby.
 const MOVE_WITHIN: Duration = Duration::from_secs(15 * 60);

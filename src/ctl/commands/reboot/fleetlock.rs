@@ -16,6 +16,10 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use nix::unistd::{Uid, User};
+use quorumd_client::messages::Reboots;
+use quorumd_client::{AccessCheckRequest, AccessRight, Client};
+use quorumd_supervisor::exit::{FAILED, Failure};
+use quorumd_support::socket_owner::loopback_user;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -26,13 +30,9 @@ use super::check::HealthCheck;
 use super::departure::Departure;
 use super::rules::{Decision, Obstacle};
 use super::slots::{self, LABEL_BYTES_MAX, group_name};
-use crate::client::messages::Reboots;
-use crate::client::{AccessCheckRequest, AccessRight, Client};
-use crate::ctl::commands::access::groups_of;
-use crate::ctl::http_server::serve;
-use crate::ctl::session::{Session, duration};
-use crate::server::host::Caller;
-use crate::supervisor::exit::{FAILED, Failure};
+use crate::commands::access::groups_of;
+use crate::http_server::serve;
+use crate::session::{Session, duration};
 
 const BODY_BYTES_MAX: usize = 4_096;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,7 +85,7 @@ impl FleetLock {
         });
         let serving = serve(listener, |stream| {
             let server = server.clone();
-            let uid = Caller::of_loopback(stream).ok().map(|caller| caller.uid);
+            let uid = loopback_user(stream).ok();
             move |request| {
                 let server = server.clone();
                 async move { response(server.respond(uid, request).await) }

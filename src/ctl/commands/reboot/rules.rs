@@ -1,6 +1,6 @@
 //! Decides whether a host may reboot now.
 
-use crate::client::messages::{Reboot, Reboots};
+use quorumd_client::messages::{Reboot, Reboots};
 
 /// A waiting host stays listed for this long after its request. Update agents retry every few
 /// minutes.

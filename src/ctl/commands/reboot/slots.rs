@@ -3,12 +3,13 @@
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
+use quorumd_client::messages::{Reboot, Reboots};
+use quorumd_client::{Client, Code, MemberRole, MemberView, StatusAnswer};
+use quorumd_supervisor::exit::{Failure, UNAVAILABLE};
+use quorumd_support::os::millis_since_1970;
+
 use super::rules::{self, Decision, Voter};
-use crate::client::messages::{Reboot, Reboots};
-use crate::client::{Client, Code, MemberRole, MemberView, StatusAnswer};
-use crate::ctl::json_key::JsonKey;
-use crate::supervisor::exit::{Failure, UNAVAILABLE};
-use crate::support::os::millis_since_1970;
+use crate::json_key::JsonKey;
 
 /// Maximum length in bytes of a group or an id.
 pub(super) const LABEL_BYTES_MAX: usize = 253;

@@ -8,17 +8,17 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorumd_client::Client;
+use quorumd_client::messages::Reboots;
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure};
+use quorumd_supervisor::retry::retry_unavailable;
+use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::sleep;
 
 use super::rules::{Decision, Obstacle};
 use super::slots::{self, key, now_ms};
-use crate::client::Client;
-use crate::client::messages::Reboots;
-use crate::ctl::commands::node::until_ready;
-use crate::ctl::session::duration;
-use crate::supervisor::exit::{CONDITION_FAILED, FAILED, Failure};
-use crate::supervisor::retry::retry_unavailable;
-use crate::support::terminal::{escaped, print_note};
+use crate::commands::node::until_ready;
+use crate::session::duration;
 
 /// The group of the slots, and the id under which each host has its slot.
 const UPGRADE: &str = "upgrade";

@@ -3,20 +3,20 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use quorumd_base::{DRAINED_KEY, JOB_KEY_PREFIX};
+use quorumd_client::messages::Drained;
+use quorumd_client::{Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use quorumd_support::os::millis_since_1970;
+use quorumd_support::terminal::{escaped, print_note};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::manage::obstacle_on;
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, outstanding_step, read};
-use crate::base::{DRAINED_KEY, JOB_KEY_PREFIX};
-use crate::client::messages::Drained;
-use crate::client::{Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView};
-use crate::ctl::json_key::JsonKey;
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
-use crate::support::os::millis_since_1970;
-use crate::support::terminal::{escaped, print_note};
+use crate::json_key::JsonKey;
+use crate::session::{Session, duration};
 
 /// Longest list of names in one sentence.
 const NAMES_MAX: usize = 10;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorumd_client::{CandidateState, ReadOptions, ServiceView, ServicesAnswer};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_support::os::time_text;
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
 use super::{find, read};
-use crate::client::{CandidateState, ReadOptions, ServiceView, ServicesAnswer};
-use crate::ctl::commands::history::{host_of, reason};
-use crate::ctl::output::table;
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use crate::support::os::time_text;
-use crate::support::terminal::escaped;
+use crate::commands::history::{host_of, reason};
+use crate::output::table;
+use crate::session::Session;
 
 /// Stands above the tables of a node that is not ready.
 pub(crate) const OUT_OF_DATE: &str =

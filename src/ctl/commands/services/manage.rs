@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_base::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL};
+use quorumd_client::{CandidateView, Client, Code, Error, ServiceId, ServiceKind, ServiceView};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use quorumd_supervisor::management::until_record;
+use quorumd_support::terminal::{escaped, print_note};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, find, read};
-use crate::base::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL};
-use crate::client::{CandidateView, Client, Code, Error, ServiceId, ServiceKind, ServiceView};
-use crate::ctl::confirm::{ask_to_continue, has_terminal};
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
-use crate::supervisor::management::until_record;
-use crate::support::terminal::{escaped, print_note};
+use crate::confirm::{ask_to_continue, has_terminal};
+use crate::session::{Session, duration};
 
 /// How long a command waits for a report that nothing depends on. Its host may be down.
 const REPORT_WITHIN: Duration = Duration::from_secs(5);

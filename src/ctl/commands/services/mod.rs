@@ -9,9 +9,9 @@ pub(crate) mod run;
 
 use std::time::Duration;
 
-use crate::client::{CandidateState, Client, ReadOptions, ServiceView, ServicesAnswer};
-use crate::supervisor::exit::{Failure, NOT_FOUND, USAGE};
-use crate::support::terminal::escaped;
+use quorumd_client::{CandidateState, Client, ReadOptions, ServiceView, ServicesAnswer};
+use quorumd_supervisor::exit::{Failure, NOT_FOUND, USAGE};
+use quorumd_support::terminal::escaped;
 
 /// Pause between two polls of the list while a command waits for a change.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -7,20 +7,20 @@ use std::future::pending;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::{Instant, interval, sleep, timeout};
-
-use super::{LOOK_EVERY, find, manage, outstanding_step, read};
-use crate::client::messages::Move as MoveValue;
-use crate::client::{
+use quorumd_client::messages::Move as MoveValue;
+use quorumd_client::{
     Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
     PutCondition, PutOptions, ServiceId, ServiceReport, ServiceState, ServiceView, WriteOptions,
 };
-use crate::ctl::session::{Session, duration};
-use crate::supervisor::candidate::requirement::move_key;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
-use crate::supervisor::retry::unless_signalled;
-use crate::supervisor::signals::Signals;
-use crate::support::terminal::escaped;
+use quorumd_supervisor::candidate::requirement::move_key;
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_supervisor::retry::unless_signalled;
+use quorumd_supervisor::signals::Signals;
+use quorumd_support::terminal::escaped;
+use tokio::time::{Instant, interval, sleep, timeout};
+
+use super::{LOOK_EVERY, find, manage, outstanding_step, read};
+use crate::session::{Session, duration};
 
 /// How long the other hosts stay away after this command was killed.
 const TTL: Duration = Duration::from_secs(6);

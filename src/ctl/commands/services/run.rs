@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_base::{NODE_NAME_RULE, is_node_name};
+use quorumd_client::{DurationText, ServiceId, ServiceKind};
+use quorumd_supervisor::address::Interface;
+use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
+use quorumd_supervisor::fence::Fence;
+use quorumd_supervisor::listing::report_invalid;
+use quorumd_supervisor::service::check::{Check, unusable_units};
+use quorumd_supervisor::service::claimed::{Claims, FILES};
+use quorumd_supervisor::service::file::{Followed, ServiceOptions, load};
+use quorumd_supervisor::service::run_service;
+use quorumd_support::terminal::print_note;
 
-use crate::base::{NODE_NAME_RULE, is_node_name};
-use crate::client::{DurationText, ServiceId, ServiceKind};
-use crate::ctl::commands::work::NotesOption;
-use crate::ctl::session::Session;
-use crate::supervisor::address::Interface;
-use crate::supervisor::exit::{Failure, SUCCESS, USAGE};
-use crate::supervisor::fence::Fence;
-use crate::supervisor::listing::report_invalid;
-use crate::supervisor::service::check::{Check, unusable_units};
-use crate::supervisor::service::claimed::{Claims, FILES};
-use crate::supervisor::service::file::{Followed, ServiceOptions, load};
-use crate::supervisor::service::run_service;
-use crate::support::terminal::print_note;
+use crate::commands::work::NotesOption;
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use quorumd_client::{Client, Code, Error, PutCondition, PutOptions, WriteOptions};
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE};
+
 use super::keys::shown;
 use super::plan::{Change, batches, check_quota, transaction};
-use crate::client::{Client, Code, Error, PutCondition, PutOptions, WriteOptions};
-use crate::supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE};
 
 /// A revision that no key has. No real one is longer, so a request fits if its rehearsal did.
 const NEVER: u64 = i64::MAX.unsigned_abs();

@@ -7,11 +7,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use quorumd_base::limits;
+use quorumd_support::os::random_u64;
+
 use super::keys::{Prefix, Values};
 use super::paths::{self, TEMPORARY, is_ignored};
 use super::source::Source;
-use crate::base::limits;
-use crate::support::os::random_u64;
 
 pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
     let mut source = Source::new(prefix);

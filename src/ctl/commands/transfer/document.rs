@@ -9,15 +9,15 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorumd_support::os::decode_text;
+use quorumd_support::terminal::visible_json;
+use quorumd_support::yaml::{self, Tree};
 use serde_json::{Number, Value, json};
 
 use super::keys::{Prefix, Values, shown};
 use super::source::{SOURCE_BYTES_MAX, Source};
 use super::{dump, json, selection};
-use crate::ctl::yaml::quoted;
-use crate::support::os::decode_text;
-use crate::support::terminal::visible_json;
-use crate::support::yaml::{self, Tree};
+use crate::yaml::quoted;
 
 /// The only name in a map that stands for a value that is not UTF-8.
 const BASE64: &str = "$base64";

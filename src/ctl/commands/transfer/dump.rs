@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use quorumd_support::yaml::Tree;
 
 use super::keys::{Skip, shown};
 use super::source::Source;
-use crate::support::yaml::Tree;
 
 type Fields = BTreeMap<String, Tree>;
 

@@ -6,17 +6,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_support::os::replace_file;
+use quorumd_support::terminal::print_note;
 use rustix::fs::{FileType, fstat};
 use serde_json::json;
 
 use super::document::{self, Syntax};
 use super::keys::{Prefix, Skip, Values, shown};
 use super::{directory, report};
-use crate::ctl::output::{Output, print_raw};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use crate::support::os::replace_file;
-use crate::support::terminal::print_note;
+use crate::output::{Output, print_raw};
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

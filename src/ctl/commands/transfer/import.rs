@@ -8,6 +8,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
+use quorumd_support::terminal::print_note;
 
 use super::apply::apply;
 use super::directory;
@@ -16,9 +18,7 @@ use super::keys::Prefix;
 use super::plan::{Extra, Plan};
 use super::report::{self, Outcome, Report};
 use super::source::{SOURCE_BYTES_MAX, Source};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
-use crate::support::terminal::print_note;
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

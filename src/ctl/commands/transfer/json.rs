@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
+use quorumd_support::yaml::Tree;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-
-use crate::support::yaml::Tree;
 
 /// Returns the documents of `text`. There are several in the output of `quorumctl list`.
 pub(super) fn trees(text: &str) -> Result<Vec<Tree>, String> {

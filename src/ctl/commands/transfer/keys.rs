@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{is_activity_record, is_reserved};
+use quorumd_client::Record;
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
-
-use crate::base::{is_activity_record, is_reserved};
-use crate::client::Record;
-use crate::support::terminal::escaped;
 
 /// Values by their names, which are keys without the prefix.
 pub(super) type Values = BTreeMap<Bytes, Bytes>;

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::limits;
+use quorumd_client::{
+    Compare, CompareOp, Field, Operand, Record, Target, TxnOperation, TxnRequest,
+};
 
 use super::keys::{Skip, shown};
 use super::source::Source;
-use crate::base::limits;
-use crate::client::{Compare, CompareOp, Field, Operand, Record, Target, TxnOperation, TxnRequest};
 
 /// What happens to stored keys that the source lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

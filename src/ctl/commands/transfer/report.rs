@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_client::messages::KeyName;
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::document::json_value;
 use super::keys::Skip;
 use super::plan::{Change, Plan};
-use crate::client::messages::KeyName;
-use crate::support::terminal::escaped;
 
 pub(super) enum Outcome {
     DryRun,

@@ -2,9 +2,10 @@
 
 use std::num::NonZeroUsize;
 
+use quorumd_support::yaml::Tree;
+
 use super::dump;
 use super::keys::shown;
-use crate::support::yaml::Tree;
 
 /// Maximum number of documents that a message names.
 const DOCUMENTS_SHOWN_MAX: usize = 20;

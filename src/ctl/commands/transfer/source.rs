@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{is_activity_record, is_reserved, limits};
 
 use super::keys::{Prefix, Skip, reserved, shown};
-use crate::base::{is_activity_record, is_reserved, limits};
 
 /// Maximum size in bytes of the input, and of the memory that its keys take in the store.
 pub(super) const SOURCE_BYTES_MAX: u64 = limits::STORE_BYTES_MAX_DEFAULT;

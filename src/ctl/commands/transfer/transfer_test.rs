@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
+use quorumd_base::limits;
+use quorumd_client::{HexId, Record};
+use quorumd_support::terminal::escaped;
 
 use super::document::{self, Syntax};
 use super::keys::{Prefix, Skip, Values};
@@ -10,9 +13,6 @@ use super::paths;
 use super::plan::{Change, Extra, Plan, batches, transaction};
 use super::report::{self, Outcome, Report};
 use super::source::Source;
-use crate::base::limits;
-use crate::client::{HexId, Record};
-use crate::support::terminal::escaped;
 
 fn read(prefix: &str, text: &str) -> Result<Source, String> {
     document::read(text.as_bytes(), None, None, &Prefix::new(prefix.as_bytes())?)

@@ -6,16 +6,16 @@ use std::ffi::OsString;
 use std::io;
 
 use clap::{Args, ValueEnum};
-
-use super::exec::{ExecOptions, watch_and_run};
-use crate::client::{
+use quorumd_client::{
     Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
 };
-use crate::ctl::hints::{hint_at_glob, hint_at_prefix};
-use crate::ctl::output::{Output, bytes_of};
-use crate::ctl::session::Session;
-use crate::supervisor::exit::Failure;
-use crate::support::terminal::{escaped, print_note};
+use quorumd_supervisor::exit::Failure;
+use quorumd_support::terminal::{escaped, print_note};
+
+use super::exec::{ExecOptions, watch_and_run};
+use crate::hints::{hint_at_glob, hint_at_prefix};
+use crate::output::{Output, bytes_of};
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\

@@ -8,11 +8,10 @@ use std::fs::{self, File};
 use std::io::{self};
 use std::path::{Path, PathBuf};
 
+use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
+use quorumd_support::os::{FileLock, replace_file};
+use quorumd_support::terminal::for_terminal;
 use serde::{Deserialize, Serialize};
-
-use crate::supervisor::exit::{FAILED, Failure, USAGE};
-use crate::support::os::{FileLock, replace_file};
-use crate::support::terminal::for_terminal;
 
 /// The content of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

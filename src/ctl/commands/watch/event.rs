@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_client::{Record, WatchEvent, WatchEventKind};
 use serde::Serialize;
-
-use crate::client::{Record, WatchEvent, WatchEventKind};
 
 /// The reason for a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -16,19 +16,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorumd_client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
+use quorumd_supervisor::GuardedCommand;
+use quorumd_supervisor::exit::{CANNOT_RUN, Failure, SUCCESS};
+use quorumd_supervisor::reporter::Reporter;
+use quorumd_supervisor::signals::{Signals, ends_waiting};
+use quorumd_support::os::Backoff;
+use quorumd_support::terminal::escaped;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::Instant;
 
 use super::cursor::CursorFile;
 use super::event::{Event, Reason};
-use crate::client::{Code, Error, Record, Target, Watch, WatchMessage, WatchOptions, WatchStep};
-use crate::ctl::session::Session;
-use crate::supervisor::GuardedCommand;
-use crate::supervisor::exit::{CANNOT_RUN, Failure, SUCCESS};
-use crate::supervisor::reporter::Reporter;
-use crate::supervisor::signals::{Signals, ends_waiting};
-use crate::support::os::Backoff;
-use crate::support::terminal::escaped;
+use crate::session::Session;
 
 /// The pauses before a failed command runs again.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));

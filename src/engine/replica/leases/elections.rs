@@ -2,12 +2,13 @@
 //!
 //! `renewal_times.rs` explains why the result is never earlier than a confirmed renewal.
 
+use quorumd_base::{Feature, Index, Instant, Span, limits, mutant};
+
 use super::expiry::ExpiryTable;
 use super::renewal_times::ReportedTimes;
-use crate::base::{Feature, Index, Instant, Span, limits};
-use crate::engine::raft::{Body, Campaign, Message, Role};
-use crate::engine::replica::Replica;
-use crate::engine::wire::{KeepaliveRequest, PeerMessage};
+use crate::raft::{Body, Campaign, Message, Role};
+use crate::replica::Replica;
+use crate::wire::{KeepaliveRequest, PeerMessage};
 
 /// A voter's response to this node's campaign or first append.
 #[derive(Debug)]

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::base::{Index, LeaseId, limits};
-use crate::engine::wire::KeepaliveRequest;
+use quorumd_base::{Index, LeaseId, limits, mutant};
+
+use crate::wire::KeepaliveRequest;
 
 /// For each lease, the last entry that began it, removed one of its queue entries, or made one of
 /// them a lock holder.
@@ -101,9 +102,11 @@ impl LeaseEntries {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Index, LeaseId, limits};
+    use quorumd_testkit::caught_by;
+
     use super::{Effect, LeaseEntries};
-    use crate::base::{Index, LeaseId, limits};
-    use crate::engine::wire::KeepaliveRequest;
+    use crate::wire::KeepaliveRequest;
 
     const HOST: LeaseId = LeaseId(1);
 

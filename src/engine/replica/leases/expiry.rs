@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::{Instant, LeaseId, Span, mutant};
+
 use super::renewal_times::{RenewalTimes, Timed};
-use crate::base::{Instant, LeaseId, Span};
-use crate::engine::state::{Bind, StateMachine};
-use crate::engine::wire::KeepaliveRequest;
+use crate::state::{Bind, StateMachine};
+use crate::wire::KeepaliveRequest;
 
 /// After an election, holders need time to renew their leases. No lease expires before the election
 /// plus a grace period: the time without a leader, but at most the lease's TTL divided by this
@@ -174,12 +175,13 @@ impl ExpiryTable {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, LeaseId, Span};
+
     use super::ExpiryTable;
-    use crate::base::{Instant, LeaseId, Span};
-    use crate::engine::replica::leases::renewal_times::RenewalTimes;
-    use crate::engine::replica::tests::cluster::lease_record;
-    use crate::engine::state::{Bind, StateMachine};
-    use crate::engine::wire::KeepaliveRequest;
+    use crate::replica::leases::renewal_times::RenewalTimes;
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{Bind, StateMachine};
+    use crate::wire::KeepaliveRequest;
 
     #[derive(Default)]
     struct Leader {

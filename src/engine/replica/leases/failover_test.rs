@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{Instant, LeaseId, NodeId, Rng, Span, limits};
-use crate::engine::raft::{Body, Message};
-use crate::engine::replica::tests::cluster::{Cluster, blank_log, put};
-use crate::engine::replica::{Event, Options, Recovery, Replica};
-use crate::engine::state::{Bind, Operation};
-use crate::engine::wire::{MembersAction, PeerMessage};
+use quorumd_base::{Instant, LeaseId, NodeId, Rng, Span, limits};
+use quorumd_testkit::caught_by;
+
+use crate::raft::{Body, Message};
+use crate::replica::tests::cluster::{Cluster, blank_log, put};
+use crate::replica::{Event, Options, Recovery, Replica};
+use crate::state::{Bind, Operation};
+use crate::wire::{MembersAction, PeerMessage};
 
 const TTL: Span = Span::from_secs(3);
 const MOMENT: Span = Span::from_millis(110);

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::base::{Instant, LeaseId, Token};
-use crate::engine::replica::{Event, View};
-use crate::engine::state::{Holder, Operation, Outcome, QueueName};
+use quorumd_base::{Instant, LeaseId, Token, mutant};
+
+use crate::replica::{Event, View};
+use crate::state::{Holder, Operation, Outcome, QueueName};
 
 /// What a request must clean up when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,11 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Boot, Index, Instant, LeaseId, Span, limits};
-use crate::engine::replica::requests::callers::Callers;
-use crate::engine::replica::requests::first_number;
-use crate::engine::replica::{Promises, Ticket};
-use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest};
+use quorumd_base::{Boot, Index, Instant, LeaseId, Span, limits, mutant};
+
+use crate::replica::requests::callers::Callers;
+use crate::replica::requests::first_number;
+use crate::replica::{Promises, Ticket};
+use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 
 /// Keepalives that this node must send, those that wait for a response, and those that wait for
 /// entries.
@@ -343,13 +344,14 @@ impl Keepalives {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Index, Instant, LeaseId, Span};
+
     use super::{KeepaliveResult, Keepalives, Renewal, SenderState};
-    use crate::base::{Index, Instant, LeaseId, Span};
-    use crate::engine::replica::requests::callers::Callers;
-    use crate::engine::replica::tests::cluster::lease_record;
-    use crate::engine::replica::{Promises, Ticket};
-    use crate::engine::state::Bind;
-    use crate::engine::wire::KeepaliveAnswer;
+    use crate::replica::requests::callers::Callers;
+    use crate::replica::tests::cluster::lease_record;
+    use crate::replica::{Promises, Ticket};
+    use crate::state::Bind;
+    use crate::wire::KeepaliveAnswer;
 
     const HOST: LeaseId = LeaseId(1);
     const STATE: SenderState = SenderState::Applied(Index(3));

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::{Instant, Span};
+use quorumd_base::{Instant, Span};
 
 const SAMPLES_MIN: usize = 5;
 const SAMPLES_MAX: usize = 15;

@@ -38,20 +38,23 @@ pub(super) mod waiter;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::base::{Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits};
-use crate::engine::raft::Role;
-use crate::engine::replica::leases::elections::Vote;
-use crate::engine::replica::leases::entries::{Effect, LeaseEntries};
-use crate::engine::replica::leases::keepalives::SenderState;
-use crate::engine::replica::leases::latency::RenewalLatency;
-use crate::engine::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
-use crate::engine::replica::requests::admission::ReceivedKeepalive;
-use crate::engine::replica::{PromiseState, Replica, Ticket, View};
-use crate::engine::state::{
+use quorumd_base::{
+    Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant,
+};
+
+use crate::raft::Role;
+use crate::replica::leases::elections::Vote;
+use crate::replica::leases::entries::{Effect, LeaseEntries};
+use crate::replica::leases::keepalives::SenderState;
+use crate::replica::leases::latency::RenewalLatency;
+use crate::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
+use crate::replica::requests::admission::ReceivedKeepalive;
+use crate::replica::{PromiseState, Replica, Ticket, View};
+use crate::state::{
     Applied, Bind, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
     parse_queue_key,
 };
-use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
+use crate::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
 
 /// What each node remembers about all leases, in case it becomes the leader.
 #[derive(Debug)]

@@ -16,23 +16,23 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorumd_base::mutation::Mutation;
+use quorumd_base::{
+    Boot, Epoch, Index, Instant, LeaseId, NodeId, RequestId, Sequence, Span, Term, WallMillis,
+    limits, mix,
+};
 use stateright::{Model, Property};
 
 use super::entries::{Effect, LeaseEntries};
 use super::expiry::ExpiryTable;
 use super::keepalives::{Keepalives, SenderState};
 use super::renewal_times::{RenewalTimes, ReportedTimes};
-use crate::base::mutation::Mutation;
-use crate::base::{
-    Boot, Epoch, Index, Instant, LeaseId, NodeId, RequestId, Sequence, Span, Term, WallMillis,
-    limits, mix,
-};
-use crate::engine::replica::{PromiseState, Promises, Ticket};
-use crate::engine::state::{
+use crate::replica::{PromiseState, Promises, Ticket};
+use crate::state::{
     Acquire, Bind, Command, Holder, LeaseChange, Mode, NewLease, Operation, QueueKind, QueueName,
     StateMachine, WaitPolicy,
 };
-use crate::engine::wire::{KeepaliveAnswer, KeepaliveRequest};
+use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 
 const NODES: usize = 3;
 /// The node through which the holder has its lease.

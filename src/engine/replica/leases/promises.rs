@@ -21,10 +21,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::limits::promise_margin;
+use quorumd_base::{Instant, LeaseId, Span, mutant};
+
 use super::keepalives::Renewal;
-use crate::base::limits::promise_margin;
-use crate::base::{Instant, LeaseId, Span};
-use crate::engine::state::{Bind, Lease};
+use crate::state::{Bind, Lease};
 
 /// The lease deadline that is reported to a holder, with the state of the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -389,10 +390,12 @@ impl Promises {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, LeaseId, Span};
+    use quorumd_testkit::caught_by;
+
     use super::{PromiseState, Promises};
-    use crate::base::{Instant, LeaseId, Span};
-    use crate::engine::replica::tests::cluster::lease_record;
-    use crate::engine::state::{Bind, Lease};
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{Bind, Lease};
 
     fn lease(id: u64, bind: Bind, parent: Option<u64>) -> Lease {
         lease_record(id, Span::from_secs(8), bind, parent)

@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Instant, LeaseId, NodeId, Span, limits};
-use crate::engine::raft::Membership;
-use crate::engine::state::{Bind, Lease};
-use crate::engine::wire::{KeepaliveRequest, LeaseAge};
+use quorumd_base::{Instant, LeaseId, NodeId, Span, limits, mutant};
+
+use crate::raft::Membership;
+use crate::state::{Bind, Lease};
+use crate::wire::{KeepaliveRequest, LeaseAge};
 
 /// When each lease that this node knows of was last renewed, by this node's clock.
 ///
@@ -285,10 +286,12 @@ fn pairs_of(host: LeaseId) -> std::ops::RangeInclusive<(LeaseId, LeaseId)> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, LeaseId, Span, limits};
+    use quorumd_testkit::caught_by;
+
     use super::{RenewalTimes, ReportedTimes};
-    use crate::base::{Instant, LeaseId, Span, limits};
-    use crate::engine::replica::tests::cluster::lease_record;
-    use crate::engine::state::{Bind, Lease};
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{Bind, Lease};
 
     const HOST: LeaseId = LeaseId(1);
     const CHILD: LeaseId = LeaseId(5);

@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits};
-use crate::engine::replica::{Promise, PromiseState, Replica, View};
-use crate::engine::state::{Bind, Lease, NewLease, Operation};
+use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits, mutant};
+
+use crate::replica::{Promise, PromiseState, Replica, View};
+use crate::state::{Bind, Lease, NewLease, Operation};
 
 /// What a daemon does before it stops.
 #[derive(Debug)]

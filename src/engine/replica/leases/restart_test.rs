@@ -1,9 +1,10 @@
 //! When and why a planned restart ends its announcements. `tests/sim/restart.rs` checks the leases.
 
-use crate::base::Span;
-use crate::engine::replica::tests::cluster::Cluster;
-use crate::engine::replica::{PlannedRestart, Polls, RestartStep, StopReason};
-use crate::engine::state::Bind;
+use quorumd_base::Span;
+
+use crate::replica::tests::cluster::Cluster;
+use crate::replica::{PlannedRestart, Polls, RestartStep, StopReason};
+use crate::state::Bind;
 
 const NEVER: u64 = u64::MAX;
 

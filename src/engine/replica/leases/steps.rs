@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
-use crate::base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits};
-use crate::engine::replica::View;
-use crate::engine::state::{Candidacy, Candidate, Operation, StateMachine};
+use crate::replica::View;
+use crate::state::{Candidacy, Candidate, Operation, StateMachine};
 
 /// The time that a leader has between the end of a step and the confirmation of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);

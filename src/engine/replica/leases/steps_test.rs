@@ -1,11 +1,12 @@
 //! Tests the steps of candidates on three replicas, with a clock that the test advances.
 
 use bytes::Bytes;
+use quorumd_base::{NodeId, Span, Token};
+use quorumd_testkit::caught_by;
 
 use super::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
-use crate::base::{NodeId, Span, Token};
-use crate::engine::replica::tests::cluster::Cluster;
-use crate::engine::state::{Candidacy, Operation};
+use crate::replica::tests::cluster::Cluster;
+use crate::state::{Candidacy, Operation};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const PAUSED: Option<&str> = Some("it is paused");

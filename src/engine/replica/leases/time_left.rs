@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{Feature, Instant, LeaseId, NodeId, Span};
-use crate::engine::replica::requests::callers::Callers;
-use crate::engine::replica::{Replica, Ticket};
-use crate::engine::state::{Outcome, Refusal};
-use crate::engine::wire::PeerMessage;
+use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span};
+
+use crate::replica::requests::callers::Callers;
+use crate::replica::{Replica, Ticket};
+use crate::state::{Outcome, Refusal};
+use crate::wire::PeerMessage;
 
 /// The queries from this node's callers that have no response yet.
 #[derive(Debug, Default)]

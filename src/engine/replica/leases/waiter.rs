@@ -2,9 +2,10 @@
 //!
 //! `guards.rs` decides what becomes of its lease or queue entry when its request ends.
 
-use crate::base::{Instant, LeaseId, Revision, Span, Token};
-use crate::engine::replica::{Promise, PromiseState, View};
-use crate::engine::state::{Bind, QueueName};
+use quorumd_base::{Instant, LeaseId, Revision, Span, Token};
+
+use crate::replica::{Promise, PromiseState, View};
+use crate::state::{Bind, QueueName};
 
 /// A holder is informed this long before its lease deadline, so that the message arrives in time.
 pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
@@ -106,10 +107,11 @@ impl Waiter {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{NodeId, Span};
+
     use super::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
-    use crate::base::{NodeId, Span};
-    use crate::engine::replica::tests::cluster::{Cluster, lock};
-    use crate::engine::state::{Acquire, Bind, Holder, Operation, Outcome, QueueKind};
+    use crate::replica::tests::cluster::{Cluster, lock};
+    use crate::state::{Acquire, Bind, Holder, Operation, Outcome, QueueKind};
 
     const TTL: Span = Span::from_secs(10);
     const NODE: NodeId = NodeId(1);

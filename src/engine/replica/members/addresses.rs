@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{Instant, NodeId};
-use crate::engine::raft::Membership;
-use crate::engine::replica::Replica;
+use quorumd_base::{Instant, NodeId};
+
+use crate::raft::Membership;
+use crate::replica::Replica;
 
 /// The move of a member from one address to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,12 +22,12 @@ pub struct AddressChange {
 
 impl Replica {
     /// Returns the incarnation of this node.
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         self.node
     }
 
     /// Returns the newest format that a peer can read, or zero if it has never connected.
-    pub(crate) fn format_of(&self, peer: NodeId) -> u32 {
+    pub fn format_of(&self, peer: NodeId) -> u32 {
         self.known_peers().format_of(peer)
     }
 
@@ -62,12 +63,12 @@ fn with_addresses(current: &Membership, changes: Vec<AddressChange>) -> Option<M
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::raft::Goal;
+    use crate::raft::Goal;
 
     #[test]
     fn only_an_unchanged_address_of_a_current_member_is_replaced() {
         let goal = Goal { voters: [NodeId(1)].into(), learners: [NodeId(2)].into() };
-        let current = crate::engine::fixtures::voters(3).with_goal(Some(goal)).unwrap();
+        let current = crate::fixtures::voters(3).with_goal(Some(goal)).unwrap();
         let old = &current.members()[&NodeId(1)].address;
         let change = |node, old: &str| AddressChange {
             node: NodeId(node),

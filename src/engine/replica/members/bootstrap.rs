@@ -17,10 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{ClusterId, Feature, Index, NodeId, Rng, WallMillis};
-use crate::engine::raft::{Member, Membership};
-use crate::engine::state::EpochStart;
-use crate::engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
+use quorumd_base::{ClusterId, Feature, Index, NodeId, Rng, WallMillis, mutant};
+
+use crate::raft::{Member, Membership};
+use crate::state::EpochStart;
+use crate::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 /// One member as listed in the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,9 +232,10 @@ impl Bootstrap {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorumd_base::{Boot, NodeId, Rng, WallMillis};
+
     use super::{Bootstrap, BootstrapStep, Seed};
-    use crate::base::{Boot, NodeId, Rng, WallMillis};
-    use crate::engine::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
+    use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
         let seed =
@@ -299,7 +301,7 @@ mod tests {
 
     #[test]
     fn node_that_a_member_has_dialed_asks_it_and_founds_nothing() {
-        let state = crate::engine::fixtures::member_state();
+        let state = crate::fixtures::member_state();
         let mut first = start("b", 2);
         first.seen("a", &blank(1));
         first.seen("a", &Claim { state, ..blank(1) });

@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::base::{ClusterId, Index, NodeId, Term};
-use crate::engine::raft::{Member, Membership};
-use crate::engine::storage::PeerMark;
-use crate::engine::wire::{
-    Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
-};
+use quorumd_base::{ClusterId, Index, NodeId, Term};
+
+use crate::raft::{Member, Membership};
+use crate::storage::PeerMark;
+use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
 
 /// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
 /// an old copy of its data directory is then still refused.
@@ -370,12 +369,11 @@ impl KnownPeers {
 mod tests {
     use std::collections::BTreeSet;
 
+    use quorumd_base::{Boot, ClusterId, Index, NodeId, Term};
+
     use super::{KnownPeers, REMOVED_MARKS_MAX};
-    use crate::base::{Boot, ClusterId, Index, NodeId, Term};
-    use crate::engine::raft::{Member, Membership};
-    use crate::engine::wire::{
-        Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
-    };
+    use crate::raft::{Member, Membership};
+    use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
 
     fn claim(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Claim {
         let state = ClaimedState::Member {
@@ -389,8 +387,8 @@ mod tests {
     }
 
     fn known_peers() -> KnownPeers {
-        let membership = crate::engine::fixtures::voters(2);
-        let genesis = crate::engine::fixtures::genesis(membership.clone());
+        let membership = crate::fixtures::voters(2);
+        let genesis = crate::fixtures::genesis(membership.clone());
         let committed = (Index(10), membership);
         KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
     }

@@ -9,15 +9,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{ClusterId, Epoch, Index, RequestId, Revision, Sequence, Term, WallMillis};
 
-use crate::base::{ClusterId, Epoch, Index, RequestId, Revision, Sequence, Term, WallMillis};
-use crate::engine::raft::{Entry, HardState, Member, Membership, Payload};
-use crate::engine::replica::RecoverError;
-use crate::engine::state::{
+use crate::raft::{Entry, HardState, Member, Membership, Payload};
+use crate::replica::RecoverError;
+use crate::state::{
     Command, EpochStart, Operation, RangeContent, RangeQuery, Selection, StateMachine,
 };
-use crate::engine::storage::{LogBatch, RecoveredLog};
-use crate::engine::wire::{FORMAT, Genesis, decode_stamped, encode_command, stamp_command};
+use crate::storage::{LogBatch, RecoveredLog};
+use crate::wire::{FORMAT, Genesis, decode_stamped, encode_command, stamp_command};
 
 /// A member whose process does not run, as read from its two files.
 #[derive(Debug)]
@@ -213,17 +213,17 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use bytes::Bytes;
-
-    use super::{LastMember, MemberRole};
-    use crate::base::{
+    use quorumd_base::{
         Boot, ClusterId, Index, Instant, NodeId, RequestId, Revision, Rng, Sequence, Term,
         WallMillis,
     };
-    use crate::engine::raft::{Entry, HardState, Member, Membership, Payload, Role};
-    use crate::engine::replica::{Action, Event, Now, Options, Recovery, Replica};
-    use crate::engine::state::{Command, Condition, EpochStart, Operation};
-    use crate::engine::storage::{Cut, Identity, LogBatch, RecoveredLog};
-    use crate::engine::wire::{Genesis, encode_command, stamp_command};
+
+    use super::{LastMember, MemberRole};
+    use crate::raft::{Entry, HardState, Member, Membership, Payload, Role};
+    use crate::replica::{Action, Event, Now, Options, Recovery, Replica};
+    use crate::state::{Command, Condition, EpochStart, Operation};
+    use crate::storage::{Cut, Identity, LogBatch, RecoveredLog};
+    use crate::wire::{Genesis, encode_command, stamp_command};
 
     const WALL: WallMillis = WallMillis(1_000);
 
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(view.machine.epoch(), start.epoch);
         assert_eq!(view.machine.revision(), Revision(10_000_011));
         assert!(view.machine.get(b"k10", None).unwrap().is_some(), "uncommitted entries are kept");
-        crate::engine::state::check(&view.machine);
+        crate::state::check(&view.machine);
         assert_eq!(replica.status().members.len(), 1);
 
         let again = LastMember::new(left, None).expect("the log is complete");

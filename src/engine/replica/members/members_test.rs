@@ -5,14 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{Index, NodeId, Span};
-use crate::engine::raft::{Member, Role};
-use crate::engine::replica::tests::cluster::{Cluster, lock, put};
-use crate::engine::replica::{RequestError, UnavailableReason};
-use crate::engine::state::{Bind, Outcome};
-use crate::engine::wire::{
-    ChangeReport, MembersAction, MembersRefusal, MembersReply, WantedMembers,
-};
+use quorumd_base::{Index, NodeId, Span};
+
+use crate::raft::{Member, Role};
+use crate::replica::tests::cluster::{Cluster, lock, put};
+use crate::replica::{RequestError, UnavailableReason};
+use crate::state::{Bind, Outcome};
+use crate::wire::{ChangeReport, MembersAction, MembersRefusal, MembersReply, WantedMembers};
 
 const TIMEOUT: Span = Span::from_secs(5);
 
@@ -50,7 +49,7 @@ fn change(cluster: &mut Cluster, at: NodeId, wanted: WantedMembers) -> MembersRe
     reply(cluster, at, ticket)
 }
 
-fn reply(cluster: &Cluster, at: NodeId, ticket: crate::engine::replica::Ticket) -> MembersReply {
+fn reply(cluster: &Cluster, at: NodeId, ticket: crate::replica::Ticket) -> MembersReply {
     cluster.replies[&(at, ticket)].clone().expect("the leader replied")
 }
 
@@ -308,7 +307,7 @@ fn node_that_missed_its_removal_accepts_reports_of_a_majority() {
         None,
         "the transport has not reported the removal yet"
     );
-    cluster.event(gone, crate::engine::replica::Event::RemovalReported { removed: true });
+    cluster.event(gone, crate::replica::Event::RemovalReported { removed: true });
     let write = cluster.submit(gone, put("k", "v"), TIMEOUT);
     cluster.settle();
     let response = cluster.answer(gone, write);
@@ -318,7 +317,7 @@ fn node_that_missed_its_removal_accepts_reports_of_a_majority() {
             if removal.at.is_none()
     );
     assert!(said, "{response:?}");
-    cluster.event(gone, crate::engine::replica::Event::RemovalReported { removed: false });
+    cluster.event(gone, crate::replica::Event::RemovalReported { removed: false });
     cluster.settle();
     assert_eq!(cluster.replicas[&gone].status().removed, None);
 }

@@ -42,13 +42,12 @@ mod upgrade_test;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Index, Instant, NodeId, Span, limits};
-use crate::engine::raft::{
-    ChangeError, Goal, Member, Membership, ProgressState, Role, TransferError,
-};
-use crate::engine::replica::requests::first_number;
-use crate::engine::replica::{Action, Replica, RequestError, Ticket};
-use crate::engine::wire::{
+use quorumd_base::{Index, Instant, NodeId, Span, limits, mutant};
+
+use crate::raft::{ChangeError, Goal, Member, Membership, ProgressState, Role, TransferError};
+use crate::replica::requests::first_number;
+use crate::replica::{Action, Replica, RequestError, Ticket};
+use crate::wire::{
     ChangeReport, MembersAction, MembersAnswer, MembersRefusal, MembersReply, MembersRequest,
     Newcomer, PeerMessage, WantedMembers,
 };
@@ -91,7 +90,7 @@ struct CatchUp {
 }
 
 impl Members {
-    pub(super) fn of_boot(boot: crate::base::Boot) -> Self {
+    pub(super) fn of_boot(boot: quorumd_base::Boot) -> Self {
         Self { contexts_used: first_number(boot), ..Self::default() }
     }
 
@@ -432,7 +431,7 @@ impl Replica {
 }
 
 /// Returns true if the configuration in force is joint or not committed yet.
-fn membership_is_open(raft: &crate::engine::raft::Raft) -> bool {
+fn membership_is_open(raft: &crate::raft::Raft) -> bool {
     raft.membership().is_joint() || raft.committed_membership().0 != raft.membership_index()
 }
 

@@ -23,12 +23,13 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use crate::base::{Index, Instant, NodeId, Term};
-use crate::engine::raft::{Member, Membership};
-use crate::engine::replica::core::NEVER;
-use crate::engine::replica::requests::reads::Reads;
-use crate::engine::replica::{Removal, Replica, RequestError, UnavailableReason};
-use crate::engine::state::Bind;
+use quorumd_base::{Index, Instant, NodeId, Term};
+
+use crate::raft::{Member, Membership};
+use crate::replica::core::NEVER;
+use crate::replica::requests::reads::Reads;
+use crate::replica::{Removal, Replica, RequestError, UnavailableReason};
+use crate::state::Bind;
 
 /// This node's membership, and the members that `KnownPeers` and the links last received.
 #[derive(Clone, Copy, Debug, Default)]

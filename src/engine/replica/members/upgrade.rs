@@ -2,15 +2,16 @@
 //! other.
 //!
 //! A *format* is the number of all formats in `docs/formats.md` together. Each program can read the
-//! formats up to [`Options::format`](crate::engine::replica::Options::format). The members write in
+//! formats up to [`Options::format`](crate::replica::Options::format). The members write in
 //! the format that the replicated state names. Each member says in its hello what it can read, and
 //! the leader raises the format when all members can read the next one. So nothing new is written
 //! before, and until then every upgrade can be undone.
 
-use crate::base::{Index, Instant, is_reserved, limits};
-use crate::engine::raft::Progress;
-use crate::engine::replica::{Action, Replica};
-use crate::engine::state::{Compare, CompareField, Operation, Txn, TxnOperation};
+use quorumd_base::{Index, Instant, is_reserved, limits, log};
+
+use crate::raft::Progress;
+use crate::replica::{Action, Replica};
+use crate::state::{Compare, CompareField, Operation, Txn, TxnOperation};
 
 /// The format in which the members write.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,7 +62,7 @@ impl Replica {
             return true;
         }
         if self.format.current != 0 {
-            tracing::info!(format = current, "all members write a newer format from now on");
+            log::info!(format = current, "all members write a newer format from now on");
         }
         self.format.current = current;
         self.known_peers().set_format(current);

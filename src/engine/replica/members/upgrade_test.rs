@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{LeaseId, NodeId, Span, limits};
-use crate::engine::replica::tests::cluster::{Cluster, lease, put};
-use crate::engine::replica::{Event, Options, Ticket};
-use crate::engine::state::{Bind, Operation, Outcome, Txn, TxnOperation};
-use crate::engine::wire::{HelloAnswer, HelloRefusal};
+use quorumd_base::{LeaseId, NodeId, Span, limits};
+
+use crate::replica::tests::cluster::{Cluster, lease, put};
+use crate::replica::{Event, Options, Ticket};
+use crate::state::{Bind, Operation, Outcome, Txn, TxnOperation};
+use crate::wire::{HelloAnswer, HelloRefusal};
 
 const TIMEOUT: Span = Span::from_secs(5);
 
 fn formats(cluster: &Cluster) -> BTreeMap<NodeId, u32> {
-    let format = |replica: &crate::engine::replica::Replica| {
+    let format = |replica: &crate::replica::Replica| {
         replica.shared_view().read().expect("no test panics while it reads").machine.format()
     };
     cluster.replicas.iter().map(|(&node, replica)| (node, format(replica))).collect()
@@ -29,7 +30,7 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
         claims.push(known_peers.lock().expect("no test panics with it").claim());
     }
     // One member has not connected to this leader yet. Then it is still the old version.
-    let old = crate::engine::wire::Claim { format: 1, ..claims[1].clone() };
+    let old = crate::wire::Claim { format: 1, ..claims[1].clone() };
     for (claim, format) in [(&claims[0], 1), (&old, 1), (&claims[1], 2)] {
         known_peers.lock().expect("no test panics with it").mark_claim(claim);
         let ticket = cluster.submit(others[0], put("k", "1"), TIMEOUT);
@@ -38,7 +39,7 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
         assert!(formats(&cluster).values().all(|&it| it == format), "{:?}", formats(&cluster));
     }
     // From now on, a node of the old version is refused.
-    let hello = crate::engine::replica::tests::cluster::hello(&format!("n{}", others[1]), old);
+    let hello = crate::replica::tests::cluster::hello(&format!("n{}", others[1]), old);
     let response = known_peers.lock().expect("no test panics with it").answer_hello(&hello);
     assert_eq!(response, HelloAnswer::Refused(HelloRefusal::Format));
 }

@@ -8,19 +8,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{
+    Feature, Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis, mutant,
+};
 
 use super::backlog::{Backlog, skips_backlog};
 use super::capacity::{Demand, InFlight};
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
-use crate::base::{
-    Feature, Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis,
-};
-use crate::engine::replica::Now;
-use crate::engine::replica::log_clock::LogClock;
-use crate::engine::replica::members::upgrade::exceeds_format_1;
-use crate::engine::state::{Command, Operation, RevisionEvents, StateMachine};
-use crate::engine::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
+use crate::replica::Now;
+use crate::replica::log_clock::LogClock;
+use crate::replica::members::upgrade::exceeds_format_1;
+use crate::state::{Command, Operation, RevisionEvents, StateMachine};
+use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
 
 /// Requests and keepalives that a leader is processing in its term.
 #[derive(Debug, Default)]

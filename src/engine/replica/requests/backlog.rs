@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 
+use quorumd_base::{Instant, Priority, Span, limits};
+
 use super::admission::Accepted;
-use crate::base::{Instant, Priority, Span, limits};
-use crate::engine::replica::Replica;
-use crate::engine::state::Operation;
-use crate::engine::wire::ForwardedCommand;
+use crate::replica::Replica;
+use crate::state::Operation;
+use crate::wire::ForwardedCommand;
 
 /// The time that the uncommitted entries should need to commit.
 const COMMIT_TIME: Span = Span::from_millis(500);

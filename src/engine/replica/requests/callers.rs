@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::Instant;
-use crate::engine::replica::Ticket;
+use quorumd_base::Instant;
+
+use crate::replica::Ticket;
 
 /// The callers that wait.
 ///
@@ -56,11 +57,12 @@ impl Callers {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Instant, Span};
+
     use super::Callers;
-    use crate::base::{Instant, Span};
-    use crate::engine::replica::tests::cluster::{Cluster, lock};
-    use crate::engine::replica::{Event, Ticket};
-    use crate::engine::state::Bind;
+    use crate::replica::tests::cluster::{Cluster, lock};
+    use crate::replica::{Event, Ticket};
+    use crate::state::Bind;
 
     #[test]
     fn each_caller_times_out_at_its_own_deadline() {

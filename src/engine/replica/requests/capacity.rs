@@ -10,12 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{LeaseId, NodeId, Priority, RequestId, limits};
-use crate::engine::state::{
+use quorumd_base::{LeaseId, NodeId, Priority, RequestId, limits};
+
+use crate::state::{
     Holder, Mode, Operation, QueueKind, QueueName, StateMachine, Txn, TxnOperation,
     is_coordination, queue_key, stored_bytes,
 };
-use crate::engine::wire::ForwardRefusal;
+use crate::wire::ForwardRefusal;
 
 /// The most that one request can add to the state.
 #[derive(Debug, Default)]

@@ -1,15 +1,16 @@
 //! Tests that applications cannot use up the reserves of the replicated state.
 
+use quorumd_base::Priority::{self, Application, Supervisor, System};
+use quorumd_base::{Boot, Epoch, NodeId, RequestId, Sequence, Span, limits};
+
 use super::capacity::{Demand, InFlight};
-use crate::base::Priority::{self, Application, Supervisor, System};
-use crate::base::{Boot, Epoch, NodeId, RequestId, Sequence, Span, limits};
-use crate::engine::replica::tests::cluster::{Cluster, lease, put};
-use crate::engine::replica::{Event, Options, RequestError, Ticket, UnavailableReason};
-use crate::engine::state::{
+use crate::replica::tests::cluster::{Cluster, lease, put};
+use crate::replica::{Event, Options, RequestError, Ticket, UnavailableReason};
+use crate::state::{
     Acquire, Bind, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName, Selection,
     StateMachine, WaitPolicy,
 };
-use crate::engine::wire::{FORMAT, ForwardRefusal};
+use crate::wire::{FORMAT, ForwardRefusal};
 
 const TTL: Span = Span::from_secs(600);
 const QUOTA: usize = 100_000;

@@ -5,16 +5,16 @@
 //! here contain the largest numbers, odd keys, and the leases and queue entries of others.
 
 use bytes::Bytes;
-
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, Index, LeaseId, NodeId, RequestId, Rng, Sequence, Term, Token, WallMillis,
 };
-use crate::engine::state::{
+
+use crate::state::{
     Command, Holder, Mode, Operation, QueueKind, QueueName, StateMachine, TxnOperation, check,
     queue_key,
 };
-use crate::engine::wire::samples_test::{acquire_shared, command, number, operation};
-use crate::engine::wire::{decode_command, encode_command};
+use crate::wire::samples_test::{acquire_shared, command, number, operation};
+use crate::wire::{decode_command, encode_command};
 
 const SEEDS: u64 = 150;
 const COMMANDS: u64 = 400;

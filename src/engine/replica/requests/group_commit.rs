@@ -4,8 +4,9 @@
 //! cost. After a group of several entries, their callers are likely to write again, so the leader
 //! waits until this group is committed and the next one is as large. Under light load nobody waits.
 
-use crate::base::{Instant, Span};
-use crate::engine::replica::Replica;
+use quorumd_base::{Instant, Span};
+
+use crate::replica::Replica;
 
 /// Longest time from one group to the next, so that a slow link or disk has several under way, and
 /// callers that do not return cost little.
@@ -32,10 +33,11 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{NodeId, Span};
+
     use super::WAIT_MAX;
-    use crate::base::{NodeId, Span};
-    use crate::engine::replica::Event;
-    use crate::engine::replica::tests::cluster::{Cluster, put};
+    use crate::replica::Event;
+    use crate::replica::tests::cluster::{Cluster, put};
 
     const TIMEOUT: Span = Span::from_secs(5);
 

@@ -34,12 +34,12 @@ mod slow_link_test;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Instant, NodeId, Priority, RequestId, Sequence, Span, limits, mutant};
 
-use crate::base::{Boot, Instant, NodeId, Priority, RequestId, Sequence, Span, limits};
-use crate::engine::raft::transfer_time;
-use crate::engine::replica::{RequestError, Ticket, UnavailableReason};
-use crate::engine::state::{Command, IdempotencyKey, Operation};
-use crate::engine::wire::{ForwardRefusal, ForwardedCommand, decode_command, encode_command};
+use crate::raft::transfer_time;
+use crate::replica::{RequestError, Ticket, UnavailableReason};
+use crate::state::{Command, IdempotencyKey, Operation};
+use crate::wire::{ForwardRefusal, ForwardedCommand, decode_command, encode_command};
 
 /// A request that names this many leases is a *batch*.
 const BATCH_LEASES_MIN: usize = 100;
@@ -424,13 +424,15 @@ fn is_batch(operation: &Operation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::PendingRequests;
-    use crate::base::{Boot, Instant, LeaseId, NodeId, Priority, Term, limits};
-    use crate::engine::replica::{RequestError, Ticket};
-    use crate::engine::state::Operation;
-    use crate::engine::wire::ForwardRefusal;
+    use quorumd_base::{Boot, Instant, LeaseId, NodeId, Priority, Term, limits};
+    use quorumd_testkit::caught_by;
 
-    fn handed_over(boot: u64) -> (PendingRequests, crate::engine::wire::ForwardedCommand) {
+    use super::PendingRequests;
+    use crate::replica::{RequestError, Ticket};
+    use crate::state::Operation;
+    use crate::wire::ForwardRefusal;
+
+    fn handed_over(boot: u64) -> (PendingRequests, crate::wire::ForwardedCommand) {
         let mut requests = PendingRequests::new(NodeId(1), Boot(boot));
         let operation = Operation::NodeBooted;
         requests

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{Index, ReadContext, Revision, mutant};
+
 use super::callers::Callers;
-use crate::base::{Index, ReadContext, Revision};
-use crate::engine::replica::Ticket;
+use crate::replica::Ticket;
 
 /// Reads that have not completed yet. Some of their callers may have left.
 ///
@@ -106,10 +107,11 @@ impl Reads {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Index, Instant, ReadContext, Revision, Span};
+
     use super::Reads;
-    use crate::base::{Index, Instant, ReadContext, Revision, Span};
-    use crate::engine::replica::Ticket;
-    use crate::engine::replica::requests::callers::Callers;
+    use crate::replica::Ticket;
+    use crate::replica::requests::callers::Callers;
 
     fn at(millis: u64) -> Instant {
         Instant::ZERO + Span::from_millis(millis)

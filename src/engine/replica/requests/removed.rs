@@ -6,9 +6,10 @@
 //! still know every earlier entry of this request when the new entry is applied. Otherwise the
 //! leader refuses the request as if it did not lead, and the node tries again.
 
-use crate::base::{Feature, Index, NodeId};
-use crate::engine::replica::Replica;
-use crate::engine::wire::ForwardRefusal;
+use quorumd_base::{Feature, Index, NodeId};
+
+use crate::replica::Replica;
+use crate::wire::ForwardRefusal;
 
 impl Replica {
     /// Returns the applied index that this node sends with its requests.

@@ -1,13 +1,12 @@
 //! Tests that the state forgets the requests of a removed node, and still applies each one once.
 
+use quorumd_base::{Index, NodeId, Priority, RequestId, Sequence, Span};
+
 use super::first_number;
-use crate::base::{Index, NodeId, Priority, RequestId, Sequence, Span};
-use crate::engine::replica::tests::cluster::{Cluster, put};
-use crate::engine::replica::{Event, Options, RequestError, Ticket};
-use crate::engine::state::{Command, Outcome};
-use crate::engine::wire::{
-    ForwardedCommand, MembersAction, PeerMessage, WantedMembers, encode_command,
-};
+use crate::replica::tests::cluster::{Cluster, put};
+use crate::replica::{Event, Options, RequestError, Ticket};
+use crate::state::{Command, Outcome};
+use crate::wire::{ForwardedCommand, MembersAction, PeerMessage, WantedMembers, encode_command};
 
 const SECOND: Span = Span::from_secs(1);
 const TIMEOUT: Span = Span::from_secs(60);
@@ -28,7 +27,7 @@ impl Scene {
         let mut cluster = Cluster::with(4, options);
         cluster.checks_senders = true;
         let leader = cluster.elect();
-        assert_eq!(cluster.replicas[&leader].status().format, crate::engine::wire::FORMAT);
+        assert_eq!(cluster.replicas[&leader].status().format, crate::wire::FORMAT);
         let node = cluster.node_other_than(leader);
         let applied = cluster.replicas[&node].status().applied;
         cluster.cut.insert((leader, node));
@@ -50,13 +49,7 @@ impl Scene {
 
     fn order_members(&mut self, learners: &[NodeId]) {
         let member = |&node: &NodeId| {
-            (
-                node,
-                crate::engine::raft::Member {
-                    name: format!("n{node}"),
-                    address: format!("n{node}:1"),
-                },
-            )
+            (node, crate::raft::Member { name: format!("n{node}"), address: format!("n{node}:1") })
         };
         let wanted = WantedMembers {
             base: self.cluster.replicas[&self.leader].members_index(),
@@ -107,7 +100,7 @@ impl Scene {
         assert!(matches!(self.cluster.answer(self.node, next), Some(Ok(_))));
         for replica in self.cluster.replicas.values() {
             let machine = &replica.view().machine;
-            crate::engine::state::check(machine);
+            crate::state::check(machine);
             assert_eq!(machine.get(b"once", None).unwrap().unwrap().version, 1);
         }
     }

@@ -15,11 +15,11 @@
 //! effect of an entry that is in the log.
 
 use bytes::Bytes;
-
-use crate::base::{
-    KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits,
+use quorumd_base::{
+    KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits, log,
 };
-use crate::engine::state::{
+
+use crate::state::{
     Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
     StateMachine, Txn, TxnOperation, parse_queue_key,
 };
@@ -97,7 +97,7 @@ impl Reservations {
                     Some(reservation) => all.push(reservation),
                     None => {
                         let key = String::from_utf8_lossy(&record.key);
-                        tracing::warn!(%key, "ignored an invalid reservation: write it again");
+                        log::warn!(%key, "ignored an invalid reservation: write it again");
                     }
                 }
             }

@@ -1,14 +1,14 @@
 //! Tests which nodes may change which names, with and without reservations.
 
 use bytes::Bytes;
-
-use super::reservations::{Origin, Reservations};
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
     WallMillis,
 };
-use crate::engine::replica::tests::cluster::{lease, put};
-use crate::engine::state::{
+
+use super::reservations::{Origin, Reservations};
+use crate::replica::tests::cluster::{lease, put};
+use crate::state::{
     Acquire, Bind, Command, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName,
     Selection, StateMachine, Txn, TxnOperation, WaitPolicy, queue_key,
 };

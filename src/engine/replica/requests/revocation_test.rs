@@ -1,10 +1,11 @@
 //! Tests what a node does when the leader forbids it to end a lease.
 
-use crate::base::Span;
-use crate::engine::replica::Event;
-use crate::engine::replica::tests::cluster::Cluster;
-use crate::engine::state::Bind;
-use crate::engine::wire::{ForwardRefusal, PeerMessage};
+use quorumd_base::Span;
+
+use crate::replica::Event;
+use crate::replica::tests::cluster::Cluster;
+use crate::state::Bind;
+use crate::wire::{ForwardRefusal, PeerMessage};
 
 const TTL: Span = Span::from_secs(10);
 

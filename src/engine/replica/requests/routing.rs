@@ -3,18 +3,19 @@
 
 use std::sync::PoisonError;
 
+use quorumd_base::{
+    Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits, mutant,
+};
+
 use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
-use crate::base::{Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits};
-use crate::engine::raft::{Payload, ProposeError, Raft, Role};
-use crate::engine::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
-use crate::engine::replica::log_clock::stamp;
-use crate::engine::replica::retention::Retention;
-use crate::engine::replica::{Action, Now, Replica, RequestError, Ticket};
-use crate::engine::state::{Operation, Outcome, StateMachine};
-use crate::engine::wire::{
-    ForwardRefusal, ForwardedCommand, PeerMessage, decode_stamp, stamp_command,
-};
+use crate::raft::{Payload, ProposeError, Raft, Role};
+use crate::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
+use crate::replica::log_clock::stamp;
+use crate::replica::retention::Retention;
+use crate::replica::{Action, Now, Replica, RequestError, Ticket};
+use crate::state::{Operation, Outcome, StateMachine};
+use crate::wire::{ForwardRefusal, ForwardedCommand, PeerMessage, decode_stamp, stamp_command};
 
 /// How long nothing is forwarded to a node that replied that it does not lead, unless the leader
 /// changes first. Without this pause, rejections and retries would follow each other in a fast

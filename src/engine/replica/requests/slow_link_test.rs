@@ -1,9 +1,10 @@
 //! Tests requests whose responses take longer than the interval after which they are sent again.
 
-use crate::base::{Instant, LeaseId, NodeId, Priority, Span};
-use crate::engine::replica::tests::cluster::{Cluster, lease, put};
-use crate::engine::replica::{Event, Ticket};
-use crate::engine::state::{Bind, Operation, Outcome};
+use quorumd_base::{Instant, LeaseId, NodeId, Priority, Span};
+
+use crate::replica::tests::cluster::{Cluster, lease, put};
+use crate::replica::{Event, Ticket};
+use crate::state::{Bind, Operation, Outcome};
 
 const ROUND_TRIP: Span = Span::from_millis(1_500);
 const TIMEOUT: Span = Span::from_secs(20);

@@ -4,11 +4,12 @@
 //! are cut when every member has them, or when the log is longer than it may be for members that
 //! lag. Such members receive a snapshot.
 
-use crate::base::{Index, Instant, limits};
-use crate::engine::raft::Retain;
-use crate::engine::replica::{Action, Now, Options, Replica};
-use crate::engine::state::UnsavedRows;
-use crate::engine::storage::Cut;
+use quorumd_base::{Index, Instant, limits, mutant};
+
+use crate::raft::Retain;
+use crate::replica::{Action, Now, Options, Replica};
+use crate::state::UnsavedRows;
+use crate::storage::Cut;
 
 /// A cut is worthwhile if it frees this many bytes, however few entries it removes.
 const CUT_BYTES_MIN: u64 = 1024 * 1024;
@@ -29,7 +30,7 @@ pub(crate) struct Checkpoint {
     entries: u64,
     bytes: u64,
     due: Option<Instant>,
-    save_interval: crate::base::Span,
+    save_interval: quorumd_base::Span,
 }
 
 impl Checkpoint {

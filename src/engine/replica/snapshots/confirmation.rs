@@ -8,9 +8,10 @@
 //! voters is dead. So a voter also gets an unconfirmed snapshot, but only if nothing was committed
 //! during the whole wait, and no voter disputes the leader's state.
 
-use crate::base::{Feature, Index, Instant, NodeId};
-use crate::engine::replica::Replica;
-use crate::engine::wire::SnapshotOffer;
+use quorumd_base::{Feature, Index, Instant, NodeId, log};
+
+use crate::replica::Replica;
+use crate::wire::SnapshotOffer;
 
 /// The wait for a confirmation, in election timeouts.
 const WAIT_TIMEOUTS: u64 = 2;
@@ -56,7 +57,7 @@ impl Replica {
             self.start_comparison(now, timeout.divided_by(2));
             return Some(held);
         } else if self.is_state_disputed(now) {
-            tracing::error!(
+            log::error!(
                 member = %to,
                 "this member gets no snapshot, because a voter's state differs from the leader's: \
                  compare the keys with `quorumctl get --local`, and stop the node whose data is \
@@ -67,7 +68,7 @@ impl Replica {
             // A quorum works without the receiver, so its digests will arrive.
             return Some(HeldOffer { since: (now, self.raft.commit()), ..held });
         } else if self.raft.membership().is_voter(to) {
-            tracing::warn!(member = %to, "sending a snapshot that no quorum of voters can confirm");
+            log::warn!(member = %to, "sending a snapshot that no quorum of voters can confirm");
             Some(held.offer)
         } else {
             None

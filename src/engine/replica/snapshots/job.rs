@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use quorumd_base::limits;
 
-use crate::base::limits;
-use crate::engine::replica::View;
-use crate::engine::state::{Meta, Row, RowKey, StateMachine};
-use crate::engine::storage::{StateSnapshot, StateStore, StorageError};
-use crate::engine::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal};
+use crate::replica::View;
+use crate::state::{Meta, Row, RowKey, StateMachine};
+use crate::storage::{StateSnapshot, StateStore, StorageError};
+use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal};
 
 /// One job for the owner of `state.redb`.
 #[derive(Debug)]

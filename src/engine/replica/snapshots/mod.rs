@@ -20,16 +20,15 @@ mod snapshot_test;
 
 use std::collections::BTreeSet;
 
-use crate::base::{Index, Instant, LeaseId, NodeId, RequestId, limits};
-use crate::engine::raft::LogStart;
-use crate::engine::replica::snapshots::receiver::OfferContext;
-use crate::engine::replica::snapshots::sender::Step;
-use crate::engine::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
-use crate::engine::state::{Bind, LeaseChange, Meta, Operation, Outcome, StateMachine};
-use crate::engine::watch::History;
-use crate::engine::wire::{
-    PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command,
-};
+use quorumd_base::{Index, Instant, LeaseId, NodeId, RequestId, limits, log, mutant};
+
+use crate::raft::LogStart;
+use crate::replica::snapshots::receiver::OfferContext;
+use crate::replica::snapshots::sender::Step;
+use crate::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
+use crate::state::{Bind, LeaseChange, Meta, Operation, Outcome, StateMachine};
+use crate::watch::History;
+use crate::wire::{PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command};
 
 /// The status of one snapshot, incoming or outgoing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,7 +240,7 @@ impl Replica {
             return;
         }
 
-        tracing::info!(%index, "a state from the leader was installed");
+        log::info!(%index, "a state from the leader was installed");
         self.checkpoint.installed(index);
         self.state_installed((term, index));
         self.admission.reset();

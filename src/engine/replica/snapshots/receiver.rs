@@ -7,11 +7,11 @@
 //! memory.
 
 use bytes::Bytes;
+use quorumd_base::{Index, Instant, NodeId, Span, Term, limits, log};
 
 use super::sender::Step;
-use crate::base::{Index, Instant, NodeId, Span, Term, limits};
-use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
-use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
+use crate::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
+use crate::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 
 /// Time without a chunk after which a partial snapshot is discarded.
 const FORGET: Span = Span::from_secs(60);
@@ -219,7 +219,7 @@ impl Receiver {
         id: u64,
         reason: SnapshotRefusal,
     ) -> SnapshotMessage {
-        tracing::warn!(leader = %from, %reason, "rejected a snapshot");
+        log::warn!(leader = %from, %reason, "rejected a snapshot");
         self.give_up(|it| it.offer.id == id);
         self.refusal = Some((from, reason));
         refuse(id, reason)

@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use quorumd_base::{Boot, Index, Instant, NodeId, Span, limits, log, mutant};
 
 use super::confirmation::HeldOffer;
-use crate::base::{Boot, Index, Instant, NodeId, Span, limits};
-use crate::engine::replica::requests::first_number;
-use crate::engine::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
-use crate::engine::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
+use crate::replica::requests::first_number;
+use crate::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
+use crate::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 
 /// Time without a message after which the offer is repeated. The response to it tells which chunk
 /// the member needs next.
@@ -258,7 +258,7 @@ impl Sender {
             let offer = out.offer.clone().map(SnapshotMessage::Offer);
             return offer.into_iter().map(|offer| Step::Send(to, offer)).collect();
         }
-        tracing::warn!(member = %to, %reason, "a member rejected a snapshot");
+        log::warn!(member = %to, %reason, "a member rejected a snapshot");
         self.refusals.insert(to, reason);
         self.fail(to, now)
     }
@@ -300,7 +300,7 @@ impl Sender {
         let out = self.active.get_mut(&to).expect("callers pass a member with an active snapshot");
         let Some(offer) = &out.offer else { return Vec::new() };
         if now.since(out.last_message_at) >= patience {
-            tracing::warn!(member = %to, "a member stopped responding during a snapshot");
+            log::warn!(member = %to, "a member stopped responding during a snapshot");
             return self.fail(to, now);
         }
 

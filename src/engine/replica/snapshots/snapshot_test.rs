@@ -2,16 +2,17 @@
 //! holders and callers see, and each way in which a transfer can fail.
 
 use bytes::Bytes;
+use quorumd_base::{Index, NodeId, Revision, Rng, Span};
+use quorumd_testkit::caught_by;
 
-use crate::base::{Index, NodeId, Revision, Rng, Span};
-use crate::engine::raft::{Body, Entry, Message, ProgressState};
-use crate::engine::replica::tests::cluster::{Cluster, lease, lock, put};
-use crate::engine::replica::{
+use crate::raft::{Body, Entry, Message, ProgressState};
+use crate::replica::tests::cluster::{Cluster, lease, lock, put};
+use crate::replica::{
     Event, Options, RequestError, SnapshotDone, SnapshotJob, SnapshotPhase, SnapshotStatus,
 };
-use crate::engine::state::{Bind, IdempotencyKey, Operation, Outcome};
-use crate::engine::watch::{Cursor, Delivery, Filter, Unread, WatchRequest};
-use crate::engine::wire::{PeerMessage, SnapshotChunk, SnapshotMessage, SnapshotRefusal};
+use crate::state::{Bind, IdempotencyKey, Operation, Outcome};
+use crate::watch::{Cursor, Delivery, Filter, Unread, WatchRequest};
+use crate::wire::{PeerMessage, SnapshotChunk, SnapshotMessage, SnapshotRefusal};
 
 const TIMEOUT: Span = Span::from_secs(60);
 const SECOND: Span = Span::from_secs(1);

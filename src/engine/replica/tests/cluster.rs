@@ -7,21 +7,22 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-
-use crate::base::{
+use quorumd_base::{
     Boot, ClusterId, Index, Instant, LeaseId, NodeId, Priority, Revision, Rng, Span, WallMillis,
 };
-use crate::engine::raft::{HardState, Member, Role};
-use crate::engine::replica::{
+use quorumd_testkit::disk::Disk;
+
+use crate::raft::{HardState, Member, Role};
+use crate::replica::{
     Action, Divergence, Event, Now, OpenSnapshots, Options, Recovery, Replica, RequestError,
     SnapshotJob, Ticket,
 };
-use crate::engine::state::{
+use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Lease, Mode, NewLease, Operation, Outcome,
     QueueKind, QueueName, WaitPolicy,
 };
-use crate::engine::storage::{Cut, Disk, Identity, RecoveredLog, StateStore};
-use crate::engine::wire::{
+use crate::storage::{Cut, Identity, RecoveredLog, StateStore};
+use crate::wire::{
     Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction,
     MembersReply, PeerMessage, encode_frame,
 };
@@ -186,7 +187,7 @@ impl Cluster {
             let now = self.clocks();
             let replica = self.replicas.get_mut(&node).expect("only members are polled");
             let actions = replica.poll(now);
-            crate::engine::raft::check(replica.raft());
+            crate::raft::check(replica.raft());
             let mut completed = Vec::new();
             for action in actions {
                 match action {
@@ -476,11 +477,7 @@ impl Cluster {
         record.map(|record| record.value)
     }
 
-    pub(crate) fn promise(
-        &self,
-        node: NodeId,
-        lease: LeaseId,
-    ) -> Option<crate::engine::replica::Promise> {
+    pub(crate) fn promise(&self, node: NodeId, lease: LeaseId) -> Option<crate::replica::Promise> {
         let view = self.replicas[&node].shared_view();
         let view = view.read().expect("no test panics while it reads");
         view.promises.promise(lease, self.now)
@@ -509,7 +506,7 @@ fn perform(
 
 /// Returns the log of `node` in a new cluster of `size` nodes.
 pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
-    let membership = crate::engine::fixtures::voters(size);
+    let membership = crate::fixtures::voters(size);
     RecoveredLog {
         identity: Identity { node, name: format!("n{node}"), cluster_name: "test".to_owned() },
         boot: Boot(1),

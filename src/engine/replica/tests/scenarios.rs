@@ -1,19 +1,20 @@
 //! Tests whole nodes: which responses callers get when leaders change, messages are lost and hosts
 //! crash.
 
-use super::cluster::{Cluster, blank_log, lease, lock, put};
-use crate::base::{
+use quorumd_base::{
     Boot, Index, Instant, LeaseId, NodeId, Priority, RequestId, Rng, Sequence, Span, Term,
     WallMillis,
 };
-use crate::engine::raft::{Body, Entry, HardState, Payload};
-use crate::engine::replica::{
+
+use super::cluster::{Cluster, blank_log, lease, lock, put};
+use crate::raft::{Body, Entry, HardState, Payload};
+use crate::replica::{
     Action, Event, Now, Options, PromiseState, Recovery, Replica, RequestError, Ticket,
 };
-use crate::engine::state::{
+use crate::state::{
     Bind, Command, IdempotencyKey, Operation, Outcome, QueueKind, QueueName, Refusal,
 };
-use crate::engine::wire::{PeerMessage, decode_stamp, encode_command, stamp_command};
+use crate::wire::{PeerMessage, decode_stamp, encode_command, stamp_command};
 
 const TIMEOUT: Span = Span::from_secs(5);
 
@@ -592,8 +593,8 @@ fn entry_of_a_newer_version_stops_the_node() {
     let recovery = Recovery { log, machine: None };
     let mut replica = Replica::recover(recovery, options, Rng::new(1), Instant::ZERO)
         .expect("the log is consistent");
-    let wall = crate::base::WallMillis(1);
-    let actions = replica.poll(crate::engine::replica::Now { instant: Instant::ZERO, wall });
+    let wall = quorumd_base::WallMillis(1);
+    let actions = replica.poll(crate::replica::Now { instant: Instant::ZERO, wall });
     let fatal =
         |action: &&Action| matches!(action, Action::Fatal(reason) if reason.contains("upgrade"));
     assert_eq!(actions.iter().filter(fatal).count(), 1);

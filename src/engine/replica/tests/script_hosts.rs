@@ -8,14 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, RequestId, Revision, Rng, Span, WallMillis};
+
 use super::cluster::blank_log;
-use crate::base::{Boot, Instant, LeaseId, NodeId, RequestId, Revision, Rng, Span, WallMillis};
-use crate::engine::raft::{Body, Entry, Payload, Role};
-use crate::engine::replica::{Action, Event, Now, Options, Promise, Recovery, Replica, Ticket};
-use crate::engine::state::{Command, EventKind, Operation, Row, RowKey, Selection, StateMachine};
-use crate::engine::storage::{LogBatch, RecoveredLog};
-use crate::engine::watch::{Cursor, Delivery, Unread, WatchEnd};
-use crate::engine::wire::{PeerMessage, decode_command, decode_stamped};
+use crate::raft::{Body, Entry, Payload, Role};
+use crate::replica::{Action, Event, Now, Options, Promise, Recovery, Replica, Ticket};
+use crate::state::{Command, EventKind, Operation, Row, RowKey, Selection, StateMachine};
+use crate::storage::{LogBatch, RecoveredLog};
+use crate::watch::{Cursor, Delivery, Unread, WatchEnd};
+use crate::wire::{PeerMessage, decode_command, decode_stamped};
 
 /// The contents of a host's disk. Every write is durable at once.
 struct Disk {
@@ -216,7 +217,7 @@ impl Hosts {
     pub(crate) fn view<T>(
         &self,
         node: NodeId,
-        look: impl FnOnce(&crate::engine::replica::View) -> T,
+        look: impl FnOnce(&crate::replica::View) -> T,
     ) -> Result<T, String> {
         let replica = self.hosts[&node].replica.as_ref().ok_or(format!("n{node} does not run"))?;
         let view = replica.shared_view();
@@ -315,7 +316,7 @@ impl Hosts {
             let Some(replica) = host.replica.as_mut().filter(|_| !host.paused) else { return };
             let applied = replica.status().applied;
             let actions = replica.poll(now);
-            crate::engine::raft::check(replica.raft());
+            crate::raft::check(replica.raft());
             self.show_role(node);
             self.show_applied(node, applied);
             let mut completed = Vec::new();
@@ -402,7 +403,7 @@ impl Hosts {
         self.line(line);
     }
 
-    fn show_applied(&mut self, node: NodeId, before: crate::base::Index) {
+    fn show_applied(&mut self, node: NodeId, before: quorumd_base::Index) {
         let Some(replica) = &self.host(node).replica else { return };
         let mut lines = Vec::new();
         let mut index = before.next();
@@ -486,9 +487,9 @@ impl Hosts {
         &mut self,
         node: NodeId,
         ticket: Ticket,
-        result: &Result<crate::engine::state::Outcome, crate::engine::replica::RequestError>,
+        result: &Result<crate::state::Outcome, crate::replica::RequestError>,
     ) {
-        use crate::engine::state::Outcome;
+        use crate::state::Outcome;
         let name = format!("t{}", ticket.0);
         if let Ok(Outcome::Granted { lease, .. } | Outcome::Acquired { lease, .. }) = result {
             self.leases.entry(*lease).or_insert_with(|| name.clone());
@@ -556,7 +557,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         }
         PeerMessage::Unfit { .. } | PeerMessage::UnfitToLead => "unfit to lead".to_owned(),
         PeerMessage::Forward { commands, .. } => {
-            let describe = |forwarded: &crate::engine::wire::ForwardedCommand| {
+            let describe = |forwarded: &crate::wire::ForwardedCommand| {
                 let command = decode_command(&forwarded.command).expect("it was encoded here");
                 format!("{} (attempt {})", describe_command(&command), forwarded.attempt)
             };
@@ -642,7 +643,7 @@ fn describe_operation(operation: &Operation) -> String {
             format!("expire {} leases (leader of term {term})", leases.len())
         }
         Operation::GrantLease(lease) => match lease.bind {
-            crate::engine::state::Bind::Node => "grant its host's lease".to_owned(),
+            crate::state::Bind::Node => "grant its host's lease".to_owned(),
             _ => format!("grant a lease of {}", lease.ttl),
         },
         Operation::AdoptLeases { leases } if leases.is_empty() => "booted".to_owned(),
@@ -656,7 +657,7 @@ fn describe_operation(operation: &Operation) -> String {
 fn describe_delivery(delivery: &Delivery) -> String {
     match delivery {
         Delivery::Changes { events, selection } => {
-            let change = |event: &crate::engine::state::Event| {
+            let change = |event: &crate::state::Event| {
                 let key = text(&event.record.key);
                 match event.kind {
                     EventKind::Delete => format!("delete {key}"),

@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, NodeId, Priority, Revision, Span, Token};
+use quorumd_testkit::caught_by;
+use quorumd_testkit::scripts::run_all;
 
 use super::cluster::{lease, put};
 use super::script_hosts::{Hosts, Shown, text};
-use crate::base::scripts_test::run_all;
-use crate::base::{LeaseId, NodeId, Priority, Revision, Span, Token};
-use crate::engine::replica::{Event, Options, Ticket, View};
-use crate::engine::state::{
+use crate::replica::{Event, Options, Ticket, View};
+use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Mode, Operation, QueueEntry, QueueKind,
     QueueName, Selection, WaitPolicy,
 };
-use crate::engine::watch::{Cursor, Filter, WatchRequest};
+use crate::watch::{Cursor, Filter, WatchRequest};
 
 /// The commands of a script. Hosts are numbers. A lease is named by the ticket that it was granted
 /// to.
@@ -458,12 +459,12 @@ fn lock(name: &str) -> QueueName {
 
 #[test]
 fn scripts() {
-    let count = run_all("src/engine/replica/testscripts", Script::new);
+    let count = run_all("replica/testscripts", Script::new);
     assert!(count >= 25, "only {count} scripts were found");
 }
 
 fn script(name: &str) {
-    crate::engine::fixtures::assert_script(Script::new(), &format!("replica/testscripts/{name}"));
+    crate::fixtures::assert_script(Script::new(), &format!("replica/testscripts/{name}"));
 }
 
 caught_by!(AppliedRequestAppended, script("repeated_forward_is_applied_once"));

@@ -1,7 +1,8 @@
 //! Says who has made a version of a key, when, and why.
 
-use crate::base::{NodeId, WallMillis};
-use crate::engine::state::{Command, Operation};
+use quorumd_base::{NodeId, WallMillis};
+
+use crate::state::{Command, Operation};
 
 /// The origin of a version. Versions that were written in format 1 have none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,10 +13,11 @@
 
 use std::sync::Arc;
 
+use quorumd_base::{Revision, limits};
+
 use super::retained::retains_versions;
-use crate::base::{Revision, limits};
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
+use crate::state::machine::Effects;
+use crate::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
 
 impl StateMachine {
     /// Applies `Operation::Compact`.

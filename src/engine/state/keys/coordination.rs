@@ -4,9 +4,10 @@
 //! records. They can still be written when data has filled the store or the disk
 //! (`replica/requests/capacity.rs`). No entry's effect depends on this distinction.
 
+use quorumd_base::{JOB_KEY_PREFIX, is_activity_record, is_reserved, limits};
+
 use super::Version;
-use crate::base::{JOB_KEY_PREFIX, is_activity_record, is_reserved, limits};
-use crate::engine::state::{StateMachine, parse_queue_key};
+use crate::state::{StateMachine, parse_queue_key};
 
 /// Returns true if this version of a key counts as coordination, and false if it counts as data.
 pub fn is_coordination(key: &[u8], value: &[u8]) -> bool {
@@ -21,7 +22,7 @@ pub fn is_coordination(key: &[u8], value: &[u8]) -> bool {
 
 impl Version {
     /// Returns the version's memory in bytes if it counts as coordination, and zero otherwise.
-    pub(in crate::engine::state) fn coordination_bytes(&self, key: &[u8]) -> u64 {
+    pub(in crate::state) fn coordination_bytes(&self, key: &[u8]) -> u64 {
         match &self.content {
             Some(content) if is_coordination(key, &content.value) => self.bytes(key),
             _ => 0,

@@ -24,13 +24,13 @@ use std::convert::Infallible;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits, mutant};
 
 use super::digest::{Digest, version_hash};
 use super::lease::Leases;
 use super::machine::Effects;
 use super::usage::KeyUsage;
-use crate::base::{LeaseId, RESERVED_END, RESERVED_START, Revision, limits};
-use crate::engine::state::{
+use crate::state::{
     Author, Condition, Event, EventKind, Operation, Outcome, Record, Refusal, Selection,
     StateMachine,
 };

@@ -8,9 +8,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, NodeId, Revision, WallMillis, limits};
 
-use crate::base::{LeaseId, NodeId, Revision, WallMillis, limits};
-use crate::engine::state::{Lease, Record, RevisionEvents, Selection, StateMachine};
+use crate::state::{Lease, Record, RevisionEvents, Selection, StateMachine};
 
 /// A query for one page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,7 +209,7 @@ impl StateMachine {
     }
 
     /// Returns the names of all queues that have entries.
-    pub fn queue_names(&self) -> impl Iterator<Item = &crate::engine::state::QueueName> {
+    pub fn queue_names(&self) -> impl Iterator<Item = &crate::state::QueueName> {
         self.queues.keys()
     }
 
@@ -292,8 +292,9 @@ impl RevisionTimes {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::{Revision, WallMillis};
+
     use super::{RevisionTimes, SAMPLES_MAX};
-    use crate::base::{Revision, WallMillis};
 
     /// However coarse the index becomes, it never returns a revision that is too new: compaction
     /// would forget history that must still be kept. Its size stays bounded, and its results

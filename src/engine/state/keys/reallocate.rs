@@ -9,12 +9,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::{Content, History, Version};
-use crate::engine::state::StateMachine;
+use crate::state::StateMachine;
 
 impl StateMachine {
     /// Moves the keys after `after`, until about `bytes_max` have been moved. Returns the key after
     /// which to continue, or `None` at the end.
-    pub(crate) fn reallocate(&mut self, after: Option<&Bytes>, bytes_max: u64) -> Option<Bytes> {
+    pub fn reallocate(&mut self, after: Option<&Bytes>, bytes_max: u64) -> Option<Bytes> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         // All copies are made before anything is freed, so that they fill the same pages.
         let mut copies = Vec::new();
@@ -50,10 +50,10 @@ fn copy(bytes: &Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorumd_base::Revision;
 
-    use crate::base::Revision;
-    use crate::engine::state::StateMachine;
-    use crate::engine::state::keys::Content;
+    use crate::state::StateMachine;
+    use crate::state::keys::Content;
 
     const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 

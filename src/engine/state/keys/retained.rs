@@ -14,14 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumd_base::{Feature, Revision, is_reserved, limits};
 
 use super::{Trimmed, Version};
-use crate::base::{Feature, Revision, is_reserved, limits};
-use crate::engine::state::digest::Digest;
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{
-    Author, Operation, Outcome, Record, Selection, StateMachine, UnsavedRows,
-};
+use crate::state::digest::Digest;
+use crate::state::machine::Effects;
+use crate::state::{Author, Operation, Outcome, Record, Selection, StateMachine, UnsavedRows};
 
 /// One change in the log of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

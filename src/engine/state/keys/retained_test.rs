@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, WallMillis,
     limits,
 };
-use crate::engine::state::invariants::check_same;
-use crate::engine::state::{
+
+use crate::state::invariants::check_same;
+use crate::state::{
     Author, BackupRecord, Bind, Cause, Command, Condition, EpochStart, NewLease, Operation,
     Outcome, Row, RowKey, Selection, Stamp, StateMachine, Txn, TxnOperation, check,
 };

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{Feature, LeaseId, Revision, limits, mutant};
 
 use super::Content;
-use crate::base::{Feature, LeaseId, Revision, limits};
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{
+use crate::state::machine::Effects;
+use crate::state::{
     Compare, CompareField, CompareOp, Limit, Outcome, Refusal, Selection, StateMachine, Txn,
     TxnOperation, TxnResult,
 };

@@ -9,10 +9,10 @@
 //! of the participants that arrive later. `mod.rs` adds and removes queue entries.
 
 use bytes::Bytes;
+use quorumd_base::Revision;
 
-use crate::base::Revision;
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{QueueKind, QueueName, Record, StateMachine};
+use crate::state::machine::Effects;
+use crate::state::{QueueKind, QueueName, Record, StateMachine};
 
 const READY: &[u8] = b"ready";
 const WAITING: &[u8] = b"waiting";

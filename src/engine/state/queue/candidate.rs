@@ -5,10 +5,10 @@
 //! `replica/leases/steps.rs` decides when a step is granted.
 
 use bytes::Bytes;
+use quorumd_base::{NodeId, RequestId, Span, Token, limits, mutant};
 
-use crate::base::{NodeId, RequestId, Span, Token, limits};
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{
+use crate::state::machine::Effects;
+use crate::state::{
     Acquire, Bind, Holder, Lease, LeaseChange, Mode, NewLease, Outcome, QueueKind, QueueName,
     StateMachine, WaitPolicy, parse_queue_key,
 };

@@ -4,9 +4,9 @@
 //! `mod.rs` and `barrier.rs` derive everything else from them.
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, is_reserved};
 
-use crate::base::{LeaseId, is_reserved};
-use crate::engine::state::{Mode, QueueKind, QueueName};
+use crate::state::{Mode, QueueKind, QueueName};
 
 /// The end of the key of a shared queue entry.
 const SHARED: &str = ".shared";

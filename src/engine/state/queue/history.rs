@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
-use crate::engine::state::digest::hold_hash;
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
+use quorumd_base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
+
+use crate::state::digest::hold_hash;
+use crate::state::machine::Effects;
+use crate::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
 
 /// A holder record: the period during which one queue entry held a lock or led an election.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorumd_base::{Feature, LeaseId, Maintenance, ManageStep, Revision, Stage, UNMANAGED_PREFIX};
 
-use crate::base::{Feature, LeaseId, Maintenance, ManageStep, Revision, Stage, UNMANAGED_PREFIX};
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{Bind, Outcome, QueueKind, QueueName, Refusal, StateMachine};
+use crate::state::machine::Effects;
+use crate::state::{Bind, Outcome, QueueKind, QueueName, Refusal, StateMachine};
 
 /// One step of `unmanage` or `manage`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,13 +22,13 @@ pub(super) mod withdraw;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, RequestId, Revision, Token, is_reserved, mutant};
 
 use super::digest::queue_hash;
 use super::lease::check_bind;
 use super::machine::Effects;
 use super::queue::barrier::release_revision;
-use crate::base::{LeaseId, RequestId, Revision, Token, is_reserved};
-use crate::engine::state::{
+use crate::state::{
     Acquire, EventKind, Holder, Lease, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView,
     Record, Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key, queue_key,
 };

@@ -4,12 +4,11 @@
 //! the same queue entry. The node of its first request may notice the disconnect much later. So the
 //! state remembers the last request that found each entry.
 
-use crate::base::{Feature, RequestId, Token};
-use crate::engine::state::digest::repeated_acquire_hash;
-use crate::engine::state::machine::Effects;
-use crate::engine::state::{
-    Command, Holder, Operation, Outcome, QueueName, Row, RowKey, StateMachine,
-};
+use quorumd_base::{Feature, RequestId, Token, mutant};
+
+use crate::state::digest::repeated_acquire_hash;
+use crate::state::machine::Effects;
+use crate::state::{Command, Holder, Operation, Outcome, QueueName, Row, RowKey, StateMachine};
 
 impl StateMachine {
     /// Notes the request if its outcome names a queue entry that existed before. That includes a

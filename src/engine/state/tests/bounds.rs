@@ -1,11 +1,12 @@
 //! Tests that each entry does a bounded amount of work, however large the store is.
 
 use bytes::Bytes;
-
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, WallMillis, limits,
 };
-use crate::engine::state::{
+use quorumd_testkit::caught_by;
+
+use crate::state::{
     Acquire, Applied, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder,
     IdempotencyKey, Limit, Mode, NewLease, Operation, Outcome, PageReader, QueueKind, QueueName,
     RangeContent, RangeQuery, Refusal, Selection, StateMachine, Txn, TxnOperation, TxnResult,

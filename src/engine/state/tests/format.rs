@@ -1,12 +1,12 @@
 //! Tests what entries do in format 2, and that they still do the same as before in format 1.
 
 use bytes::Bytes;
-
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, WallMillis, limits,
 };
-use crate::engine::state::lease::numbered_lease;
-use crate::engine::state::{
+
+use crate::state::lease::numbered_lease;
+use crate::state::{
     Acquire, BackupRecord, Bind, Command, Condition, EpochStart, Holder, IdempotencyKey, Limit,
     Mode, NewLease, Operation, Outcome, QueueKind, QueueName, Refusal, Row, Selection, Stamp,
     StateMachine, Txn, TxnOperation, WaitPolicy, check,

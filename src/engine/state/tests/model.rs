@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use super::model_commands::Generator;
-use super::model_lease::ModelLease;
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Term, Token,
     WallMillis, limits,
 };
-use crate::engine::state::invariants::check_same;
-use crate::engine::state::lease::numbered_lease;
-use crate::engine::state::{
+
+use super::model_commands::Generator;
+use super::model_lease::ModelLease;
+use crate::state::invariants::check_same;
+use crate::state::lease::numbered_lease;
+use crate::state::{
     Acquire, Applied, Bind, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
     Holder, IdempotencyKey, LeaseChange, Mode, NewLease, Operation, Outcome, QueryError,
     QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record, Refusal, RevisionEvents,

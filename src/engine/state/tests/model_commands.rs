@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{Boot, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Token};
 
 use super::model::Model;
-use crate::base::{Boot, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Token};
-use crate::engine::state::lease::numbered_lease;
-use crate::engine::state::{
+use crate::state::lease::numbered_lease;
+use crate::state::{
     Acquire, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder, IdempotencyKey,
     Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation, WaitPolicy,
     queue_key,

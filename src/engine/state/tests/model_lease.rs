@@ -1,8 +1,9 @@
 //! A lease as the model of `model_test.rs` knows it: by the requests that made it. What the state
 //! machine stores and updates, such as the parent and the generation, follows from these.
 
-use crate::base::{LeaseId, RequestId};
-use crate::engine::state::{Bind, Lease, NewLease};
+use quorumd_base::{LeaseId, RequestId};
+
+use crate::state::{Bind, Lease, NewLease};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ModelLease {

@@ -11,14 +11,15 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use goldenscript::{Argument, ArgumentConsumer, Context};
-
-use crate::base::scripts_test::run_all;
-use crate::base::{
+use quorumd_base::{
     Boot, Epoch, LeaseId, ManageStep, NodeId, RequestId, Revision, Sequence, Span, Term, Token,
     WallMillis, limits,
 };
-use crate::engine::state::lease::numbered_lease;
-use crate::engine::state::{
+use quorumd_testkit::caught_by;
+use quorumd_testkit::scripts::run_all;
+
+use crate::state::lease::numbered_lease;
+use crate::state::{
     Acquire, Applied, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition,
     EventKind, Hold, HoldEnd, Holder, IdempotencyKey, LeaseChange, ManageRequest, Mode, NewLease,
     Operation, Outcome, QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record,
@@ -31,12 +32,12 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Runs all scripts of the folder in order of their names.
 #[test]
 fn scripts_have_the_expected_output() {
-    let count = run_all("src/engine/state/testscripts", Runner::new);
+    let count = run_all("state/testscripts", Runner::new);
     assert!(count >= 25, "only {count} scripts were found");
 }
 
 fn script(name: &str) {
-    crate::engine::fixtures::assert_script(Runner::new(), &format!("state/testscripts/{name}"));
+    crate::fixtures::assert_script(Runner::new(), &format!("state/testscripts/{name}"));
 }
 
 caught_by!(DaemonEndsForeignLease, script("lease_ends_by_itself_only_through_its_own_node"));

@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use quorumd_base::{JOB_KEY_PREFIX, REBOOT_KEY};
+use quorumd_client::messages::Reboots;
+use quorumd_engine::state::{BackupRecord, Condition, Operation, StateMachine};
 use serde::Deserialize;
-
-use crate::base::{JOB_KEY_PREFIX, REBOOT_KEY};
-use crate::client::messages::Reboots;
-use crate::engine::state::{BackupRecord, Condition, Operation, StateMachine};
 
 /// A run that seems to start further in the future was recorded with a wrong clock.
 const CLOCK_DIFFERENCE_MAX: SignedDuration = SignedDuration::from_mins(5);

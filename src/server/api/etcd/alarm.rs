@@ -3,14 +3,14 @@
 //! clears by itself.
 
 use bytes::Bytes;
+use quorumd_client::messages::HealthNote;
+use quorumd_engine::state::{Condition, Operation, Outcome, Selection};
 
 use super::call::Call;
 use super::fault::{CORRUPT, Fault, STORE_FULL};
 use super::messages::{ALARM_TYPES, AlarmMember, AlarmRequest, AlarmResponse};
-use crate::client::messages::HealthNote;
-use crate::engine::state::{Condition, Operation, Outcome, Selection};
-use crate::server::host::RequiredRight;
-use crate::server::node::Node;
+use crate::host::RequiredRight;
+use crate::node::Node;
 
 /// The key of an alarm continues with its type, a slash, and the member in hexadecimal.
 const PREFIX: &str = "_alarms/";

@@ -216,8 +216,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::Rng;
+
     use super::{Frames, PREFACE};
-    use crate::base::Rng;
 
     fn frame(kind: u8, flags: u8, parts: &[&[u8]]) -> Vec<u8> {
         let content = parts.concat();

@@ -11,12 +11,12 @@
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
+use quorumd_base::Revision;
+use quorumd_engine::state::Record;
+use quorumd_engine::wire::{BOLT_MAGIC, BOLT_PAGE_BYTES};
 
 use super::keys::key_value;
 use super::messages::StoredLease;
-use crate::base::Revision;
-use crate::engine::state::Record;
-use crate::engine::wire::{BOLT_MAGIC, BOLT_PAGE_BYTES};
 
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;

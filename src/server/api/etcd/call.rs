@@ -3,21 +3,21 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorumd_base::{Feature, LeaseId, Revision, Span};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Operation, Outcome};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
-use crate::base::{Feature, LeaseId, Revision, Span};
-use crate::engine::replica::RequestError;
-use crate::engine::state::{Operation, Outcome};
-use crate::server::api::http::connection::Activity;
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::memory::{Account, Allowance};
-use crate::server::api::shared::permit::{AccessPermit, Requester};
-use crate::server::host::{Caller, RequiredRight, Subject};
-use crate::server::node::{Consistency, Topic};
+use crate::api::http::connection::Activity;
+use crate::api::shared::context::Context;
+use crate::api::shared::memory::{Account, Allowance};
+use crate::api::shared::permit::{AccessPermit, Requester};
+use crate::host::{Caller, RequiredRight, Subject};
+use crate::node::{Consistency, Topic};
 
 /// The version that clients see. Some decide by it what they may use.
 pub(super) const VERSION: &str = "3.5.13";

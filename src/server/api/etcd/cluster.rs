@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use http::Uri;
+use quorumd_base::{NodeId, Revision};
+use quorumd_client::messages::MemberAddress;
+use quorumd_engine::replica::MemberStatus;
 
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
@@ -15,12 +18,9 @@ use super::messages::{
     Member, MemberAddRequest, MemberListRequest, MemberRequest, MemberUpdateRequest,
     MembersResponse, MoveLeaderRequest, StatusResponse,
 };
-use crate::base::{NodeId, Revision};
-use crate::client::messages::MemberAddress;
-use crate::engine::replica::MemberStatus;
-use crate::server::api::members::{edit_members, identify_node, lead};
-use crate::server::host::RequiredRight;
-use crate::server::node::{Consistency, NodeStatus};
+use crate::api::members::{edit_members, identify_node, lead};
+use crate::host::RequiredRight;
+use crate::node::{Consistency, NodeStatus};
 
 /// Returns the address for the clients of a member. It is that of this daemon, so that a client
 /// stays on its host. A member that hangs or has no connection has its own address instead, which

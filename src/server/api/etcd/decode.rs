@@ -7,6 +7,7 @@ use bytes::Buf;
 use http::HeaderMap;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
+use quorumd_base::limits;
 use tonic::body::Body;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
@@ -14,8 +15,7 @@ use tonic::{Status, Streaming};
 use super::fault::{Fault, TOO_LARGE, TOO_MANY_OPERATIONS};
 use super::json::Json;
 use super::messages::TxnRequest;
-use crate::base::limits;
-use crate::server::api::http::json_size::{self, JsonError};
+use crate::api::http::json_size::{self, JsonError};
 
 /// Maximum number of fields in a request and in its nested transactions. A comparison is one field,
 /// and an operation two. Decoded, the two bytes of an empty operation take about 400.

@@ -6,16 +6,17 @@
 use std::borrow::Cow;
 
 use http::{Response, StatusCode};
+use quorumd_base::log;
+use quorumd_client::messages::Code as ApiCode;
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Outcome, QueryError, Refusal};
 use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::json::json_response;
-use crate::client::messages::Code as ApiCode;
-use crate::engine::replica::RequestError;
-use crate::engine::state::{Outcome, QueryError, Refusal};
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::shared::memory::NoRoom;
+use crate::api::http::problem::ApiError;
+use crate::api::shared::memory::NoRoom;
 
 /// Maximum length of an error that quotes a part of the request.
 const TEXT_CHARS_MAX: usize = 1_000;
@@ -217,7 +218,7 @@ pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
 /// Returns the error for an outcome that does not fit the operation. There is none, because etcd's
 /// requests have no idempotency keys.
 pub(super) fn unexpected(outcome: &Outcome) -> Fault {
-    tracing::error!(
+    log::error!(
         ?outcome,
         "a request to the etcd-compatible API got the outcome of a different request"
     );

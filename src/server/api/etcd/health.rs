@@ -1,6 +1,7 @@
 //! Responds to probes and load balancers: `/health` and its relatives, and `grpc.health.v1`.
 
 use http::{Response, StatusCode};
+use quorumd_engine::replica::RequestError;
 use serde_json::json;
 use tonic::Code;
 use tonic::body::Body;
@@ -10,8 +11,7 @@ use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::fault::{Fault, STOPPED};
 use super::json::json_response;
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
-use crate::engine::replica::RequestError;
-use crate::server::node::Topic;
+use crate::node::Topic;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use quorumd_base::{NodeId, limits};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::call::Call;
-use crate::base::{NodeId, limits};
-use crate::server::api::shared::context::Context;
+use crate::api::shared::context::Context;
 
 /// Time that a member has for its response.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);

@@ -1,13 +1,13 @@
 //! Converts keys and records between the messages and the store, and checks those that are written.
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, limits};
+use quorumd_engine::state::{Record, Selection};
 
 use super::alarm;
 use super::call::{Call, lease_id, signed};
 use super::fault::{Fault, KEY_EMPTY, PERMISSION_DENIED, TOO_LARGE};
 use super::messages::{DeleteRangeRequest, KeyValue, PutRequest};
-use crate::base::{LeaseId, limits};
-use crate::engine::state::{Record, Selection};
 
 /// Returns the keys from `key` up to `range_end`. An empty end means only `key`, and a zero byte
 /// means no end.

@@ -1,6 +1,9 @@
 //! Puts, deletions and compactions. Whatever needs more than one plain operation of the store is a
 //! transaction.
 
+use quorumd_base::{KeyRange, Revision};
+use quorumd_engine::state::{Condition, Operation, Outcome};
+
 use super::alarm;
 use super::call::{Call, signed, unsigned};
 use super::fault::{Fault, TOO_LARGE, unexpected};
@@ -11,9 +14,7 @@ use super::messages::{
 };
 use super::range::range;
 use super::txn::txn;
-use crate::base::{KeyRange, Revision};
-use crate::engine::state::{Condition, Operation, Outcome};
-use crate::server::host::RequiredRight;
+use crate::host::RequiredRight;
 
 /// Runs operations in one revision.
 async fn run(call: &Call, success: Vec<RequestOp>) -> Result<TxnResponse, Fault> {

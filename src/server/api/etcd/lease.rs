@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorumd_base::{LeaseId, Span, limits};
+use quorumd_engine::replica::PromiseState;
+use quorumd_engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
+use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 
 use super::alarm;
@@ -14,14 +18,10 @@ use super::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::base::{LeaseId, Span, limits};
-use crate::engine::replica::PromiseState;
-use crate::engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
-use crate::server::api::shared::new_lease::new_lease;
-use crate::server::api::shared::split::check_not_split;
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
-use crate::support::os::random_u64;
+use crate::api::shared::new_lease::new_lease;
+use crate::api::shared::split::check_not_split;
+use crate::host::RequiredRight;
+use crate::node::Consistency;
 
 /// Maximum number of leases that are renewed at the same time for one stream.
 const RENEWALS_MAX: usize = 1_000;

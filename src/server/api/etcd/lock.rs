@@ -1,6 +1,11 @@
 //! The services `Lock` and `Election`. They use the same queues as the local API.
 
 use bytes::Bytes;
+use quorumd_base::{LeaseId, Token, limits};
+use quorumd_client::messages::HexId;
+use quorumd_engine::state::{
+    Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
+};
 
 use super::call::{Call, Requests, ResponseSender, lease_id, signed, unsigned};
 use super::fault::{
@@ -14,14 +19,9 @@ use super::messages::{
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,
 };
-use crate::base::{LeaseId, Token, limits};
-use crate::client::messages::HexId;
-use crate::engine::state::{
-    Mode, Operation, Outcome, QueueKind, QueueName, Record, parse_queue_key, queue_key,
-};
-use crate::server::api::shared::permit::{read_queue, use_queue};
-use crate::server::api::shared::waiter::{Contender, QueueRequest, hold};
-use crate::server::node::{Consistency, Topic};
+use crate::api::shared::permit::{read_queue, use_queue};
+use crate::api::shared::waiter::{Contender, QueueRequest, hold};
+use crate::node::{Consistency, Topic};
 
 /// The time to live of a lease that the daemon grants because the request names none. Nobody renews
 /// it, as in etcd.

@@ -4,17 +4,17 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use quorumd_base::{Revision, limits};
+use quorumd_engine::state::{Event, RangeContent, RangeQuery, Record};
 
 use super::call::{Call, signed, unsigned};
 use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
 use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
-use crate::base::{Revision, limits};
-use crate::engine::state::{Event, RangeContent, RangeQuery, Record};
-use crate::server::api::shared::memory::MANY_RECORDS;
-use crate::server::api::shared::page::{count_keys, read_page};
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
+use crate::api::shared::memory::MANY_RECORDS;
+use crate::api::shared::page::{count_keys, read_page};
+use crate::host::RequiredRight;
+use crate::node::Consistency;
 
 /// Maximum size of the keys and values in one response. etcd has no limit, and a client that reads
 /// everything would need as much memory here as the whole store.

@@ -12,6 +12,7 @@ use hyper::rt::{Read, Write};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use quorumd_base::{Span, limits};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tonic::Status;
@@ -22,13 +23,12 @@ use super::call::{Call, Client, Protocol};
 use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::transport::{failure, stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
-use crate::base::{Span, limits};
-use crate::server::api::http::body::RequestBody;
-use crate::server::api::http::connection::Phase;
-use crate::server::api::http::loopback::{is_from_web_page, is_loopback_name};
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::memory::Account;
-use crate::server::host::Denied;
+use crate::api::http::body::RequestBody;
+use crate::api::http::connection::Phase;
+use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
+use crate::api::shared::context::Context;
+use crate::api::shared::memory::Account;
+use crate::host::Denied;
 
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;

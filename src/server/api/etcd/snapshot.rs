@@ -4,17 +4,17 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
+use quorumd_engine::state::Record;
 use ring::digest::{Context as Digest, SHA256};
 
 use super::bolt;
 use super::call::{Call, Requests, ResponseSender, signed};
 use super::fault::{Fault, STOPPED};
 use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
-use crate::engine::state::Record;
-use crate::server::api::backup::{blocks, collect, reserve};
-use crate::server::api::http::connection::UnreadResponse;
-use crate::server::host::RequiredRight;
-use crate::server::node::Node;
+use crate::api::backup::{blocks, collect, reserve};
+use crate::api::http::connection::UnreadResponse;
+use crate::host::RequiredRight;
+use crate::node::Node;
 
 /// `etcdctl` accepts a snapshot only if its length is a multiple of this, and a checksum follows.
 const SNAPSHOT_UNIT: usize = 512;

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::{Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
+use quorumd_base::limits;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::Status;
@@ -20,9 +21,8 @@ use super::decode::{from_grpc, from_json};
 use super::encode::{Encoding, Measured};
 use super::fault::{Fault, TIMED_OUT};
 use super::json::{Json, json_response};
-use crate::base::limits;
-use crate::server::api::http::body::{self, RequestBody};
-use crate::server::api::shared::memory::Account;
+use crate::api::http::body::{self, RequestBody};
+use crate::api::shared::memory::Account;
 
 /// Maximum size of a message from a client. A transaction may contain a largest request and its
 /// headers.

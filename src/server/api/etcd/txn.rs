@@ -9,6 +9,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
+use quorumd_base::{Revision, limits};
+use quorumd_engine::state::{
+    Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
+    TxnOperation, TxnResult,
+};
 
 use super::call::{Call, lease_id, unsigned};
 use super::fault::{
@@ -19,15 +24,10 @@ use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
 use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
-use crate::base::{Revision, limits};
-use crate::engine::state::{
-    Compare, CompareField, CompareOp, Limit, Operation, Outcome, Refusal, Selection, Txn,
-    TxnOperation, TxnResult,
-};
-use crate::server::api::shared::page::count_keys;
-use crate::server::api::txn::required_access;
-use crate::server::host::RequiredRight;
-use crate::server::node::Consistency;
+use crate::api::shared::page::count_keys;
+use crate::api::txn::required_access;
+use crate::host::RequiredRight;
+use crate::node::Consistency;
 
 /// How often a request that keeps a value or a lease is tried, while others change the key.
 const KEPT_TRIES: usize = 20;

@@ -7,6 +7,9 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use quorumd_base::Revision;
+use quorumd_engine::state::{Event, RevisionEvents, Selection, TxnResult};
+
 use super::call::{Call, signed};
 use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
@@ -15,8 +18,6 @@ use super::messages::{
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::range::{self, Found, RESPONSE_BYTES_MAX, past_revision};
-use crate::base::Revision;
-use crate::engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
 /// Number of returned keys after which a transaction reads no further range. Their size is no
 /// bound, because a short key needs far more memory than it has bytes.

@@ -13,7 +13,7 @@ use super::call::{Call, Requests, ResponseSender};
 use super::fault::{COMPACTED, Fault, STOPPED};
 use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::watcher::{Halt, Watch, compacted};
-use crate::server::node::Consistency;
+use crate::node::Consistency;
 
 /// The id in responses that concern no single watcher.
 const NO_WATCHER: i64 = -1;

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use prost::Message;
+use quorumd_base::{KeyRange, Revision};
+use quorumd_engine::state::{Event as StoreEvent, EventKind, RevisionEvents, Selection};
+use quorumd_engine::watch::{Cursor, Delivery, Filter, Selected, WatchRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 
@@ -9,14 +12,11 @@ use super::call::{Call, ResponseSender, signed, unsigned};
 use super::fault::{COMPACTED, Fault, STOPPED};
 use super::keys::{key_value, selection};
 use super::messages::{Event, WatchCreateRequest, WatchResponse};
-use crate::base::{KeyRange, Revision};
-use crate::engine::state::{Event as StoreEvent, EventKind, RevisionEvents, Selection};
-use crate::engine::watch::{Cursor, Delivery, Filter, Selected, WatchRequest};
-use crate::server::api::shared::context::StreamSlot;
-use crate::server::api::shared::memory::MANY_RECORDS;
-use crate::server::api::shared::permit::AccessPermit;
-use crate::server::host::RequiredRight;
-use crate::server::node::Watcher;
+use crate::api::shared::context::StreamSlot;
+use crate::api::shared::memory::MANY_RECORDS;
+use crate::api::shared::permit::AccessPermit;
+use crate::host::RequiredRight;
+use crate::node::Watcher;
 
 /// Interval at which a watcher without events receives its revision, if it requested that.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::metrics::gauge::Gauge;
+use quorumd_base::{Priority, limits};
 use tokio::sync::Notify;
 
 use super::connection::{Activity, CloseCommand, Phase};
 use super::metrics_port;
-use crate::base::{Priority, limits};
-use crate::server::api::shared::context::Options;
+use crate::api::shared::context::Options;
 
 /// Largest number of connections on trial.
 const TRIALS_MAX: usize = 128;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use quorumd_base::limits;
+use quorumd_support::os::without_byte_order_mark;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use super::json_size::{self, CONTAINERS_MAX, ITEMS_MAX, JsonError};
 use super::problem::ApiError;
-use crate::base::limits;
-use crate::server::api::shared::memory::{Account, NoRoom};
-use crate::support::os::without_byte_order_mark;
+use crate::api::shared::memory::{Account, NoRoom};
 
 /// Longest time for reading the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,10 +13,9 @@ use std::time::Instant;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
+use quorumd_base::{Span, limits, log};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
-
-use crate::base::{Span, limits};
 
 /// Longest time for which the peer may take no data from a full socket or of an unread response.
 const WRITE_TIMEOUT: Span = Span::from_secs(30);
@@ -185,7 +184,7 @@ impl Activity {
                 biased;
                 result = connection.as_mut() => {
                     if let Err(error) = result {
-                        tracing::debug!(%error, "a client connection failed");
+                        log::debug!(%error, "a client connection failed");
                     }
                     // The daemon has not dropped this connection, so `ReleaseGuard` releases its
                     // locks at once instead of letting them expire (`shared/bound.rs`).
@@ -335,12 +334,12 @@ mod tests {
 
     use hyper::server::conn::http1;
     use hyper::service::service_fn;
+    use quorumd_base::{Span, limits};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::{
         Activity, CloseCommand, MonitoredSocket, Phase, SILENT_AFTER, UnreadResponse, WRITE_TIMEOUT,
     };
-    use crate::base::{Span, limits};
 
     fn aged(phase: Phase, span: Span) -> Activity {
         let age = span.as_duration();

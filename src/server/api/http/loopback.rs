@@ -21,8 +21,8 @@ use tokio::sync::{OnceCell, watch};
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::route;
-use crate::server::api::shared::context::Context;
-use crate::server::host::{Caller, Denied, Subject};
+use crate::api::shared::context::Context;
+use crate::host::{Caller, Denied, Subject};
 
 /// The checks for requests on the port.
 #[derive(Clone)]

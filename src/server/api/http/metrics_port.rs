@@ -8,8 +8,8 @@ use super::params::path_bytes;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::route;
-use crate::server::api::lead;
-use crate::server::api::shared::context::{Context, Options};
+use crate::api::lead;
+use crate::api::shared::context::{Context, Options};
 
 /// Number of connections for scraping the metrics.
 const SCRAPE_CONNECTIONS: usize = 16;

@@ -8,14 +8,14 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{ACCEPT, IF_MATCH, IF_NONE_MATCH};
+use quorumd_base::{LeaseId, Revision, Span, limits};
+use quorumd_client::messages::{DurationText, HexId};
+use quorumd_engine::state::{Condition, IdempotencyKey};
 
 use super::foreign;
 use super::problem::ApiError;
-use crate::base::{LeaseId, Revision, Span, limits};
-use crate::client::messages::{DurationText, HexId};
-use crate::engine::state::{Condition, IdempotencyKey};
-use crate::server::host::percent_decoded;
-use crate::server::node::Consistency;
+use crate::host::percent_decoded;
+use crate::node::Consistency;
 
 /// The parameters of a query. Each is known to the handler and occurs once.
 #[derive(Debug)]

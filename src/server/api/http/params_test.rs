@@ -1,12 +1,12 @@
 //! Tests which parameters and headers are accepted, and that errors name the refused ones.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use quorumd_base::{LeaseId, Revision, Span};
+use quorumd_client::messages::Code;
+use quorumd_engine::state::{Condition, IdempotencyKey};
 
 use super::params::{Freshness, IfNoneMatch, Params, accepts, condition, idempotency, path_bytes};
-use crate::base::{LeaseId, Revision, Span};
-use crate::client::messages::Code;
-use crate::engine::state::{Condition, IdempotencyKey};
-use crate::server::node::Consistency;
+use crate::node::Consistency;
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();

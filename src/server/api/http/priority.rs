@@ -4,12 +4,12 @@
 //! accidents of root's applications, and against everything that other users send.
 
 use http::HeaderName;
+use quorumd_base::{Priority, RESERVE_HEADER};
 
 use super::request::ApiRequest;
 use super::route::{Access, Route};
-use crate::base::{Priority, RESERVE_HEADER};
-use crate::server::api::shared::context::Context;
-use crate::server::host::RequiredRight;
+use crate::api::shared::context::Context;
+use crate::host::RequiredRight;
 
 /// Parsed once, because every request looks it up.
 static RESERVE: HeaderName = HeaderName::from_static(RESERVE_HEADER);

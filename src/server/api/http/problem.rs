@@ -5,16 +5,16 @@
 
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
+use quorumd_base::{Revision, limits};
+use quorumd_client::messages::{Applied, Code, Place, Problem, write_json_line};
+use quorumd_engine::replica::{Removal, RequestError, UnavailableReason};
+use quorumd_engine::state::{Limit, Outcome, QueryError, Refusal};
+use quorumd_engine::watch::WatchError;
 
 use super::response::{StoreVersion, stamp};
 use super::stream::Body;
-use crate::base::{Revision, limits};
-use crate::client::messages::{Applied, Code, Place, Problem, write_json_line};
-use crate::engine::replica::{Removal, RequestError, UnavailableReason};
-use crate::engine::state::{Limit, Outcome, QueryError, Refusal};
-use crate::engine::watch::WatchError;
-use crate::server::host::Denied;
-use crate::server::node::StartPhase;
+use crate::host::Denied;
+use crate::node::StartPhase;
 
 /// What the handler of a route returns.
 pub type ApiResult = Result<Response<Body>, ApiError>;
@@ -520,11 +520,12 @@ pub fn idempotency_conflict(outcome: &Outcome) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::Revision;
+    use quorumd_client::messages::{Applied, Code};
+    use quorumd_engine::replica::{RequestError, UnavailableReason};
+    use quorumd_engine::state::Refusal;
+
     use super::{ApiError, CODES, describe_code};
-    use crate::base::Revision;
-    use crate::client::messages::{Applied, Code};
-    use crate::engine::replica::{RequestError, UnavailableReason};
-    use crate::engine::state::Refusal;
 
     /// Clients rely on this: 503 means that the write was not applied, and only 504 means that it
     /// may have been.

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
+use quorumd_base::{LeaseId, Priority, Span, limits};
+use quorumd_engine::state::{IdempotencyKey, QueueKind, QueueName};
 
 use super::body::RequestBody;
 use super::connection::Activity;
 use super::params::{self, Params, lease_id, path_bytes};
 use super::problem::ApiError;
-use crate::base::{LeaseId, Priority, Span, limits};
-use crate::engine::state::{IdempotencyKey, QueueKind, QueueName};
-use crate::server::api::shared::memory::Account;
-use crate::server::host::{Caller, Subject};
+use crate::api::shared::memory::Account;
+use crate::host::{Caller, Subject};
 
 /// A request whose body has not been read yet.
 pub struct ApiRequest {

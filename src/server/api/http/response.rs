@@ -2,12 +2,12 @@
 
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use quorumd_base::{Epoch, Revision};
+use quorumd_client::messages::write_json_line;
+use quorumd_engine::replica::View;
 use serde::Serialize;
 
 use super::stream::Body;
-use crate::base::{Epoch, Revision};
-use crate::client::messages::write_json_line;
-use crate::engine::replica::View;
 
 /// The header with the store's revision that a response reflects.
 pub const REVISION: HeaderName = HeaderName::from_static("quorumd-revision");

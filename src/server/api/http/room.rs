@@ -5,7 +5,7 @@ use http::{Method, Response};
 use super::problem::ApiError;
 use super::request::ApiRequest;
 use super::stream::Body;
-use crate::server::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
+use crate::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
 
 /// Marks a response that has its room.
 #[derive(Clone, Copy)]

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use http::{Method, Response};
 use matchit::Router;
+use quorumd_base::Priority;
 use tokio::time::Instant;
 
 use super::problem::{ApiError, ApiResult};
@@ -13,13 +14,12 @@ use super::response::StoreVersion;
 use super::room::within_memory;
 use super::stream::Body;
 use super::{foreign, priority};
-use crate::base::Priority;
-use crate::server::api::shared::context::Context;
-use crate::server::api::{
+use crate::api::shared::context::Context;
+use crate::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lead, lease, lock,
     management, members, metrics, services, status, tokens, txn, user_leases, watch,
 };
-use crate::server::host::RequiredRight;
+use crate::host::RequiredRight;
 
 /// Who may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,9 +233,9 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
 #[cfg(test)]
 mod tests {
     use http::Method;
+    use quorumd_client::messages::Code;
 
     use super::find;
-    use crate::client::messages::Code;
 
     #[test]
     fn each_path_leads_to_its_route() {

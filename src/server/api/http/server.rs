@@ -18,6 +18,8 @@ use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use quorumd_base::{Priority, limits, log};
+use quorumd_support::accept::next_connection;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -31,15 +33,13 @@ use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
 use super::{metrics_port, priority, route};
-use crate::base::{Priority, limits};
-use crate::server::api::services::behind;
-use crate::server::api::shared::context::{Context, Options};
-use crate::server::api::shared::counters::RequestMetrics;
-use crate::server::api::shared::services::Services;
-use crate::server::api::{etcd, lead};
-use crate::server::host::{Caller, Subject, priority_for_file};
-use crate::server::node::sleep_at_most;
-use crate::support::accept::next_connection;
+use crate::api::services::behind;
+use crate::api::shared::context::{Context, Options};
+use crate::api::shared::counters::RequestMetrics;
+use crate::api::shared::services::Services;
+use crate::api::{etcd, lead};
+use crate::host::{Caller, Subject, priority_for_file};
+use crate::node::sleep_at_most;
 
 /// The sockets on which the API accepts connections.
 pub struct Listeners {
@@ -221,12 +221,12 @@ async fn accept(
     tokio::pin!(stop);
 
     let make_room = |error: &io::Error| {
-        tracing::warn!(%error, "cannot accept a connection to the local API");
+        log::warn!(%error, "cannot accept a connection to the local API");
         connections.close_most_silent();
     };
     let admit_tcp = |socket: TcpStream, entrance: Entrance| match entrance.caller(&socket) {
         Ok(caller) => serve_tcp(contexts, connections, socket, caller, entrance),
-        Err(error) => tracing::debug!(%error, "cannot identify a caller"),
+        Err(error) => log::debug!(%error, "cannot identify a caller"),
     };
 
     loop {
@@ -261,7 +261,7 @@ fn accept_unix(
     socket: UnixStream,
 ) {
     let Ok(caller) = Caller::of(&socket) else {
-        tracing::debug!("a caller disconnected before its user could be read");
+        log::debug!("a caller disconnected before its user could be read");
         return;
     };
 
@@ -447,8 +447,9 @@ async fn serve_connection<S>(
 
 #[cfg(test)]
 mod tests {
+    use quorumd_client::messages::{Code, Problem};
+
     use super::refusal;
-    use crate::client::messages::{Code, Problem};
 
     #[test]
     fn the_refusal_is_a_valid_response() {

@@ -12,6 +12,8 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorumd_base::{Epoch, Revision, limits, log};
+use quorumd_support::accept::next_connection;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
@@ -21,11 +23,9 @@ use super::body::RequestBody;
 use super::problem::ApiError;
 use super::response::{StoreVersion, json};
 use super::stream::Body;
-use crate::base::{Epoch, Revision, limits};
-use crate::server::api::health;
-use crate::server::api::status::starting_view;
-use crate::server::node::{StartPhase, StartStatus, Starting};
-use crate::support::accept::next_connection;
+use crate::api::health;
+use crate::api::status::starting_view;
+use crate::node::{StartPhase, StartStatus, Starting};
 
 /// Largest number of connections that are served at the same time. Further ones wait in the backlog
 /// of the listener.
@@ -69,7 +69,7 @@ where
 
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let warn = |error: &std::io::Error| {
-        tracing::warn!(%error, "cannot accept a connection to the local API");
+        log::warn!(%error, "cannot accept a connection to the local API");
     };
 
     loop {
@@ -125,7 +125,7 @@ mod tests {
     use tokio::net::{UnixListener, UnixStream};
 
     use super::answer_not_ready;
-    use crate::server::node::Starting;
+    use crate::node::Starting;
 
     async fn send(socket: &std::path::Path, request: &str) -> String {
         let mut stream = UnixStream::connect(socket).await.expect("cannot connect to the socket");

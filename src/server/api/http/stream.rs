@@ -15,10 +15,10 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use quorumd_client::messages::write_json_line;
 use serde::Serialize;
 
 use super::params::accepts;
-use crate::client::messages::write_json_line;
 
 /// The body of a response.
 pub enum Body {

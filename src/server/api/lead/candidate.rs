@@ -3,20 +3,20 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use http::StatusCode;
+use quorumd_base::limits;
+use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
+use quorumd_engine::state::{Outcome, QueueKind, QueueName};
 use ring::digest::{SHA256, digest};
 
-use crate::base::limits;
-use crate::client::messages::{LeaveAnswer, ServiceId, ServiceKind};
-use crate::engine::state::{Outcome, QueueKind, QueueName};
-use crate::server::api::http::params::Params;
-use crate::server::api::http::problem::{ApiError, ApiResult};
-use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::response::{StoreVersion, json};
-use crate::server::api::services::applications;
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::permit::{Requester, use_queue};
-use crate::server::host::{Caller, ProcessIdentity};
-use crate::server::node::{Clock, Consistency};
+use crate::api::http::params::Params;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::services::applications;
+use crate::api::shared::context::Context;
+use crate::api::shared::permit::{Requester, use_queue};
+use crate::host::{Caller, ProcessIdentity};
+use crate::node::{Clock, Consistency};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
 pub(super) const PARAMETERS: &[&str] = &["for", "id", "value", "wait"];
@@ -101,5 +101,5 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
     applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
 
     let version = StoreVersion::of(&node.view());
-    Ok(json(StatusCode::OK, &LeaveAnswer { released, revision: version.revision.get() }, version))
+    Ok(json(StatusCode::OK, &LeaveAnswer::new(released, version.revision.get()), version))
 }

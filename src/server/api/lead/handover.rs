@@ -3,15 +3,15 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use quorumd_base::{Span, limits};
+use quorumd_client::messages::{ServiceId, ServiceKind};
+use quorumd_engine::replica::Handover;
+use quorumd_engine::state::Operation;
 use tokio::task::JoinSet;
 
-use crate::base::{Span, limits};
-use crate::client::messages::{ServiceId, ServiceKind};
-use crate::engine::replica::Handover;
-use crate::engine::state::Operation;
-use crate::server::api::services::applications::{self, CHECK_OBSTACLE_EVERY};
-use crate::server::api::shared::context::Context;
-use crate::server::node::{Clock, sleep_at_most};
+use crate::api::services::applications::{self, CHECK_OBSTACLE_EVERY};
+use crate::api::shared::context::Context;
+use crate::node::{Clock, sleep_at_most};
 
 /// A host without candidates can still get one, from a request that has timed out.
 const IDLE_PAUSE: Span = Span::from_secs(4);

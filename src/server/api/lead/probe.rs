@@ -1,16 +1,16 @@
 //! Tells a load balancer whether this host has the leader of an election.
 
 use bytes::Bytes;
+use quorumd_base::{Span, Token, limits};
+use quorumd_engine::replica::PromiseState;
+use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
 use super::step::{leader, leads};
-use crate::base::{Span, Token, limits};
-use crate::engine::replica::PromiseState;
-use crate::engine::state::{Bind, QueueKind, QueueName};
-use crate::server::api::http::problem::{ApiError, ApiResult};
-use crate::server::api::http::request::ApiRequest;
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::permit::read_queue;
-use crate::server::node::{Clock, Consistency};
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::shared::context::Context;
+use crate::api::shared::permit::read_queue;
+use crate::node::{Clock, Consistency};
 
 /// Shorter than the usual timeouts of health checks, so that they get a response.
 const CONFIRM_WITHIN: Span = Span::from_millis(900);

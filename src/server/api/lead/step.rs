@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
+use quorumd_base::{Feature, LeaseId, Span, Token, limits};
+use quorumd_client::messages::{LeadAnswer, Place};
+use quorumd_engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
+use quorumd_engine::state::{Candidacy, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
 use super::candidate::{NamedCandidate, PARAMETERS};
-use crate::base::{Feature, LeaseId, Span, Token, limits};
-use crate::client::messages::{LeadAnswer, Place};
-use crate::engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
-use crate::engine::state::{Candidacy, Outcome, QueueName, Refusal};
-use crate::server::api::http::body;
-use crate::server::api::http::params::Params;
-use crate::server::api::http::problem::{ApiError, ApiResult};
-use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::response::{StoreVersion, json};
-use crate::server::api::http::stream::Body;
-use crate::server::api::services::applications;
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::permit::{AccessPermit, use_queue};
-use crate::server::api::shared::split::check_not_split;
-use crate::server::api::shared::views::entry_view;
-use crate::server::host::Caller;
-use crate::server::node::{Clock, Consistency, Node, Topic};
+use crate::api::http::body;
+use crate::api::http::params::Params;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::http::stream::Body;
+use crate::api::services::applications;
+use crate::api::shared::context::Context;
+use crate::api::shared::permit::{AccessPermit, use_queue};
+use crate::api::shared::split::check_not_split;
+use crate::api::shared::views::entry_view;
+use crate::host::Caller;
+use crate::node::{Clock, Consistency, Node, Topic};
 
 /// A third of the shortest lease that a candidate can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
@@ -272,6 +272,6 @@ pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
 pub(super) fn leads(node: &Node, queue: &QueueName, token: Token) -> Response<Body> {
     let version = StoreVersion::of(&node.view());
     let revision = version.revision.get();
-    let response = LeadAnswer { name: queue.name.clone(), token: token.get(), revision };
+    let response = LeadAnswer::new(queue.name.clone(), token.get(), revision);
     json(StatusCode::OK, &response, version)
 }

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_base::age_ms;
+use quorumd_client::messages::FileReport;
+
 use super::facts::{Entry, Hosts};
-use crate::base::age_ms;
-use crate::client::messages::FileReport;
 
 /// A difference or an edit that is older than this is no longer part of a rollout.
 const ROLLOUT_MS: u64 = 15 * 60_000;

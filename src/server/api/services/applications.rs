@@ -5,16 +5,17 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorumd_base::Span;
+use quorumd_client::messages::{CandidateState, DurationText, ServiceId, ServiceReport};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Condition, Lease, Operation, StateMachine};
+use quorumd_support::os::{millis_since_1970, time_text};
+
 use super::facts::{self, report_key, report_of};
 use super::room::{Counts, Group};
-use crate::base::Span;
-use crate::client::messages::{CandidateState, DurationText, ServiceId, ServiceReport};
-use crate::engine::replica::RequestError;
-use crate::engine::state::{Condition, Lease, Operation, StateMachine};
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::shared::context::Context;
-use crate::server::node::Node;
-use crate::support::os::{millis_since_1970, time_text};
+use crate::api::http::problem::ApiError;
+use crate::api::shared::context::Context;
+use crate::node::Node;
 
 /// How soon a pause, a drain or a move is noticed between two requests.
 pub(crate) const CHECK_OBSTACLE_EVERY: Span = Span::from_millis(250);

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumd_base::{Feature, SERVICE_REPORT_PREFIX, Span, Stage, limits};
+use quorumd_client::messages::{HealthNote, ServiceId};
+use quorumd_engine::replica::{RequestError, Role};
+use quorumd_engine::state::{Condition, Operation, Record, Selection};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::facts::{self, Entry, Hosts, queue_of};
-use crate::base::{Feature, SERVICE_REPORT_PREFIX, Span, Stage, limits};
-use crate::client::messages::{HealthNote, ServiceId};
-use crate::engine::replica::{RequestError, Role};
-use crate::engine::state::{Condition, Operation, Record, Selection};
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::shared::context::Context;
-use crate::server::api::shared::handovers::Handover;
-use crate::server::api::shared::permit::read_queue;
-use crate::server::host::Subject;
-use crate::server::node::{Node, NodeStatus, Topic, sleep_at_most};
+use crate::api::http::problem::ApiError;
+use crate::api::shared::context::Context;
+use crate::api::shared::handovers::Handover;
+use crate::api::shared::permit::read_queue;
+use crate::host::Subject;
+use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 
 /// Follows the name of the host in the key of its marker.
 const MARKER_SUFFIX: &str = "/behind";

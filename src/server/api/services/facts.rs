@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-
-use super::{applications, behind};
-use crate::base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage};
-use crate::client::messages::{
+use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage};
+use quorumd_client::messages::{
     Drained, FileReport, FullReport, Move, PastHolder, ServiceId, ServiceKind, ServiceReport,
     ServiceView,
 };
-use crate::engine::replica::View;
-use crate::engine::state::{
+use quorumd_engine::replica::View;
+use quorumd_engine::state::{
     Lease, QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine,
 };
-use crate::server::api::shared::reboots::RebootReport;
-use crate::server::api::shared::views::{entry_view, node_name, past_holders};
-use crate::server::node::{Node, NodeStatus};
-use crate::support::os::millis_since_1970;
+use quorumd_support::os::millis_since_1970;
+use serde::de::DeserializeOwned;
+
+use super::{applications, behind};
+use crate::api::shared::reboots::RebootReport;
+use crate::api::shared::views::{entry_view, node_name, past_holders};
+use crate::node::{Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.
 #[derive(Debug, Default)]

@@ -18,6 +18,11 @@ use http::StatusCode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
+use quorumd_client::messages::{
+    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServicesAnswer,
+};
+use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
 use self::behind::write;
 use self::facts::{queue_of, report_key, report_of};
@@ -29,13 +34,8 @@ use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
 use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
-use crate::base::{DRAINED_KEY, Feature, Span, limits};
-use crate::client::messages::{
-    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServicesAnswer,
-};
-use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
-use crate::server::host::RequiredRight;
-use crate::server::node::Node;
+use crate::host::RequiredRight;
+use crate::node::Node;
 
 /// Returns the locks and elections of all listed services.
 pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {
@@ -95,11 +95,8 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
     let hosts = store_report(context, request.caller.uid, &id, full, timeout).await?;
     let others_have_work =
         if lacks_work { facts::others_have_work(&context.node, &id) } else { None };
-    let response = FullReportAnswer {
-        answer: ReportAnswer { hosts },
-        others_have_work,
-        renewal_delay_ms: renewal_delay_ms(&context.node),
-    };
+    let delay_ms = renewal_delay_ms(&context.node);
+    let response = FullReportAnswer::new(ReportAnswer { hosts }, others_have_work, delay_ms);
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorumd_base::{SERVICE_REPORT_PREFIX, limits};
+use quorumd_client::messages::{FullReport, ServiceId, ServiceKind, ServiceReport};
+use quorumd_engine::state::{Cause, Record, Selection, StateMachine};
 
 use super::facts::report_key;
-use crate::base::{SERVICE_REPORT_PREFIX, limits};
-use crate::client::messages::{FullReport, ServiceId, ServiceKind, ServiceReport};
-use crate::engine::state::{Cause, Record, Selection, StateMachine};
-use crate::server::host::{Consumer, Usage};
-use crate::server::node::Node;
+use crate::host::{Consumer, Usage};
+use crate::node::Node;
 
 /// The reports that share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,12 +1,13 @@
 //! Decides from the facts about a service which state it has, and whether that is a problem.
 
-use super::agreement::Files;
-use super::facts::{Entry, HostReport, Hosts};
-use crate::base::age_ms;
-use crate::client::messages::{
+use quorumd_base::age_ms;
+use quorumd_client::messages::{
     CandidateState, CandidateView, EndReason, FileReport, ServiceKind, ServiceProblem,
     ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
+
+use super::agreement::Files;
+use super::facts::{Entry, HostReport, Hosts};
 
 /// A host that has shut down counts as rebooting for this long, and then as absent.
 const REBOOT_MS: u64 = 15 * 60_000;

@@ -1,8 +1,9 @@
 //! Tests which situations of a service or a job are problems.
 
+use quorumd_client::messages::{FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView};
+
 use super::facts::{Entry, HostReport, Hosts};
 use super::verdict::judge;
-use crate::client::messages::{FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView};
 
 const NOW_MS: u64 = 100_000_000;
 
@@ -36,11 +37,11 @@ fn verdict(id: &str, reports: &str) -> String {
             follows: None,
             overdue_at_ms: host_if("late").map(|_| NOW_MS - 1),
         };
-        let file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| FileReport {
-            settings: [("units".to_owned(), units.to_owned())].into(),
-            since_ms,
-            has_work: !units.is_empty(),
-            edit: host_if("edited").map(|detail| ServiceFailure { at_ms: since_ms, detail }),
+        let file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| {
+            let settings = [("units".to_owned(), units.to_owned())].into();
+            let mut file = FileReport::new(settings, since_ms, !units.is_empty());
+            file.edit = host_if("edited").map(|detail| ServiceFailure { at_ms: since_ms, detail });
+            file
         });
         if !words.contains(&"silent") {
             entry.reports.push(HostReport { host: host.to_owned(), revision, report, file });

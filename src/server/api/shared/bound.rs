@@ -16,13 +16,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use quorumd_base::{Priority, Span};
+use quorumd_engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
+use quorumd_engine::state::{IdempotencyKey, Operation, Outcome};
 use tokio::runtime::Handle;
 
-use crate::base::{Priority, Span};
-use crate::engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
-use crate::engine::state::{IdempotencyKey, Operation, Outcome};
-use crate::server::api::http::connection::Activity;
-use crate::server::host::Host;
+use crate::api::http::connection::Activity;
+use crate::host::Host;
 
 /// Creates the guards for leases and queue entries that are bound to connections.
 #[derive(Clone)]

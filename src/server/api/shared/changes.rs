@@ -3,14 +3,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use quorumd_base::LeaseId;
 use tokio::time::Instant;
 
 use super::context::Context;
 use super::permit::AccessPermit;
-use crate::base::LeaseId;
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::Process;
-use crate::server::node::{Subscription, Topic};
+use crate::api::http::problem::ApiError;
+use crate::host::Process;
+use crate::node::{Subscription, Topic};
 
 /// The changes that a waiting request looks at.
 pub struct Changes {

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use quorumd_base::{Feature, Priority, Span, is_reserved, limits};
+use quorumd_engine::replica::{RequestError, Steps, View};
+use quorumd_engine::state::{Outcome, QueueKind};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
@@ -17,15 +20,12 @@ use super::handovers::Handovers;
 use super::services::Services;
 use super::usage;
 use super::views::entry_view;
-use crate::base::{Feature, Priority, Span, is_reserved, limits};
-use crate::engine::replica::{RequestError, Steps, View};
-use crate::engine::state::{Outcome, QueueKind};
-use crate::server::api::http::admission::Connections;
-use crate::server::api::http::params::Freshness;
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::http::response::{StoreVersion, json};
-use crate::server::api::http::stream::Body;
-use crate::server::node::{Node, NodeStatus, Topic};
+use crate::api::http::admission::Connections;
+use crate::api::http::params::Freshness;
+use crate::api::http::problem::ApiError;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::http::stream::Body;
+use crate::node::{Node, NodeStatus, Topic};
 
 /// How long a stream outlasts a node that is not current. An election must end no stream.
 const OUTDATED_GRACE: Duration = Duration::from_secs(3);
@@ -218,7 +218,7 @@ impl Context {
     }
 
     /// Returns the revision and the epoch for the response to a write.
-    pub fn stamp(&self, outcome_revision: crate::base::Revision) -> StoreVersion {
+    pub fn stamp(&self, outcome_revision: quorumd_base::Revision) -> StoreVersion {
         StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
     }
 
@@ -242,7 +242,7 @@ impl Context {
             Outcome::Refused(refusal) => {
                 let status = self.node.status();
                 let holders = match &refusal {
-                    crate::engine::state::Refusal::LockHeld { holders } => {
+                    quorumd_engine::state::Refusal::LockHeld { holders } => {
                         let view = self.node.view();
                         let place = |entry| entry_view(&view, &status, QueueKind::Lock, entry);
                         holders.iter().map(place).collect()

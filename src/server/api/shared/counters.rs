@@ -11,10 +11,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
+use quorumd_engine::state::QueueKind;
 use tokio::time::Duration;
 
-use crate::engine::state::QueueKind;
-use crate::server::node::duration_histogram;
+use crate::node::duration_histogram;
 
 /// The upper bounds of the buckets for the time in a queue, in seconds. Waiting for a day is
 /// ordinary.

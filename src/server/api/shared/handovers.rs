@@ -2,9 +2,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use quorumd_client::messages::ServiceId;
 use serde::{Deserialize, Serialize};
-
-use crate::client::messages::ServiceId;
 
 /// A service that runs on a host which is behind, and that may have to leave it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

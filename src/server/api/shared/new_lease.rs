@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use quorumd_base::{LeaseId, Span, limits};
+use quorumd_client::messages::Bind as BindView;
+use quorumd_engine::replica::RequestEnd;
+use quorumd_engine::state::{Bind, NewLease};
+
 use super::bound::ReleaseGuard;
 use super::context::Context;
-use crate::base::{LeaseId, Span, limits};
-use crate::client::messages::Bind as BindView;
-use crate::engine::replica::RequestEnd;
-use crate::engine::state::{Bind, NewLease};
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::{Caller, Process, ProcessIdentity, TargetError};
+use crate::api::http::problem::ApiError;
+use crate::host::{Caller, Process, ProcessIdentity, TargetError};
 
 /// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
 pub fn target(

@@ -1,11 +1,12 @@
 //! Reads long lists in pages.
 
+use quorumd_base::{Revision, limits};
+use quorumd_engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
+
 use super::context::Context;
-use crate::base::{Revision, limits};
-use crate::engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
-use crate::server::api::http::params;
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::http::response::StoreVersion;
+use crate::api::http::params;
+use crate::api::http::problem::ApiError;
+use crate::api::http::response::StoreVersion;
 
 /// Largest number of restarts for one page. After that, the caller receives `compacted`.
 const PAGE_RESTARTS_MAX: u32 = 10;

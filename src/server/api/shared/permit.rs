@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::context::Context;
-use crate::base::{KeyRange, LeaseId, Span, Token};
-use crate::engine::replica::{RequestError, View};
-use crate::engine::state::{
+use quorumd_base::{KeyRange, LeaseId, Span, Token};
+use quorumd_engine::replica::{RequestError, View};
+use quorumd_engine::state::{
     IdempotencyKey, Lease, QueueKind, QueueName, kind_prefix, parse_queue_key, queue_prefix,
 };
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::{Denied, RequiredRight, Subject};
-use crate::server::node::Consistency;
+
+use super::context::Context;
+use crate::api::http::problem::ApiError;
+use crate::host::{Denied, RequiredRight, Subject};
+use crate::node::Consistency;
 
 /// The accesses that the rules have allowed to a caller. A stream keeps its permit, and ends when
 /// the rules no longer allow it.
@@ -84,7 +84,7 @@ pub fn use_queue(queue: &QueueName) -> RequiredRight {
 /// Returns the access for removing a key of a lease, which may be a queue entry.
 fn remove_key(key: &Bytes) -> RequiredRight {
     // A request to unmanage a service must not keep its holder from releasing the lease.
-    if let Some(election) = key.strip_prefix(crate::base::UNMANAGED_PREFIX.as_bytes()) {
+    if let Some(election) = key.strip_prefix(quorumd_base::UNMANAGED_PREFIX.as_bytes()) {
         return RequiredRight::Campaign(key.slice_ref(election));
     }
     parse_queue_key(key).map_or_else(|| write_key(key), |(queue, ..)| use_queue(&queue))

@@ -1,18 +1,18 @@
 //! Finds, lists and removes queue entries, in the same way for locks, elections and barriers.
 
 use http::StatusCode;
+use quorumd_base::{LeaseId, Revision, Token};
+use quorumd_client::messages::ReleaseAnswer;
+use quorumd_engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
 use tokio::task::JoinSet;
 
 use super::context::Context;
 use super::page::limit;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
-use crate::base::{LeaseId, Revision, Token};
-use crate::client::messages::ReleaseAnswer;
-use crate::engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
-use crate::server::api::http::params::Params;
-use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::response::json;
+use crate::api::http::params::Params;
+use crate::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::json;
 
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(

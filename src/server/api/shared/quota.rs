@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorumd_engine::state::Operation;
 use tokio::time::{Instant, timeout_at};
 
 use super::context::Context;
 use super::permit::Requester;
-use crate::engine::state::Operation;
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::{Claim, Counted, Quota, Room};
+use crate::api::http::problem::ApiError;
+use crate::host::{Claim, Counted, Quota, Room};
 
 impl Context {
     /// Claims room for the leases and bytes that an operation adds. The caller submits the

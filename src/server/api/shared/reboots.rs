@@ -4,10 +4,10 @@ use std::time::SystemTime;
 
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use quorumd_client::messages::{HealthNote, Reboot, Reboots, StatusAnswer};
+use quorumd_support::os::millis_since_1970;
 
-use crate::client::messages::{HealthNote, Reboot, Reboots, StatusAnswer};
-use crate::server::node::Node;
-use crate::support::os::millis_since_1970;
+use crate::node::Node;
 
 /// Longest list of names in one note.
 const NAMES_MAX: usize = 10;

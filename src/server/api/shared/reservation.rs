@@ -4,18 +4,18 @@
 //! allows.
 
 use bytes::Bytes;
-
-use super::context::Context;
-use crate::base::{
+use quorumd_base::{
     DRAINED_KEY, Feature, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token,
     is_reserved_prefix, limits,
 };
-use crate::client::messages::Reservation;
-use crate::engine::replica::{Origin, Reservations};
-use crate::engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::RequiredRight;
-use crate::support::os::without_byte_order_mark;
+use quorumd_client::messages::Reservation;
+use quorumd_engine::replica::{Origin, Reservations};
+use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
+use quorumd_support::os::without_byte_order_mark;
+
+use super::context::Context;
+use crate::api::http::problem::ApiError;
+use crate::host::RequiredRight;
 
 const PREFIX: &[u8] = b"_access/";
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::server::enroll::Enrolment;
-use crate::server::host::Host;
+use crate::enroll::Enrolment;
+use crate::host::Host;
 
 /// A request that the daemon read its files again. The response names the settings and files that
 /// have changed, or the reasons why nothing was applied, each on its own line.

@@ -1,11 +1,12 @@
 //! Reads and ends the block of a node that has started a second cluster (`enroll/split.rs`).
 
+use quorumd_base::{DRAINED_KEY, Span};
+use quorumd_client::messages::Drained;
+use quorumd_engine::state::{Condition, Operation};
+
 use super::context::Context;
-use crate::base::{DRAINED_KEY, Span};
-use crate::client::messages::Drained;
-use crate::engine::state::{Condition, Operation};
-use crate::server::api::http::problem::ApiError;
-use crate::server::node::Node;
+use crate::api::http::problem::ApiError;
+use crate::node::Node;
 
 /// Returns why this node grants no locks, if it is blocked.
 pub(crate) fn split_block(node: &Node) -> Option<String> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::context::Options;
-use crate::server::api::http::admission::{Arrival, ConnectionGroup};
-use crate::server::host::{Consumer, Usage};
+use crate::api::http::admission::{Arrival, ConnectionGroup};
+use crate::host::{Consumer, Usage};
 
 /// Returns the use of connections, with the user who has most and that user's dominant process.
 pub fn of_connections(connections: &[Arrival], options: &Options) -> Usage {
@@ -57,10 +57,10 @@ mod tests {
     use std::sync::Arc;
 
     use prometheus_client::metrics::gauge::Gauge;
+    use quorumd_base::Priority::{Application, Supervisor};
 
     use super::*;
-    use crate::base::Priority::{Application, Supervisor};
-    use crate::server::api::http::admission::Connections;
+    use crate::api::http::admission::Connections;
 
     #[test]
     fn only_an_application_that_dominates_is_named() {

@@ -1,11 +1,11 @@
 //! Decides what a stream tells the holder of a lease about the lease deadline, and when.
 
+use quorumd_base::{LeaseId, Span};
+use quorumd_client::messages::{HexId, LeaseMessage, LeaseState};
+use quorumd_engine::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
 use tokio::time::{Duration, Instant};
 
-use crate::base::{LeaseId, Span};
-use crate::client::messages::{HexId, LeaseMessage, LeaseState};
-use crate::engine::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
-use crate::server::node::{Clock, Node};
+use crate::node::{Clock, Node};
 
 /// How long a stopping daemon waits for a holder's connection while other holders need its
 /// successor to renew their leases.

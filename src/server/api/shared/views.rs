@@ -1,17 +1,17 @@
 //! Turns keys, queue entries and members into the JSON that several resources show.
 
 use bytes::Bytes;
-
-use crate::base::NodeId;
-use crate::client::messages::{
+use quorumd_base::NodeId;
+use quorumd_client::messages::{
     EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
     PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange,
 };
-use crate::engine::replica::{MemberStatus, View};
-use crate::engine::state::{
+use quorumd_engine::replica::{MemberStatus, View};
+use quorumd_engine::state::{
     EndReason, Hold, HoldEnd, Mode, QueueEntry, QueueKind, QueueName, Record,
 };
-use crate::server::node::NodeStatus;
+
+use crate::node::NodeStatus;
 
 /// Returns a record as the API shows it.
 pub fn record_view(record: &Record) -> RecordView {

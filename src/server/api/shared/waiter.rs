@@ -14,6 +14,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorumd_base::{LeaseId, Revision, Span, Token, limits};
+use quorumd_client::messages::{
+    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
+};
+use quorumd_engine::replica::{
+    Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
+};
+use quorumd_engine::state::{
+    Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
+    WaitPolicy,
+};
 use tokio::time::Instant;
 
 use super::bound::ReleaseGuard;
@@ -24,25 +35,14 @@ use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
 use super::validity::valid_for;
 use super::views::entry_view;
-use crate::base::{LeaseId, Revision, Span, Token, limits};
-use crate::client::messages::{
-    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
-};
-use crate::engine::replica::{
-    Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
-};
-use crate::engine::state::{
-    Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
-    WaitPolicy,
-};
-use crate::server::api::http::connection::Activity;
-use crate::server::api::http::params;
-use crate::server::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use crate::server::api::http::request::ApiRequest;
-use crate::server::api::http::response::{StoreVersion, json, stamp};
-use crate::server::api::http::stream::{Body, Framing};
-use crate::server::host::{Caller, Process, Subject};
-use crate::server::node::{Clock, Consistency, Topic};
+use crate::api::http::connection::Activity;
+use crate::api::http::params;
+use crate::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json, stamp};
+use crate::api::http::stream::{Body, Framing};
+use crate::host::{Caller, Process, Subject};
+use crate::node::{Clock, Consistency, Topic};
 
 /// The longest time for which a request sleeps without looking at its queue entry.
 const SLEEP_MAX: Span = Span::from_secs(3_600);
@@ -550,8 +550,9 @@ pub fn slots(wanted: Option<u32>) -> Result<u32, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_client::messages::Applied;
+
     use super::*;
-    use crate::client::messages::Applied;
 
     /// With 503 `applied: no`, the caller would hold the lock without knowing it.
     #[test]

@@ -3,14 +3,14 @@
 // The numbers of states and the steps to each violation are for `--nocapture`.
 #![allow(clippy::print_stdout)]
 
+use quorumd_base::mutation::Mutation;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use super::{
     Budget, Clock, Event, FAST, FIRST_LEADER, Fact, HOLDER, Hop, LeaseModel, NODES, PROPERTIES,
     Removed, Request, SLOW, Scenario, THIRD,
 };
-use crate::base::mutation::Mutation;
-use crate::engine::state::Bind;
+use crate::state::Bind;
 
 const ALL_CLOCKS: &[[Clock; NODES]] = &[
     [SLOW, SLOW, SLOW],
@@ -198,7 +198,7 @@ fn lagging_nodes_keep_the_properties() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "mutants"), ignore = "needs the feature `mutants`")]
+#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
 fn each_deliberate_error_violates_a_property() {
     let errors = [
         (Mutation::AgesInVotesIgnored, DEPOSED, Fact::DoubleHolder),

@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use quorumd_base::log;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::LARGE_BYTES;
-use crate::server::api::http::connection::{Activity, CloseCommand};
+use crate::api::http::connection::{Activity, CloseCommand};
 
 /// How long a stream may leave a message unread while another stream waits for its room.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -143,7 +144,7 @@ impl Lane {
             Consumer::Process { uid, pid } => (Some(uid), pid),
             Consumer::Connection(_) => (None, None),
         };
-        tracing::warn!(
+        log::warn!(
             uid,
             pid,
             "large requests are timing out, because earlier requests are incomplete or their \

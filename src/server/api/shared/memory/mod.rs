@@ -14,12 +14,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::lane::Room;
+use quorumd_base::{Priority, Span, limits};
+use quorumd_engine::state::Record;
+
 use self::lane::{Consumer, Lane};
-use crate::base::{Priority, Span, limits};
-use crate::engine::state::Record;
-use crate::server::api::http::connection::{Activity, UnreadResponse};
-use crate::server::api::http::problem::ApiError;
-use crate::server::host::Caller;
+use crate::api::http::connection::{Activity, UnreadResponse};
+use crate::api::http::problem::ApiError;
+use crate::host::Caller;
 
 /// The size from which memory is counted.
 pub const LARGE_BYTES: usize = 64 * 1024;

@@ -4,22 +4,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumd_base::Revision;
+use quorumd_client::messages::{BarrierMessage, HexId, LeaseState, Place, PlaceMessage};
+use quorumd_engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
+use quorumd_engine::state::QueueKind;
 use tokio::time::{Duration, Instant};
 
 use super::{Observed, RELEASED, Waiting};
-use crate::base::Revision;
-use crate::client::messages::{BarrierMessage, HexId, LeaseState, Place, PlaceMessage};
-use crate::engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
-use crate::engine::state::QueueKind;
-use crate::server::api::http::connection::Activity;
-use crate::server::api::http::problem::ApiError;
-use crate::server::api::http::stream::{Framing, MessageSender};
-use crate::server::api::shared::bound::ReleaseGuard;
-use crate::server::api::shared::changes::{Changes, Ending};
-use crate::server::api::shared::validity::{
+use crate::api::http::connection::Activity;
+use crate::api::http::problem::ApiError;
+use crate::api::http::stream::{Framing, MessageSender};
+use crate::api::shared::bound::ReleaseGuard;
+use crate::api::shared::changes::{Changes, Ending};
+use crate::api::shared::validity::{
     ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline,
 };
-use crate::server::node::Topic;
+use crate::node::Topic;
 
 /// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
 /// more often than a person or a program can use.
@@ -208,8 +208,9 @@ fn waiting_due(sent_at: Option<Instant>, seen: &Observed, now: Instant) -> (Due,
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::Span;
+
     use super::*;
-    use crate::base::Span;
 
     fn waiting(ttl_ms: u64, wait_left_ms: u64) -> Observed {
         let (ttl, wait_left) = (Span::from_millis(ttl_ms), Span::from_millis(wait_left_ms));
