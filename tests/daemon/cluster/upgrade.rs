@@ -50,6 +50,11 @@ fn rolling_upgrade_from_format_3_fails_no_write_and_loses_no_lease() {
     upgrade_from(3);
 }
 
+#[test]
+fn rolling_upgrade_from_format_4_fails_no_write_and_loses_no_lease() {
+    upgrade_from(4);
+}
+
 fn upgrade_from(old: u32) {
     let mut cluster = Cluster::prepare(&Options::default());
     for node in 0..3 {
@@ -136,6 +141,11 @@ fn a_cluster_of_format_2_opens_whole() {
 #[test]
 fn a_cluster_of_format_3_opens_whole() {
     open_released_cluster(include_bytes!("format_3_cluster.tar.gz"));
+}
+
+#[test]
+fn a_cluster_of_format_4_opens_whole() {
+    open_released_cluster(include_bytes!("format_4_cluster.tar.gz"));
 }
 
 /// The archive has the configurations and data directories of three nodes of a released version, a
