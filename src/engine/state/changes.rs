@@ -23,9 +23,9 @@ pub struct Applied {
     /// The new oldest readable revision, if this entry compacted the history.
     pub compacted: Option<Revision>,
     /// The rest of the request, if the entry did only a part of it. One entry changes at most
-    /// [`ENTRY_CHANGES_MAX`](quorumd_base::limits::ENTRY_CHANGES_MAX) keys and leases. The node that
-    /// sent the request submits the rest next, and responds to its caller with the outcome of the
-    /// last part.
+    /// [`ENTRY_CHANGES_MAX`](quorumd_base::limits::ENTRY_CHANGES_MAX) keys and leases. The node
+    /// that sent the request submits the rest next, and responds to its caller with the outcome of
+    /// the last part.
     pub rest: Option<Operation>,
 }
 
