@@ -198,7 +198,7 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// Replays one seed and prints its whole trace: `QUORUMD_SIM_SEED=7 cargo test --all-features
+/// Replays one seed and prints its whole trace: `QUORUMD_SIM_SEED=7 cargo test-optimized
 /// --test sim replay -- --ignored --nocapture`.
 ///
 /// `QUORUMD_SIM_WITHOUT` leaves out faults and client steps, and `QUORUMD_SIM_MUTATION` switches on

@@ -136,9 +136,8 @@ pub fn fail(failure: Box<Failure>) -> ! {
     let (seed, without) = (shorter.plan.seed, shrink::left_out(&shorter.plan));
     let lean = shorter.plan.lean.name();
     // Members diverge only with this feature, so it changes the run of a seed.
-    let features = if mutation::AVAILABLE { " --features mutants" } else { "" };
     let replay = format!(
-        "QUORUMD_SIM_LEAN={lean} QUORUMD_SIM_SEED={seed} cargo test --profile sim{features} \
+        "QUORUMD_SIM_LEAN={lean} QUORUMD_SIM_SEED={seed} cargo test-optimized \
          --test sim replay -- --ignored --nocapture"
     );
     eprintln!("{}", shorter.trace);

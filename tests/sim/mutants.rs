@@ -140,7 +140,7 @@ fn lean_for(mutation: Mutation) -> Lean {
 
 /// Runs seeds with each deliberate error until one of them fails.
 ///
-/// `QUORUMD_SIM_MUTATIONS=200 cargo test --all-features --profile sim --test sim mutations --
+/// `QUORUMD_SIM_MUTATIONS=200 cargo test --profile sim --test sim mutations --
 /// --ignored --nocapture` tries up to 200 seeds for each error, including the rare ones.
 /// `QUORUMD_SIM_MUTATION` selects one error, and `QUORUMD_SIM_LEAN` sets the lean of all runs.
 #[test]

@@ -15,8 +15,8 @@
 //! deep.
 //!
 //! ```text
-//! cargo test --lib raft::model -- --nocapture
-//! QUORUMD_MODEL=all cargo test --release --lib raft::model -- --nocapture --test-threads 2
+//! cargo test --lib raft::model -- --include-ignored --nocapture
+//! QUORUMD_MODEL=all cargo test --release --lib raft::model -- --include-ignored --nocapture
 //! ```
 
 #![allow(
@@ -1007,7 +1007,8 @@ const SEARCHES: [Search; 11] = [
 ];
 
 #[test]
-fn invariants_hold_in_every_state_within_the_bounds() {
+#[ignore = "long: a search"]
+fn long_invariants_hold_in_every_state_within_the_bounds() {
     for search in &SEARCHES {
         let bounds = if runs_long_searches() { &search.long } else { &search.everyday };
         let seen = run(search.name, &(search.start)(), bounds);

@@ -782,7 +782,8 @@ fn seeds() -> Range<u64> {
 
 /// Checks the invariants in random runs. Prints the seed of a run that fails.
 #[test]
-fn invariants_hold_in_random_runs() {
+#[ignore = "long: a search"]
+fn long_invariants_hold_in_random_runs() {
     let (mut committed, mut served, mut terms, mut crashes, mut installs) = (0, 0, 0, 0, 0);
     let (mut changes, mut transfers) = (0, 0);
     for seed in seeds() {

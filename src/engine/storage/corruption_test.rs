@@ -367,6 +367,7 @@ fn a_damaged_log_is_refused_or_as_it_was() {
 }
 
 #[test]
-fn a_damaged_state_is_refused_or_as_it_was() {
+#[ignore = "long: a search"]
+fn long_a_damaged_state_is_refused_or_as_it_was() {
     states().iter().for_each(rot);
 }

@@ -221,7 +221,8 @@ fn crashed_while_opening(image: Disk, times: u32, rng: &mut Rng) -> Disk {
 }
 
 #[test]
-fn a_crash_at_each_write_and_sync_leaves_before_or_after() {
+#[ignore = "long: a search"]
+fn long_a_crash_at_each_write_and_sync_leaves_before_or_after() {
     let steps = steps();
     let rng = &mut Rng::new(2);
     let (mut points, mut after_seen, mut before_seen) = (0, 0, 0);

@@ -180,7 +180,8 @@ fn install(started: &mut Started, index: u64) -> Result<(), StorageError> {
 }
 
 #[test]
-fn a_crash_at_each_point_of_an_install_leaves_the_old_state_or_the_new_one() {
+#[ignore = "long: a search"]
+fn long_a_crash_at_each_point_of_an_install_leaves_the_old_state_or_the_new_one() {
     let rng = &mut Rng::new(5);
     let (mut points, mut old, mut new) = (0, 0, 0);
     // The snapshot ends beyond the log, within a log of another history, or within a log that

@@ -65,7 +65,8 @@ impl Model {
 /// Cuts the power during many writes. No acknowledged entry may be lost, and the file must stay
 /// small.
 #[test]
-fn the_file_stays_small_over_many_writes_and_crashes() {
+#[ignore = "long: a search"]
+fn long_the_file_stays_small_over_many_writes_and_crashes() {
     let rng = &mut Rng::new(1);
     let mut disk = Disk::new();
     let (mut store, _) = open(&disk).unwrap();

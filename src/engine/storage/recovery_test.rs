@@ -128,7 +128,8 @@ fn a_crash_at_each_point_of_opening_and_of_the_next_opening_keeps_the_log() {
 }
 
 #[test]
-fn a_crash_at_each_point_of_opening_and_of_the_next_opening_keeps_the_state() {
+#[ignore = "long: a search"]
+fn long_a_crash_at_each_point_of_opening_and_of_the_next_opening_keeps_the_state() {
     let rng = &mut Rng::new(3);
     let base = Disk::new();
     let (mut store, _) = open_rows(&base).unwrap();
@@ -205,7 +206,8 @@ fn perform(log: &mut RaftStore, state: &mut StateStore, work: &Work) -> Result<(
 /// Cuts the power for both files at the same time, at each point of an operation on one of them.
 /// The next start must find files that match, with everything that was acknowledged.
 #[test]
-fn a_crash_at_each_point_leaves_two_files_that_fit_together() {
+#[ignore = "long: a search"]
+fn long_a_crash_at_each_point_leaves_two_files_that_fit_together() {
     let rng = &mut Rng::new(4);
     let all = work();
     let mut points = 0;

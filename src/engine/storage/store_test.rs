@@ -280,7 +280,8 @@ fn the_two_files_are_checked_against_each_other() {
 
 /// An earlier version never made state.redb shorter, even when few rows were left.
 #[test]
-fn compaction_shortens_a_file_with_few_rows() {
+#[ignore = "long: at the limits of size"]
+fn long_compaction_shortens_a_file_with_few_rows() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("state.redb");
     let (mut store, _) = StateStore::open_path(&path, &identity(7)).unwrap();

@@ -154,7 +154,8 @@ fn the_transaction_with_most_items_still_fits() {
 }
 
 #[test]
-fn unread_responses_are_bounded() {
+#[ignore = "long: at the limits of size"]
+fn long_unread_responses_are_bounded() {
     for (line, body) in [
         ("GET /v1/kv?prefix=k&timeout=1s", ""),
         ("GET /v1/log/k?timeout=1s", ""),

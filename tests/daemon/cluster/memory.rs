@@ -68,7 +68,8 @@ fn assert_memory_returns(node: &Node, idle_bytes: usize) {
 }
 
 #[test]
-fn memory_returns_after_a_deletion_of_scattered_keys() {
+#[ignore = "long: at the limits of size"]
+fn long_memory_returns_after_a_deletion_of_scattered_keys() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &cluster.nodes[0];
     let idle_bytes = heap_bytes(node);
@@ -78,7 +79,8 @@ fn memory_returns_after_a_deletion_of_scattered_keys() {
 }
 
 #[test]
-fn memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot() {
+#[ignore = "long: at the limits of size"]
+fn long_memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot() {
     let cluster = snapshot::cluster("32MiB");
     let idle_bytes = heap_bytes(&cluster.nodes[0]);
     write_keys(&cluster.nodes[0]);
@@ -101,7 +103,8 @@ fn memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot() {
 }
 
 #[test]
-fn keys_are_repacked_after_a_deletion_that_is_replayed_at_startup() {
+#[ignore = "long: at the limits of size"]
+fn long_keys_are_repacked_after_a_deletion_that_is_replayed_at_startup() {
     let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &mut cluster.nodes[0];
     // The last value exceeds the 32 MiB after which the state is saved.

@@ -122,7 +122,8 @@ fn watch_of_a_quiet_key_outlasts_the_history() {
 }
 
 #[test]
-fn members_change_through_a_follower_after_the_log_was_cut() {
+#[ignore = "long: at the limits of size"]
+fn long_members_change_through_a_follower_after_the_log_was_cut() {
     for format in [1, 2] {
         let mut cluster = Cluster::prepare(&Options::default());
         for node in 0..3 {

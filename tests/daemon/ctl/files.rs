@@ -436,7 +436,8 @@ fn a_file_that_is_itself_a_mount_is_named_as_the_cause() {
 }
 
 #[test]
-fn all_templates_share_one_instance_of_inotify() {
+#[ignore = "long: at the limits of size"]
+fn long_all_templates_share_one_instance_of_inotify() {
     let entry = |n| format!("  f{n}: {{path: HOME/out/{n}, template: ./{n}.j2, keys: [k]}}\n");
     let entries: String = (0..150).map(entry).collect();
     let cluster = start(1, &format!("files_directories: [HOME/out]\nfiles:\n{entries}"));

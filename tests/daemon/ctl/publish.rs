@@ -132,7 +132,8 @@ fn a_directory_that_is_missing_or_not_mounted_deletes_no_key() {
 }
 
 #[test]
-fn ten_thousand_files_are_published_in_batches_and_only_once() {
+#[ignore = "long: at the limits of size"]
+fn long_ten_thousand_files_are_published_in_batches_and_only_once() {
     let cluster = start("");
     let node = &cluster.nodes[0];
     let drop = node.home.join("drop");

@@ -135,7 +135,8 @@ fn a_checkout_is_mirrored_by_prune() {
 }
 
 #[test]
-fn a_large_import_obeys_the_daemons_limits_and_continues_where_it_stopped() {
+#[ignore = "long: at the limits of size"]
+fn long_a_large_import_obeys_the_daemons_limits_and_continues_where_it_stopped() {
     let limits = "limits: {txn_operations: 50, value_bytes: 64KiB, request_bytes: 128KiB}\n";
     let cluster = one_node(&format!("{limits}quota: {{store_bytes: 1MiB}}\n"));
     let socket = cluster.socket(0);

@@ -430,7 +430,8 @@ fn quorumctl_binds_the_lease_to_its_parent_process() {
 
 /// Two thousand processes end at once. A few revisions must be enough to end all their leases.
 #[test]
-fn leases_of_thousands_of_processes_end_in_few_revisions() {
+#[ignore = "long: at the limits of size"]
+fn long_leases_of_thousands_of_processes_end_in_few_revisions() {
     const PROCESSES: usize = 2_000;
     if !has(&["python3"]) {
         return;

@@ -29,7 +29,7 @@ fn spawn(mut command: Command, socket: &Path, output: &Path) -> Started {
 #[test]
 fn readme_shows_the_commands_to_start_and_to_test() {
     let readme = fs::read_to_string(repository("README.md")).expect("README.md exists");
-    for command in ["cargo build && target/debug/quorumd dev", "cargo test --all-features"] {
+    for command in ["cargo build && target/debug/quorumd dev", "cargo test"] {
         assert!(
             readme.contains(&format!("```sh\n{command}\n```")),
             "README.md does not show `{command}`"

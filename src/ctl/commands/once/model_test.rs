@@ -90,7 +90,8 @@ const OK: State = State::Exited { status: 0 };
 const DIED: State = State::Running;
 
 #[test]
-fn in_a_hundred_years_no_night_is_missed_or_doubled() {
+#[ignore = "long: a search"]
+fn long_in_a_hundred_years_no_night_is_missed_or_doubled() {
     for guarantee in [AT_LEAST_ONCE, Guarantee::AtMostOnce] {
         let repeats = guarantee == AT_LEAST_ONCE;
         let mut world = World::new(Schedule::Calendars(vec!["02:30".parse().unwrap()]), guarantee);

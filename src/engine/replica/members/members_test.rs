@@ -403,7 +403,8 @@ fn invalid_configurations_are_rejected() {
 }
 
 #[test]
-fn the_leader_dies_at_every_step_of_a_change_and_it_is_finished() {
+#[ignore = "long: a search"]
+fn long_the_leader_dies_at_every_step_of_a_change_and_it_is_finished() {
     for deliveries in (0..120).step_by(3) {
         let (mut cluster, leader) = started(3);
         let rest: Vec<u64> = (1..=3).filter(|&node| NodeId(node) != leader).collect();

@@ -161,7 +161,8 @@ fn set(key: impl ToString, lease: Option<LeaseId>) -> TxnOperation {
 }
 
 #[test]
-fn a_lease_and_a_deletion_take_ten_thousand_keys_in_format_2() {
+#[ignore = "long: at the limits of size"]
+fn long_a_lease_and_a_deletion_take_ten_thousand_keys_in_format_2() {
     let mut machine = new_store();
     let lease = grant(&mut machine, None);
     apply(&mut machine, txn((1..limits::LEASE_KEYS_MAX).map(|key| set(key, lease))));

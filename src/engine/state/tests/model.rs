@@ -965,7 +965,8 @@ fn name_of(outcome: &Outcome) -> &'static str {
 /// For every entry the machine and the model have the same results, also after the machine was
 /// restored from its rows. Two machines with the same log have the same digest.
 #[test]
-fn random_logs_agree_with_the_model() {
+#[ignore = "long: a search"]
+fn long_random_logs_agree_with_the_model() {
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     for seed in 0..SEEDS {
         eprintln!("seed {seed}");

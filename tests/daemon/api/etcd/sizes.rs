@@ -32,7 +32,8 @@ fn newest() -> Value {
 }
 
 #[test]
-fn many_keys_and_large_values_work_as_in_etcd() {
+#[ignore = "long: at the limits of size"]
+fn long_many_keys_and_large_values_work_as_in_etcd() {
     on_both(|server| {
         server.ok("lease/grant", json!({"TTL": 600}));
         fill(server, 11, "$lease");

@@ -126,7 +126,8 @@ fn can_run() -> bool {
 }
 
 #[test]
-fn a_slow_learner_or_follower_keeps_its_address_while_it_receives_or_forwards_writes() {
+#[ignore = "long: floods a link"]
+fn long_a_slow_learner_or_follower_keeps_its_address_while_it_receives_or_forwards_writes() {
     if !can_run() {
         return;
     }
@@ -138,7 +139,8 @@ fn a_slow_learner_or_follower_keeps_its_address_while_it_receives_or_forwards_wr
 }
 
 #[test]
-fn all_hosts_keep_their_addresses_while_a_slow_leader_replicates_writes() {
+#[ignore = "long: floods a link"]
+fn long_all_hosts_keep_their_addresses_while_a_slow_leader_replicates_writes() {
     if !can_run() {
         return;
     }
@@ -148,7 +150,8 @@ fn all_hosts_keep_their_addresses_while_a_slow_leader_replicates_writes() {
 }
 
 #[test]
-fn a_slow_host_keeps_its_address_while_it_receives_a_snapshot() {
+#[ignore = "long: floods a link"]
+fn long_a_slow_host_keeps_its_address_while_it_receives_a_snapshot() {
     if !can_run() {
         return;
     }

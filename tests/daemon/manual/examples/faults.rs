@@ -265,7 +265,8 @@ fn check(fault: Fault) {
 
 /// One test, because each fault has some thirty processes, and two at once starve a small machine.
 #[test]
-fn one_copy_works_while_a_daemon_or_another_copy_fails() {
+#[ignore = "long: each example under each fault"]
+fn long_one_copy_works_while_a_daemon_or_another_copy_fails() {
     if python::is_installed() && has(&["bash", "curl", "jq", "setpriv"]) {
         check(Fault::DaemonRestarts);
         check(Fault::DaemonIsStopped);

@@ -167,7 +167,8 @@ fn renewals_keep_the_properties() {
 }
 
 #[test]
-fn elections_keep_the_properties() {
+#[ignore = "long: a search"]
+fn long_elections_keep_the_properties() {
     [DRIFT, DEPOSED, STALE_EXPIRY].into_iter().for_each(explore);
 }
 
@@ -188,7 +189,8 @@ fn a_keepalive_of_the_holder_does_not_renew_a_lease_that_was_lost_meanwhile() {
 }
 
 #[test]
-fn restarts_of_the_holder_keep_the_properties() {
+#[ignore = "long: a search"]
+fn long_restarts_of_the_holder_keep_the_properties() {
     [ANNOUNCED, ANNOUNCED_UNBOUND, ADOPTED].into_iter().for_each(explore);
 }
 
