@@ -39,7 +39,7 @@ class Leader {
 
     public static void main(String[] args) throws InterruptedException {
         var daemon = args.length > 0 ? args[0] : "http://127.0.0.1:7401";
-        var id = UUID.randomUUID(); // Over TCP, the daemon cannot tell which process is calling.
+        var id = UUID.randomUUID(); // Two copies with the same id would both lead.
         while (true) {
             long deadline = System.nanoTime() + 5_000_000_000L; // Read before the request.
             try {

@@ -5,6 +5,8 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -49,9 +51,13 @@ func work(deadline time.Time, token uint64) {
 }
 
 func main() {
+	id := make([]byte, 16) // Two copies with the same id would both lead.
+	if _, err := rand.Read(id); err != nil {
+		panic(err)
+	}
 	for {
 		deadline := time.Now().Add(5 * time.Second) // Read the clock before the request.
-		if token, err := post("/v1/lead/billing?for=5s"); err == nil {
+		if token, err := post("/v1/lead/billing?for=5s&id=" + hex.EncodeToString(id)); err == nil {
 			work(deadline, token)
 		} else {
 			fmt.Println("standing by:", err)

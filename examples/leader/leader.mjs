@@ -3,6 +3,7 @@
 //
 //     QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock node examples/leader/leader.mjs
 
+import { randomUUID } from 'node:crypto';
 import http from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -26,9 +27,10 @@ async function work(deadline, token) {
   console.log(`${now} leading with token ${token} for ${left} ms`);
 }
 
+const id = randomUUID(); // Two copies with the same id would both lead.
 while (true) {
   const deadline = performance.now() + 5000; // Read the clock before the request.
-  await post('/v1/lead/billing?for=5s').then(
+  await post(`/v1/lead/billing?for=5s&id=${id}`).then(
     (step) => work(deadline, step.token),
     (error) => console.log(`standing by: ${error.message}`),
   );

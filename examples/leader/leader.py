@@ -8,6 +8,7 @@ import json
 import os
 import socket
 import time
+import uuid
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from typing import Any
@@ -32,10 +33,11 @@ def work(deadline: float, token: int) -> None:
     print(f"{now * 1000:.0f} leading with token {token} for {left * 1000:.0f} ms", flush=True)
 
 
+me = uuid.uuid4()  # Two copies with the same id would both lead.
 while True:
     deadline = time.monotonic() + 5  # Read the clock before the request.
     try:
-        step = post("/v1/lead/billing?for=5s")  # Raises unless the status is 200.
+        step = post(f"/v1/lead/billing?for=5s&id={me}")  # Raises unless the status is 200.
     except (OSError, HTTPException) as error:
         print("standing by:", error, flush=True)
     else:

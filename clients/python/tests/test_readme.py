@@ -16,10 +16,12 @@ from unittest import mock
 from harness import PATIENCE, PROGRAM, Case, needs, some, stopped, until
 
 PAGE = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")
-# A new block fails here until it has a test.
-FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = re.findall(
+BLOCKS = re.findall(
     "```python\n(.*?)```", re.sub(r"\b(ttl|stale_after)=10\b", r"\1=2", PAGE), re.DOTALL
 )
+# A new block fails here until it has a test.
+FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, TIMED = BLOCKS[:7]
+LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = BLOCKS[7:]
 
 # What the recipes call. Each function appends a line to the file of its name.
 APPLICATION = """
@@ -91,6 +93,12 @@ class Readme(Case):
             until(lambda: self.other.election("billing").candidates)
         self.assertTrue(self.said(program).isdigit())
         self.assertEqual(program.wait(PATIENCE), 0)
+
+    def test_the_timed_lock_is_released_after_the_work(self) -> None:
+        ship = mock.Mock()
+        exec(TIMED, {"client": self.client, "ship": ship})
+        ship.assert_called_once()
+        self.assertFalse(self.other.lock_view("order-17").holders)
 
     def test_a_thread_keeps_its_lock_when_its_task_is_cancelled(self) -> None:
         program = self.program(THREAD + CANCELLING)

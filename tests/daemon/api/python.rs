@@ -78,6 +78,7 @@ modules! {
     test_readme,
     test_runtimes,
     test_scripted,
+    test_timed,
     test_watch,
 }
 

@@ -131,6 +131,62 @@ with concurrent.futures.ThreadPoolExecutor(4) as pool:
     }
 }
 
+/// Runs a script in which `Rounds(n)` is a `stopping` event that is set by its nth wait, and
+/// `work` fails at its first call.
+fn check_recipe(script: &str) {
+    const PRELUDE: &str = r#"
+import billing, instances, locks, report, shards
+from unittest.mock import Mock
+class Rounds:
+    def __init__(self, left, between=lambda: None): self.left, self.between = left, between
+    def is_set(self): return self.left == 0
+    def wait(self, _):
+        self.between()
+        self.left -= 1
+        return self.is_set()
+work = Mock(side_effect=[RuntimeError("the database is down")] + [None] * 99)
+billing.print = report.print = shards.print = work
+"#;
+    if python::is_installed() {
+        let cluster = start_host();
+        run(on_host(&cluster, "python3").arg("-c").arg(format!("{PRELUDE}{script}")));
+    }
+}
+
+#[test]
+fn job_is_repeated_after_an_exception_but_not_by_the_next_leader() {
+    const SCRIPT: &str = r"
+for now in 600, 1199, 1200, 1199:
+    report.time = Mock(time=lambda: now)
+    report.run(Rounds(3))
+assert [it.args[1] for it in work.mock_calls] == [600, 600, 1200], work.mock_calls
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn worker_skips_a_taken_shard_and_releases_a_failed_one() {
+    const SCRIPT: &str = r"
+with locks.locked('mail/7', 600):
+    shards.run(Rounds(3))
+assert sorted(it.args[1] for it in work.mock_calls) == sorted([*range(7)] * 2), work.mock_calls
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn instance_is_listed_again_after_its_lease_has_ended() {
+    const SCRIPT: &str = r"
+def end_lease():
+    assert instances.addresses() == ['web1:80']
+    lease = billing.call('GET', '/v1/kv/instances/web1:80')['lease']
+    billing.call('DELETE', f'/v1/leases/{lease}')
+    assert instances.addresses() == []
+instances.announce('web1:80', Rounds(2, end_lease))
+";
+    check_recipe(SCRIPT);
+}
+
 #[test]
 fn tests_of_the_page_pass() {
     if !python::is_installed() {

@@ -1,9 +1,11 @@
 //! Runs what the documentation teaches: the recipes for fencing, and a lock in the shell.
 //!
-//! `examples/faults.rs` and `examples/leaders.rs` run the other examples under faults.
+//! The modules below run the other examples under faults.
 
 mod faults;
+mod languages;
 mod leaders;
+mod lock_and_config;
 mod proxies;
 
 use std::path::PathBuf;

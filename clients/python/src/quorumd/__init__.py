@@ -9,7 +9,7 @@
 
 from . import _linux, messages  # noqa: F401 (the first import checks the system)
 from ._acquire import AsyncAcquiring, HoldOptions
-from ._blocking import Acquiring, Candidate, Client, Hold, Registration, Stream, Watch
+from ._blocking import Acquiring, Candidate, Client, Hold, Registration, Stream, TimedLock, Watch
 from ._call import ReadOptions, WriteOptions
 from ._candidate import AsyncCandidate, Step
 from ._child import RunOptions
@@ -33,6 +33,7 @@ from ._errors import (
 from ._hold import AsyncHold, HoldNote
 from ._registration import AsyncRegistration
 from ._stream import AsyncStream
+from ._timed import AsyncTimedLock
 from ._txn import Compare, Delete, Get, Put, TxnOperation
 from ._wait import now
 from ._watch import AsyncWatch
@@ -58,6 +59,7 @@ __all__ = [
     "AsyncHold",
     "AsyncRegistration",
     "AsyncStream",
+    "AsyncTimedLock",
     "AsyncWatch",
     "BarrierIncomplete",
     "Broken",
@@ -94,6 +96,7 @@ __all__ = [
     "Step",
     "Stream",
     "Synced",
+    "TimedLock",
     "TimedOut",
     "TxnOperation",
     "Unexpected",

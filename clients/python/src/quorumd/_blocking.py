@@ -16,6 +16,7 @@ from ._guard import Guarded
 from ._hold import AsyncHold, BaseHold
 from ._registration import AsyncRegistration
 from ._stream import AsyncStream
+from ._timed import AsyncTimedLock
 from ._wait import block
 from ._watch import AsyncWatch
 from .messages import (
@@ -148,6 +149,34 @@ class Acquiring(Guarded, Stream[Waiting]):
         self.close()
 
 
+class TimedLock:
+    """A lock that is held until its deadline, `release`, or the end of `with`.
+
+    Nothing interrupts a block that overruns the deadline.
+    """
+
+    def __init__(self, twin: AsyncTimedLock) -> None:
+        self._twin = twin
+        self.token = twin.token
+        """The fencing token."""
+
+    def __repr__(self) -> str:
+        return repr(self._twin)
+
+    def remaining(self) -> float:
+        """Returns the seconds until the deadline, or 0 after `release` and in a forked child."""
+        return self._twin.remaining()
+
+    extend = _blocking(AsyncTimedLock.extend)
+    release = _blocking(AsyncTimedLock.release)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        block(self._twin.__aexit__())
+
+
 class Candidate:
     """One candidate in an election, until `leave` or the end of `with`.
 
@@ -226,6 +255,7 @@ class Client:
     mirror = _wrapped(AsyncClient.mirror, Stream[Mirror])
 
     lock = _wrapped(AsyncClient.lock, Hold)
+    lock_for = _wrapped(AsyncClient.lock_for, TimedLock)
     lead = _wrapped(AsyncClient.lead, Hold)
     acquire = _wrapped(AsyncClient.acquire, Acquiring)
     campaign = _wrapped(AsyncClient.campaign, Acquiring)

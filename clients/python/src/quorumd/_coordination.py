@@ -15,6 +15,7 @@ from ._hold import AsyncHold, HoldNote
 from ._own_lease import OwnLease
 from ._registration import AsyncRegistration
 from ._stream import AsyncStream, BarrierWait, States, opening
+from ._timed import AsyncTimedLock, acquire_timed
 from ._watch import AsyncWatch, ElectionWatch
 from .messages import (
     BarrierLeaveAnswer,
@@ -61,10 +62,29 @@ class CoordinationRequests:
         return await (await self.acquire(name, slots=slots, mode=mode, **options)).held()
 
     @opening
+    async def lock_for(
+        self,
+        name: Data,
+        seconds: Duration,
+        *,
+        wait: Duration = 0,
+        slots: int | None = None,
+        mode: Mode = "exclusive",
+        info: str | None = None,
+    ) -> AsyncTimedLock:
+        """Acquires a lock that ends by itself. Raises `LockHeld` after `wait` (at most 300 s)."""
+        fields = {"slots": slots, "mode": mode, "info": info}
+        return await acquire_timed(self._daemon, name, seconds, wait, **fields)
+
+    @opening
     async def lead(
         self, name: Data, value: Data = b"", **options: Unpack[HoldOptions]
     ) -> AsyncHold:
-        """Waits to be elected, and publishes `value`. Raises `LockHeld` after `wait`."""
+        """Waits to be elected, and publishes `value`. Raises `LockHeld` after `wait`.
+
+        This is not `/v1/lead`: use `candidate` for that. This leader uses `/v1/elections`, keeps
+        leading while it hangs, and ignores `quorumctl move`, `drain` and `pause`.
+        """
         return await (await self.campaign(name, value, **options)).held()
 
     def candidate(self, name: Data, value: Data | None = None) -> AsyncCandidate:

@@ -17,7 +17,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Literal, TypeVar, cast
 
 from ._linux import NEEDS_LINUX
-
 from ._threads import is_green, native_select, start_native
 
 T = TypeVar("T")

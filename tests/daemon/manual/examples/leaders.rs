@@ -1,13 +1,13 @@
 //! Runs the five programs of `examples/leader/` in one election, while they and their daemons fail.
 
 use std::fs;
-use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
 
 use super::example;
-use crate::manual::group::{Group, run};
+use super::languages::{LANGUAGES, PROGRAMS, command, prepare};
+use crate::manual::group::Group;
 use crate::support::harness::{Cluster, Options, Port, has, repository, wait_until};
 use crate::support::started::until;
 
@@ -52,35 +52,16 @@ impl Candidate {
 
 /// Starts the daemons and the programs. Java calls the first node on `port`.
 fn start(cluster: &mut Cluster, port: &Port) -> Vec<Candidate> {
-    let built = cluster.directory.path().to_owned();
-    let source = |name| example("leader").join(name);
-    let mut go = Command::new("go");
-    go.arg("build").arg(source("leader.go")).env("GOCACHE", built.join("cache"));
-    run(go.current_dir(&built));
-    let mut javac = Command::new("javac");
-    javac.args(["-J-XX:TieredStopAtLevel=1", "--release=11", "-Xlint", "-Werror", "-d", "."]);
-    run(javac.arg(source("Leader.java")).current_dir(&built));
-
-    let path = &cluster.nodes[0].config;
-    let http = format!("http: {{listen: \"{}\", auth: user}}\n", port.address);
-    fs::write(path, fs::read_to_string(path).unwrap() + &http).unwrap();
+    prepare(cluster, port, &["Leader"]);
     for node in 0..3 {
         cluster.run(node);
     }
 
-    let start = |language, node, command: &mut Command| {
-        command.env("QUORUMD_SOCKET", cluster.socket(node)).current_dir(&built);
-        Candidate { language, node, group: Group::start(command) }
+    let start = |(language, node)| {
+        let group = Group::start(&mut command(cluster, node, port, "Leader", language));
+        Candidate { language, node, group }
     };
-    let url = format!("http://{}", port.address);
-    let java = ["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", "Leader", &url];
-    vec![
-        start("Java", 0, Command::new("java").args(java)),
-        start("bash", 1, Command::new("bash").arg(source("leader.sh"))),
-        start("Python", 1, Command::new("python3").arg(source("leader.py"))),
-        start("Node.js", 2, Command::new("node").arg(source("leader.mjs"))),
-        start("Go", 2, &mut Command::new(built.join("leader"))),
-    ]
+    LANGUAGES.into_iter().zip([0, 1, 1, 2, 2]).map(start).collect()
 }
 
 /// Waits until one of the candidates begins a step, and returns its index.
@@ -107,7 +88,7 @@ fn check_steps(candidates: &[Candidate]) {
 
 #[test]
 fn every_language_leads_and_steps_never_overlap() {
-    if !has(&["bash", "curl", "python3", "node", "go", "javac", "java"]) {
+    if !has(PROGRAMS) {
         return;
     }
     let mut cluster = Cluster::prepare(&Options::default());

@@ -127,6 +127,16 @@ class LeadAnswer:
 
 
 @dataclass(frozen=True, kw_only=True)
+class TimedLockAnswer:
+    """Nobody else holds the lock until `until_ms` after the request was sent."""
+
+    name: str
+    token: int
+    until_ms: int
+    revision: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class ReleaseAnswer:
     """The revision that ended or changed the queue entry with this token."""
 

@@ -1,0 +1,148 @@
+"""A lock that ends by itself, through `POST /v1/locks/{name}?for=DURATION`.
+
+Nothing runs in the background, so a program that hangs loses the lock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+from typing import TYPE_CHECKING
+
+from ._call import Call, Daemon, pauses, random_key
+from ._codec import Data, Duration, deadline_after, duration_text, to_bytes
+from ._errors import Error, Invalid
+from ._own_lease import LEAVE_WITHIN
+from ._wait import NEVER, now, sleep_until
+from .messages import TimedLockAnswer
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_log = logging.getLogger("quorumd")
+
+_NOT_HELD = "lock_not_held"
+
+
+class _Retries:
+    """Paces attempts for `retry_for` after the first failure.
+
+    The retries of `Call` would hide when the granted attempt was sent, and would restart the wait.
+    """
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._retry_for = daemon.retry_for
+        self._pauses = pauses()
+        self._give_up = NEVER
+
+    async def pause_or_raise(self, error: Error) -> None:
+        self._give_up = min(self._give_up, now() + self._retry_for)
+        again = now() + next(self._pauses)
+        if not error.is_transient or again >= self._give_up:
+            raise error
+        await sleep_until(again)
+
+
+async def acquire_timed(
+    daemon: Daemon, name: Data, length: Duration, wait: Duration, **fields: object
+) -> AsyncTimedLock:
+    wait_until, retries = deadline_after(wait), _Retries(daemon)
+    key, is_repeated = random_key(), False
+    while True:
+        call = daemon.call("POST", "/v1/locks/", name, **{"for": duration_text(length)})
+        if daemon.retry_for:
+            call.write(idempotency_key=key, retry_for=0)
+        sent = now()
+        if sent < wait_until:
+            call.waiting(wait_until - sent)
+
+        try:
+            granted = await call.json(**fields).answer(TimedLockAnswer)
+            return AsyncTimedLock(daemon, name, granted.token, sent + granted.until_ms / 1000)
+        except Error as error:
+            if is_repeated and error.code == _NOT_HELD:
+                # The queue entry of the earlier attempt has ended.
+                key, is_repeated = random_key(), False
+            else:
+                await retries.pause_or_raise(error)
+                is_repeated = True
+
+
+class AsyncTimedLock:
+    """A lock that is held until its deadline, `release`, or the end of `async with`.
+
+    Nothing cancels a block that overruns the deadline.
+    """
+
+    def __init__(self, daemon: Daemon, name: Data, token: int, valid_until: float) -> None:
+        self.token = token
+        """The fencing token."""
+        self._daemon = daemon
+        self._name = to_bytes(name)
+        self._valid_until = valid_until
+        self._pid = os.getpid()
+        self._is_released = False
+
+    def __repr__(self) -> str:
+        return f"<TimedLock token={self.token} remaining={self.remaining():.3f}>"
+
+    def remaining(self) -> float:
+        """Returns the seconds until the deadline, or 0 after `release` and in a forked child."""
+        return max(0.0, self._valid_until - now()) if self._is_active() else 0.0
+
+    async def extend(self, seconds: Duration) -> None:
+        """Keeps the lock for at least `seconds` from now.
+
+        Raises a `Problem` with the code `lock_not_held` if the lock has ended. After any other
+        error, the earlier deadline still holds.
+        """
+        if not self._is_active():
+            raise Invalid("the lock was released, or belongs to the parent process")
+
+        call, retries = self._call("POST", seconds), _Retries(self._daemon)
+        while True:
+            sent = now()
+            try:
+                granted = await call.answer(TimedLockAnswer)
+                self._valid_until = max(self._valid_until, sent + granted.until_ms / 1000)
+                return
+            except Error as error:
+                if error.code == _NOT_HELD:
+                    self._valid_until = 0.0
+                await retries.pause_or_raise(error)
+
+    async def release(self) -> None:
+        """Releases the lock, so stop the work first. If this fails, the lock ends by itself.
+
+        Does nothing if the lock has already ended, or in a forked child.
+        """
+        if self._pid != os.getpid():
+            return
+
+        self._is_released = True
+        try:
+            await self._call("DELETE").within(retry_for=self._daemon.retry_for).fetch()
+        except Error as error:
+            if error.code != _NOT_HELD:
+                raise
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._is_active():
+            return
+        if not self.remaining():
+            _log.warning("the work has outlasted the lock %r", os.fsdecode(self._name))
+
+        self._is_released = True
+        with contextlib.suppress(Error):  # The lock ends by itself.
+            await self._call("DELETE").fetch(now() + LEAVE_WITHIN)
+
+    def _is_active(self) -> bool:
+        return not self._is_released and self._pid == os.getpid()
+
+    def _call(self, method: str, length: Duration | None = None) -> Call:
+        query = {"for": duration_text(length)}
+        return self._daemon.call(method, "/v1/locks/", self._name, token=self.token, **query)

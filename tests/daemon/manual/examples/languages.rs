@@ -1,0 +1,66 @@
+//! Builds and starts the examples that exist in five languages. Each is named by its Java class.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::example;
+use crate::manual::group::run;
+use crate::support::harness::{Cluster, Port};
+
+/// The languages, as file name extensions.
+pub const LANGUAGES: [&str; 5] = ["java", "sh", "py", "mjs", "go"];
+pub const PROGRAMS: &[&str] = &["bash", "curl", "jq", "python3", "node", "go", "javac", "java"];
+
+fn source(class: &str, language: &str) -> PathBuf {
+    let name = class.to_lowercase();
+    let stem = if language == "java" { class } else { &name };
+    example(&format!("{name}/{stem}.{language}"))
+}
+
+/// Compiles examples into the cluster's directory, and configures `port` on its first node.
+pub fn prepare(cluster: &Cluster, port: &Port, classes: &[&str]) {
+    let built = cluster.directory.path();
+    let mut javac = Command::new("javac");
+    javac.args(["-J-XX:TieredStopAtLevel=1", "--release=11", "-Xlint", "-Werror", "-d", "."]);
+    run(javac.args(classes.iter().map(|class| source(class, "java"))).current_dir(built));
+    for class in classes {
+        let mut go = Command::new("go");
+        go.args(["build", "-ldflags=-s -w", "-o", class]).arg(source(class, "go"));
+        run(go.env("GOCACHE", built.join("cache")).current_dir(built));
+    }
+
+    let path = &cluster.nodes[0].config;
+    let http = format!("http: {{listen: \"{}\", auth: user}}\n", port.address);
+    fs::write(path, fs::read_to_string(path).unwrap() + &http).unwrap();
+}
+
+/// Returns the command that runs an example against `node`, or against `port` for Java.
+pub fn command(
+    cluster: &Cluster,
+    node: usize,
+    port: &Port,
+    class: &str,
+    language: &str,
+) -> Command {
+    let built = cluster.directory.path();
+    let script = |interpreter| {
+        let mut command = Command::new(interpreter);
+        command.arg(source(class, language));
+        command
+    };
+    let mut command = match language {
+        "sh" => script("bash"),
+        "py" => script("python3"),
+        "mjs" => script("node"),
+        "go" => Command::new(built.join(class)),
+        _ => {
+            let mut java = Command::new("java");
+            java.args(["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", class]);
+            java.arg(format!("http://{}", port.address));
+            java
+        }
+    };
+    command.env("QUORUMD_SOCKET", cluster.socket(node)).current_dir(built);
+    command
+}
