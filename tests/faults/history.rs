@@ -70,6 +70,13 @@ pub enum Event {
         token: u64,
         until: Time,
     },
+    /// The request for a step or a timed lock that was `sent` at this time has succeeded.
+    Granted {
+        name: String,
+        token: u64,
+        sent: Time,
+        revision: u64,
+    },
     /// A holder no longer relies on its lock or its steps, and is about to release them.
     Releasing {
         lock: String,

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use crate::checks::{Violation, exclusion, resources};
 use crate::history::{Event, Record, Response, SECOND, Time};
+use crate::machine::programs::LOCKS;
 
 /// Returns one line for each event that helps to understand a violation.
 pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
@@ -62,6 +63,7 @@ pub fn summary(history: &[Record]) -> String {
     let mut faults: BTreeMap<&str, usize> = BTreeMap::new();
     let (mut operations, mut changes, mut holds) = (0, 0, BTreeSet::new());
     let (mut steps, mut leaders) = (0, BTreeSet::new());
+    let mut timed = 0;
     for record in history {
         match &record.event {
             Event::Fault { kind, .. } => *faults.entry(kind).or_default() += 1,
@@ -69,6 +71,7 @@ pub fn summary(history: &[Record]) -> String {
                 steps += 1;
                 leaders.insert(token);
             }
+            Event::Granted { name, .. } if LOCKS.contains(&name.as_str()) => timed += 1,
             Event::Call { .. } => operations += 1,
             Event::Watched { changes: seen, .. } => changes += seen.len(),
             Event::Valid { lock, token, .. } | Event::Working { lock, token } => {
@@ -82,9 +85,9 @@ pub fn summary(history: &[Record]) -> String {
     let (refused, lives) =
         (exclusion::refused_writes(history), resources::long_lives(history).len());
     format!(
-        "{operations} operations, {changes} watched changes, {holds} holds, {steps} steps of \
-         {leaders} leaders, {refused} writes with old tokens, {lives} processes old enough to show \
-         leaks, {count} faults {faults:?}"
+        "{operations} operations, {changes} watched changes, {holds} holds, {timed} grants of \
+         timed locks, {steps} steps of {leaders} leaders, {refused} writes with old tokens, \
+         {lives} processes old enough to show leaks, {count} faults {faults:?}"
     )
 }
 

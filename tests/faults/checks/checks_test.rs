@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::check;
+use super::{check, progress};
 use crate::history::{Record, SECOND};
+use crate::machine::programs::{LOCKS, SLOW_ELECTION, STEP_ELECTIONS};
 
-/// Returns the checks that fail. Each event has its time in seconds, and the number of its host and
-/// process.
-fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
+/// Each event has its time in seconds, and the number of its host and process.
+fn history(events: &[(i64, u32, Value)]) -> Vec<Record> {
     let records = [(0, 0, json!("upgraded"))].into_iter().chain(events.iter().cloned());
     let records = records.map(|(seconds, pid, event)| {
         let event = serde_json::from_value(event).unwrap();
@@ -15,7 +15,12 @@ fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
     });
     let mut history: Vec<Record> = records.collect();
     history.sort_by_key(|record| record.at);
-    check(&history).iter().map(|violation| violation.check).collect()
+    history
+}
+
+/// Returns the checks that fail.
+fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
+    check(&history(events)).iter().map(|violation| violation.check).collect()
 }
 
 /// Returns the events of operations that follow each other. A null response is unknown.
@@ -144,6 +149,64 @@ fn each_leader_has_a_greater_token() {
     assert_eq!(judge(step("b", 5, 4)), ["token_increases"]);
     assert_eq!(judge(step("b", 4, 4)), ["token_increases"]);
     assert_eq!(judge(step("b", 4, 1)), NONE, "this step was over when its response arrived");
+}
+
+#[test]
+fn a_leader_gets_a_new_token_only_after_its_steps() {
+    let judge = |at| failing(&[(1, 1, step("a", 5, 4)), (at, 1, step("a", 900, 9))]);
+    assert_eq!([5, 3].map(judge), [vec![], vec!["steps_exclusive"]]);
+}
+
+#[test]
+fn an_extension_never_shortens_a_timed_lock() {
+    let timed = |token, until| {
+        let mut event = valid(token, until);
+        event["valid"]["is_bound"] = false.into();
+        event
+    };
+    let judge = |at| failing(&[(1, 1, timed(1, 6)), (2, 1, timed(1, 3)), (at, 2, valid(2, 9))]);
+    assert_eq!([7, 4].map(judge), [vec![], vec!["validity_exclusive"]]);
+}
+
+fn granted(name: &str, token: u64, sent: i64, revision: u64) -> Value {
+    json!({"granted": {"name": name, "token": token, "sent": sent * SECOND, "revision": revision}})
+}
+
+#[test]
+fn a_host_that_knows_of_a_restore_grants_only_new_tokens() {
+    let judge = |outcome: &Value, known_revision, host, grant| {
+        let save = (json!({"save": 1}), json!("done"));
+        let restore = (json!({"restore": 1}), outcome.clone());
+        let mut events = in_turn(&[save, write("a", 16), restore, write("b", 900)]);
+        events.extend([(11, 1, granted("e", 14, 10, known_revision)), (13, host, grant)]);
+        failing(&events)
+    };
+    let done = json!("done");
+    for name in [STEP_ELECTIONS[0], LOCKS[0]] {
+        let old = |sent| granted(name, 14, sent, 901);
+        assert_eq!(judge(&done, 900, 1, old(12)), ["token_after_restore"]);
+        assert_eq!(judge(&done, 900, 1, granted(name, 899, 12, 901)), NONE);
+        assert_eq!(judge(&done, 900, 1, old(5)), NONE, "the response was late");
+        assert_eq!(judge(&done, 16, 1, old(12)), NONE, "the host was behind");
+        assert_eq!(judge(&done, 900, 2, old(12)), NONE, "only another host knew");
+        assert_eq!(judge(&Value::Null, 900, 1, old(12)), NONE, "the restore may have failed");
+    }
+}
+
+#[test]
+fn somebody_who_keeps_calling_is_served_after_the_faults() {
+    let judge = |later: &[(&str, u64)]| {
+        let grant = |at, (name, token)| (at, 1, granted(name, token, at, token));
+        let mut events = vec![grant(1, (SLOW_ELECTION, 1)), grant(1, (LOCKS[0], 2))];
+        events.push((2, 0, json!("healed")));
+        events.extend(later.iter().map(|it| grant(3, *it)));
+        progress::unserved(&history(&events))
+    };
+    let slow = (SLOW_ELECTION, 3);
+    let timed = (LOCKS[0], 4);
+    assert_eq!(judge(&[slow, slow, timed]), NONE);
+    assert_eq!(judge(&[slow, (STEP_ELECTIONS[0], 5), timed]), ["two steps of slow candidates"]);
+    assert_eq!(judge(&[slow, slow, (LOCKS[0], 2)]), ["a timed lock"], "it was only extended");
 }
 
 #[test]

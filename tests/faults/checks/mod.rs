@@ -6,6 +6,7 @@ pub mod exclusion;
 mod linearizable;
 pub mod progress;
 pub mod resources;
+mod restores;
 mod steps;
 mod watches;
 
@@ -66,6 +67,7 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
     violations.extend(watches::check(history, &operations));
     violations.extend(exclusion::check(history));
     violations.extend(steps::check(history));
+    violations.extend(restores::check(history, &operations));
     violations.extend(resources::check(history));
     violations.sort_by_key(|violation| violation.at);
     violations

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::operations;
 use crate::history::{Event, Record, Response};
-use crate::machine::programs::{ELECTION, LOCKS, STEP_ELECTIONS, Version};
+use crate::machine::programs::{ELECTION, LOCKS, SLOW_ELECTION, STEP_ELECTIONS, Version};
 
 /// Returns what has not happened since the faults ended. `hosts` are the healthy ones.
 pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSet<String> {
@@ -16,6 +16,7 @@ pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSe
     missing.extend(LOCKS.map(holder));
     if !version.is_first_release {
         missing.extend(STEP_ELECTIONS.map(holder));
+        missing.extend(unserved(history).into_iter().map(str::to_owned));
     }
     for host in hosts {
         missing.extend(["http", "etcd", "rust", "python"].map(|client| write(client, host)));
@@ -45,4 +46,28 @@ pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSe
         }
     }
     missing
+}
+
+/// Returns what the slow candidates and the callers of timed locks have not been granted since the
+/// faults ended, although they keep calling. It does not matter which of them is served.
+pub(super) fn unserved(history: &[Record]) -> Vec<&'static str> {
+    let mut is_healed = false;
+    let mut slow_steps = 0;
+    let mut timed_tokens = BTreeSet::new();
+    let mut has_timed_lock = false;
+    for record in history {
+        match &record.event {
+            Event::Healed => is_healed = true,
+            Event::Granted { name, .. } if is_healed && name == SLOW_ELECTION => slow_steps += 1,
+            Event::Granted { name, token, .. } if LOCKS.contains(&name.as_str()) => {
+                let is_new = timed_tokens.insert(token);
+                has_timed_lock |= is_healed && is_new;
+            }
+            _ => {}
+        }
+    }
+
+    // The first step proves nothing, because a fault may have emptied the queue.
+    let steps = (slow_steps < 2).then_some("two steps of slow candidates");
+    steps.into_iter().chain((!has_timed_lock).then_some("a timed lock")).collect()
 }

@@ -1,6 +1,7 @@
 //! Holds locks through the HTTP API, with each kind of lease, and through the Rust client. A holder
 //! records every validity that it is told, and relies on the last one for as long as it may.
 
+use std::io::{BufRead, BufReader};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Client, messages, runtime};
 use crate::history::{Event, MILLISECOND, SECOND, Time, now};
 use crate::machine::programs::{LOCKS, LONG_LOCKS};
-use crate::support::http::{Answer, Stream, try_ask};
+use crate::support::http::{Answer, Stream, request, send, try_ask};
 
 /// The time that a holder waits in a queue. It is shorter than the timeout of a request.
 const WAIT: &str = "15s";
@@ -109,6 +110,18 @@ impl Client {
         Some(())
     }
 
+    /// Reads the stream only until the lock is granted.
+    fn hold_without_reading(&mut self, lock: &'static str, ttl: &str) -> Option<()> {
+        let body = json!({"ttl": ttl, "wait": WAIT}).to_string();
+        let line = format!("POST /v1/locks/{lock}");
+        let connection = send(&self.socket, &request(&line, &[], body.as_bytes())).ok()?;
+        let lines = BufReader::new(&connection).lines().map_while(Result::ok);
+        let mut documents = lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok());
+        let held = documents.find(|message| message["state"] == "held")?;
+        self.hold_by_http(lock, &held, "connection");
+        Some(())
+    }
+
     /// A lease that this process cannot end, or does not know, would last as long as the process.
     fn hold_with_process(&mut self, lock: &'static str, ttl: &str) {
         let request = json!({"bind": "process", "ttl": ttl, "wait": WAIT});
@@ -140,9 +153,10 @@ pub fn by_http(mut client: Client) {
     loop {
         let (lock, seconds) = client.choose_lock(&LOCKS);
         let ttl = format!("{seconds}s");
-        match client.rng.below(3) {
-            0 => client.hold_with_keepalives(lock, &ttl).unwrap_or_default(),
-            1 => client.hold_with_connection(lock, &ttl).unwrap_or_default(),
+        match client.rng.below(6) {
+            0 | 1 => client.hold_with_keepalives(lock, &ttl).unwrap_or_default(),
+            2 => client.hold_with_connection(lock, &ttl).unwrap_or_default(),
+            3 => client.hold_without_reading(lock, &ttl).unwrap_or_default(),
             _ => client.hold_with_process(lock, &ttl),
         }
     }

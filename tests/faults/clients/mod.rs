@@ -2,8 +2,10 @@
 //! program, so that faults can kill and stop it.
 
 mod candidates;
+mod habits;
 mod holders;
 pub mod registers;
+mod timed;
 mod watcher;
 
 use std::path::{Path, PathBuf};
@@ -54,6 +56,14 @@ impl Client {
         now() + self.rng.between(200, 3_000).cast_signed() * MILLISECOND
     }
 
+    /// Records the response that grants a step or a timed lock, and returns its token.
+    fn record_grant(&self, name: &str, sent: Time, granted: &Value) -> u64 {
+        let token = granted["token"].as_u64().unwrap();
+        let revision = granted["revision"].as_u64().unwrap();
+        self.recorder.record(Event::Granted { name: name.to_owned(), token, sent, revision });
+        token
+    }
+
     /// Ends the process, which releases the locks of its other threads too.
     fn exit(&self, status: i32) -> ! {
         self.recorder.record(Event::Ending { process: std::process::id() });
@@ -102,6 +112,9 @@ fn run_client() {
             holders::for_long,
             candidates::as_process,
             candidates::with_id,
+            candidates::erratically,
+            candidates::slowly,
+            timed::hold_locks,
         ],
         "serve" => &[|client| client.work_until(Time::MAX)],
         _ => &[Client::work],

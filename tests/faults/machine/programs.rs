@@ -20,6 +20,8 @@ pub const LONG_LOCKS: [&str; 3] = ["long-a", "long-b", "long-c"];
 pub const ELECTION: &str = "election";
 /// The elections of `POST /v1/lead`.
 pub const STEP_ELECTIONS: [&str; 2] = ["steps-by-process", "steps-by-id"];
+/// The election of `POST /v1/lead` in which every lease ends before its candidate calls again.
+pub const SLOW_ELECTION: &str = "slow-steps";
 
 /// Elections use the default times. The log and the history are short, so that a host that was away
 /// needs a snapshot, and that memory stays the same.
@@ -35,7 +37,7 @@ pub enum Program {
     Daemon,
     /// Reads, writes and watches keys: `clients/registers.rs` and `clients/watcher.rs`.
     Keys,
-    /// Holds locks and leads in steps: `clients/holders.rs` and `clients/candidates.rs`.
+    /// Holds locks and leads in steps: `holders.rs`, `timed.rs` and `candidates.rs` in `clients/`.
     Holders,
     /// Uses keys and locks with the Python package: `clients/client.py`.
     Python,
