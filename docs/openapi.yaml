@@ -212,6 +212,7 @@ paths:
       description: >-
         The keys are in byte order. A page ends after `limit` keys or 4 MiB. If `more` is true, read
         the next page with the last key as `start_after` and the `revision` of the first page.
+        With `wait_after`, the request is a long poll, which returns all keys or fails with 413.
       x-access: rules
       parameters:
         - name: prefix
@@ -220,11 +221,25 @@ paths:
           description: >-
             The prefix of the keys. An empty prefix means all keys except those of the daemon.
           schema: {type: string, maxLength: 4096}
-        - {$ref: "#/components/parameters/limit"}
+        - name: limit
+          in: query
+          description: The largest number of keys on the page. The default is 1000.
+          schema: {type: integer, minimum: 1, maximum: 10000}
         - name: start_after
           in: query
           description: Start after this key.
           schema: {type: string}
+        - name: wait_after
+          in: query
+          description: >-
+            Respond after a change below the prefix since this revision, or at `timeout`. Pass 0 at
+            first, and then the last `revision`. Excludes `limit`, `start_after`, `count_only` and
+            `revision`.
+          schema: {$ref: "#/components/schemas/Number"}
+        - name: epoch
+          in: query
+          description: The epoch of `wait_after`. With another epoch, the response comes at once.
+          schema: {$ref: "#/components/schemas/Number"}
         - name: keys_only
           in: query
           description: Leave out the values.
@@ -232,7 +247,7 @@ paths:
         - name: count_only
           in: query
           description: Return only the number of all keys with the prefix.
-          schema: {type: boolean, default: false}
+          schema: {type: boolean}
         - name: revision
           in: query
           description: Read the keys as they were at this revision.
@@ -689,20 +704,35 @@ paths:
         The request waits until the caller holds the lock. Callers are served in the order of their
         requests.
 
-        The answer depends on the lease:
+        The response depends on the request:
 
+        - With `for`: a single JSON document. The lock ends by itself, and the request waits only
+          with `wait`. The body takes only `slots`, `mode` and `info`.
         - With `lease`, or with `"bind": "process"`: a single JSON document. With `lease`, the
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon releases the lock when the connection closes.
 
         A stream has status 200 even while the caller waits, and does not end while it holds, even
-        with `Accept: application/json`. So a generated client must send `lease` or `bind`.
+        with `Accept: application/json`. So a generated client must send `for`, `lease` or `bind`.
 
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
       parameters:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - name: for
+          in: query
+          description: Take a timed lock of this length, from `1ms` to `12h`.
+          schema: {$ref: "#/components/schemas/DurationText"}
+          example: 5s
+        - name: wait
+          in: query
+          description: With `for`, how long to wait for the lock, at most `5m`.
+          schema: {$ref: "#/components/schemas/DurationText"}
+        - name: token
+          in: query
+          description: With `for`, extend the timed lock that has this token.
+          schema: {$ref: "#/components/schemas/Number"}
       requestBody:
         content:
           application/json:
@@ -715,7 +745,10 @@ paths:
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
           content:
             application/json:
-              schema: {$ref: "#/components/schemas/HeldAnswer"}
+              schema:
+                oneOf:
+                  - {$ref: "#/components/schemas/HeldAnswer"}
+                  - {$ref: "#/components/schemas/TimedLockAnswer"}
             application/x-ndjson:
               schema: {$ref: "#/components/schemas/PlaceMessage"}
             text/event-stream:
@@ -2576,7 +2609,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -2764,11 +2797,12 @@ components:
       required: ["name","connected","last_error"]
       type: "object"
     ListAnswer:
-      description: "The response to `GET /v1/kv?prefix=`."
+      description: "The response to `GET /v1/kv`, which has an epoch if it was a long poll."
       examples:
       - {"count":1,"keys":[{"create_revision":12,"key":"config/port","lease":null,"mod_revision":42,"value":"8080","version":3}],"more":false,"revision":42}
       properties:
         count: {"description":"Number of keys on this page. With `count_only`: number of all keys that have the prefix.","format":"int64","type":"integer"}
+        epoch: {"description":"Only with `wait_after`: the epoch of `revision`. Pass both to the next request.","format":"int64","type":"integer"}
         keys: {"description":"The keys of this page, in byte order. Empty with `count_only`.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
         more: {"description":"True if more keys follow after the last one of this page.","type":"boolean"}
         revision: {"description":"The revision that was read. Pass it as `revision` to read the next page of the same state.","format":"int64","type":"integer"}
@@ -3322,6 +3356,16 @@ components:
         reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","format":"int64","type":"integer"}
         state_bytes: {"description":"Size of the state file in bytes.","format":"int64","type":"integer"}
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
+      type: "object"
+    TimedLockAnswer:
+      description: "A lock that was granted or extended by `POST /v1/locks/{name}?for=DURATION`."
+      properties:
+        name: {"description":"The name of the lock.","type":"string"}
+        name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
+        token: {"description":"The fencing token, which also extends and releases the lock.","format":"int64","type":"integer"}
+        until_ms: {"description":"Nobody else holds the lock until this long after the request was sent.","format":"int64","type":"integer"}
+      required: ["token","until_ms","revision"]
       type: "object"
     TokenAnswer:
       description: "The response to `POST /v1/tokens`."

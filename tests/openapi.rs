@@ -1,15 +1,16 @@
 //! Writes the schemas of `docs/openapi.yaml` from the types of `src/client/messages/`, and fails if
 //! the file differs. With `UPDATE_GOLDENFILES=1` it replaces them.
 
-#![allow(clippy::disallowed_methods, reason = "this test can write the file that it compares")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+use std::borrow::Cow;
 use std::fmt::Write;
 use std::path::Path;
 
 use quorumd_client::messages;
 use schemars::generate::{Contract, SchemaSettings};
 use schemars::transform::RecursiveTransform;
-use schemars::{Schema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 /// The line after which the file is generated.
@@ -18,7 +19,7 @@ const MARK: &str =
 
 /// A type that a path refers to, or that has examples. The types inside it need no entry.
 struct Root {
-    name: &'static str,
+    name: fn() -> Cow<'static, str>,
     define: fn(&mut SchemaGenerator) -> Schema,
     /// Reads an example as this type, and writes it again.
     rewrite: fn(Value) -> serde_json::Result<Value>,
@@ -27,7 +28,7 @@ struct Root {
 macro_rules! roots {
     ($($name:ident)*) => {
         &[$(Root {
-            name: stringify!($name),
+            name: <messages::$name as JsonSchema>::schema_name,
             define: SchemaGenerator::subschema_for::<messages::$name>,
             rewrite: |json| serde_json::to_value(serde_json::from_value::<messages::$name>(json)?),
         }),*]
@@ -44,8 +45,8 @@ const ANSWERS: &[Root] = roots! {
     AccessAnswer AccessCheckAnswer BarrierLeaveAnswer BarrierMessage BarrierReadyAnswer BarrierView
     BarriersAnswer CaAnswer ChangeDone ClusterAnswer CompactAnswer DeleteAnswer ElectionMessage
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
-    LeaseMessage LeaveAnswer
-    LeaseView LeasesAnswer ListAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
+    LeaseMessage LeaveAnswer PrefixAnswer TimedLockAnswer
+    LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
@@ -66,9 +67,10 @@ fn the_schemas_are_those_of_the_types() {
     schemas["WatchEvent"]["required"] = json!(["type"]);
     schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
     for Root { name, rewrite, .. } in REQUESTS.iter().chain(ANSWERS) {
+        let name = &*name();
         if let Some(examples) = description["components"]["schemas"][name]["examples"].as_array() {
             let examples: Result<Value, _> = examples.iter().cloned().map(rewrite).collect();
-            schemas[*name]["examples"] =
+            schemas[name]["examples"] =
                 examples.unwrap_or_else(|error| panic!("an example of {name}: {error}"));
         }
     }

@@ -39,7 +39,7 @@ class Config {
         while (true) {
             try {
                 var position = "wait_after=" + revision + "&epoch=" + epoch;
-                var state = call("GET", daemon + "/v1/kv?prefix=app/&timeout=60s&" + position);
+                var state = call("GET", daemon + "/v1/kv?prefix=app/&timeout=50s&" + position);
                 revision = number(state, "revision");
                 epoch = number(state, "epoch");
                 System.out.println("configuration: " + state);

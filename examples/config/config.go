@@ -49,7 +49,7 @@ func main() {
 			Revision, Epoch uint64
 			Keys            []struct{ Key, Value string }
 		}
-		if err := call("GET", "/v1/kv?prefix=app/&timeout=60s&"+position, &state); err != nil {
+		if err := call("GET", "/v1/kv?prefix=app/&timeout=50s&"+position, &state); err != nil {
 			fmt.Println("keeping the last values:", err)
 			time.Sleep(time.Second)
 			continue

@@ -23,7 +23,7 @@ let state = { revision: 0, epoch: 0 };
 while (true) {
   try {
     const position = `wait_after=${state.revision}&epoch=${state.epoch}`;
-    state = await get(`/v1/kv?prefix=app/&${position}&timeout=60s`);
+    state = await get(`/v1/kv?prefix=app/&${position}&timeout=50s`);
     const values = Object.fromEntries(state.keys.map(({ key, value }) => [key, value]));
     console.log(`configuration: ${JSON.stringify(values)}`);
   } catch (error) {

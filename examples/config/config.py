@@ -28,7 +28,7 @@ def get(path: str) -> Any:
 revision = epoch = 0
 while True:
     try:
-        state = get(f"/v1/kv?prefix=app/&wait_after={revision}&epoch={epoch}&timeout=60s")
+        state = get(f"/v1/kv?prefix=app/&wait_after={revision}&epoch={epoch}&timeout=50s")
     except (OSError, HTTPException) as error:
         print("keeping the last values:", error, flush=True)
         time.sleep(1)

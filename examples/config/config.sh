@@ -11,7 +11,7 @@ get() {
 
 position='wait_after=0&epoch=0'
 while true; do
-    if state=$(get "/v1/kv?prefix=app/&$position&timeout=60s"); then
+    if state=$(get "/v1/kv?prefix=app/&$position&timeout=50s"); then
         position=$(jq -r '"wait_after=\(.revision)&epoch=\(.epoch)"' <<<"$state") || exit
         echo "configuration: $(jq -c '.keys | from_entries' <<<"$state")"
     else

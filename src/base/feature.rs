@@ -56,6 +56,13 @@ features! {
     Steps = 4,
     /// The operation `Manage` blocks the election of an unmanaged service.
     Unmanaged = 4,
+    /// The operations `AcquireTimed`, `Claim` and `Forgo`: timed locks, and candidates that skip
+    /// silent waiters.
+    Claims = 5,
+    /// A release keeps a lease with other queue entries, and so does the operation `RevokeIdle`.
+    KeepsOtherLocks = 5,
+    /// The oldest past holder of the largest group is forgotten, instead of the oldest of all.
+    FairHistory = 5,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -78,6 +85,8 @@ features! {
     FirstKeys = 4,
     /// A member reports when its certificate begins.
     CertificateStarts = 4,
+    /// A host whose candidates wait has a marker that outlasts their queue entries.
+    StandbyMarkers = 5,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

@@ -199,11 +199,15 @@ pub const TTL_MAX: Span = Span::from_secs(24 * 60 * 60);
 pub const STORED_TTL_MAX: Span = Span::from_secs(9_000_000_000);
 /// Time to live of a lease when the request sets none.
 pub const TTL_DEFAULT: Span = Span::from_secs(10);
-/// Maximum length of a step of `POST /v1/lead`. Its lease must stay below [`TTL_MAX`].
+/// Maximum length of a step or a timed lock. Its lease must stay below [`TTL_MAX`].
 pub const STEP_MAX: Span = Span::from_secs(12 * 60 * 60);
 /// Maximum time to live of a candidate before its first step. Must be equal on all replicas.
 pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);
-/// Maximum length in bytes of the `id` of such a candidate.
+/// Time to live of a request that waits for a timed lock. Must be equal on all replicas.
+pub const TIMED_WAITER_TTL: Span = Span::from_secs(10);
+/// Maximum `wait` for a timed lock. The margin for the caller's clock grows with the wait.
+pub const TIMED_WAIT_MAX: Span = Span::from_secs(5 * 60);
+/// Maximum length in bytes of the `id` of a candidate.
 pub const CANDIDATE_ID_BYTES_MAX: usize = 256;
 /// Time to live of a host lease, the parent of the leases that are bound on that host. Each child
 /// expires by its own time to live. This one only limits how long a host that disappeared is still

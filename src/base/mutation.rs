@@ -117,6 +117,8 @@ mutations! {
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
+    /// A short extension of a timed lock ends the lock before an earlier deadline.
+    ExtensionShortensLock,
     /// A holder yields as soon as its interface loses the carrier.
     FlapStopsWork,
     /// A blank node queries only the first voter for the cluster, once it has seen all others.
@@ -186,6 +188,8 @@ mutations! {
     NewLeaderShortensLeases,
     /// A snapshot is installed although the log has passed it during the transfer.
     OutdatedSnapshotInstalled,
+    /// A step or a timed lock is granted with a token from before a recovery or restore.
+    OutdatedTokenGranted,
     /// Supervisors ignore drains and moves.
     PlacementIgnored,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
@@ -257,6 +261,8 @@ mutations! {
     ShortStepShortensLease,
     /// The snapshot of a silent member gets its full timeout although other members wait for one.
     SilentMemberBlocksSnapshots,
+    /// A candidate waits behind others that have stopped calling, so that nobody leads.
+    SilentWaiterKeepsTurn,
     /// A lock has one more holder than it has slots.
     SlotsOffByOne,
     /// A voter forgets the renewal times of all leases when it installs a snapshot.
@@ -279,6 +285,8 @@ mutations! {
     StepBeforeFirstWrite,
     /// A daemon grants a step after it has submitted the release of the queue entry.
     StepGrantedDuringRelease,
+    /// A long step is granted while a write that shortens its lease may be on its way.
+    StepGrantedWhileShortening,
     /// A daemon hands over as if the clock of the leader could not be slow.
     StepIgnoresSlowClock,
     /// A step is granted without a renewal of its lease.
@@ -295,6 +303,8 @@ mutations! {
     TailForgottenAtRestart,
     /// The candidate that should end a tie waits for a whole election timeout if it loses first.
     TieLoserWaits,
+    /// The margin of a timed lock leaves out the time that its caller has waited.
+    TimedLockIgnoresWait,
     /// After a leadership transfer, the vote of a node that lacks a grant restarts that lease.
     TransferRestartsLease,
     /// A late or repeated append removes the entries after it (canonical/raft#470).

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorumd_base::limits;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call::{Call, Client, message};
@@ -333,6 +334,12 @@ impl Acquiring {
                     PlaceMessage::Waiting { position, holders, .. } => {
                         return Ok(Some(Turn::Waiting { position, holders }));
                     }
+                    PlaceMessage::Held { token, revision, .. }
+                    | PlaceMessage::Leader { token, revision, .. }
+                        if self.needs_new_token(token, revision) =>
+                    {
+                        (self.lease, self.place) = (None, None);
+                    }
                     PlaceMessage::Held { token, .. }
                     | PlaceMessage::Leader { token, .. }
                     | PlaceMessage::AtRisk { token, .. } => match self.begin(token).await {
@@ -353,6 +360,15 @@ impl Acquiring {
             }
         }
         Ok(None)
+    }
+
+    /// Returns true if a supervisor must queue again before it starts its work, because a database
+    /// may refuse the token. A restore or a recovery raises the revision by this much. So can
+    /// months of writes, which then cost the waiter its turn, once.
+    fn needs_new_token(&self, token: u64, revision: u64) -> bool {
+        let (Wanted::Election(CampaignOptions { outlives_process, .. })
+        | Wanted::Lock(AcquireOptions { outlives_process, .. })) = self.wanted;
+        outlives_process && revision.saturating_sub(token) >= limits::EPOCH_REVISIONS
     }
 
     /// Waits until the lock or the election is held.

@@ -11,6 +11,7 @@
 //! - A [`Hold`] knows until when nobody else can hold the lock or lead, even if the daemon hangs.
 //!   This time is counted from before the request, on a clock that runs during suspend. A hold
 //!   survives restarts of the daemon.
+//! - A [`TimedLock`] takes one request, and ends by itself if its holder hangs.
 //! - A [`Candidate`] leads one [`Step`] at a time, and operators can move or pause it as a service.
 //!
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
@@ -46,6 +47,7 @@ mod retry;
 mod services;
 mod stream;
 mod tether;
+mod timed;
 mod token;
 mod watch;
 
@@ -91,4 +93,5 @@ pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;
 pub use stream::Messages;
+pub use timed::{TimedLock, TimedLockOptions};
 pub use watch::{Watch, WatchOptions, WatchStep};

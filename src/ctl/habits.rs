@@ -51,6 +51,7 @@ const COMMANDS: &[Habit] = &[
     ("quorumctl", "acl auth role user", Advice("use `quorumctl access`")),
     ("quorumctl", "operator leave force-leave", Advice("use `quorumctl members`")),
     ("quorumctl", "join", Advice("use `quorumctl token create`, then `quorumd join`")),
+    ("quorumctl", "lead leader", Advice(LEAD)),
     ("quorumctl", "unlock", Advice("use `quorumctl lock NAME --release TOKEN`")),
 ];
 
@@ -92,6 +93,8 @@ const OPTIONS: &[Habit] = &[
     ),
 ];
 
+const LEAD: &str = "use `quorumctl elect NAME -- COMMAND`, or in a program POST \
+                    /v1/lead/NAME?for=5s; `quorumctl status` shows the Raft leader";
 const FROM_FILE: &str = "to store a file, use `quorumctl put KEY - < FILE`";
 
 /// Returns the line in the words of `definition`, or advice. What it does not know stays as it is.

@@ -10,6 +10,7 @@ use quorumd_engine::state::Candidacy;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::lead_requests::{LeadRequest, Method, Submitted};
+use crate::timed_locks::TimedCallers;
 
 const SECOND: u64 = 1_000_000;
 
@@ -24,6 +25,10 @@ pub struct Candidates {
     /// Makes obstacles, exits, silence and `DELETE` rarer by this factor. Only a leader that stays
     /// for longer than its time to live depends on renewals.
     pub steadiness: u64,
+    /// True if the programs call at any pace, in a run without faults and obstacles.
+    pub are_slow: bool,
+    /// The callers of timed locks, which join the same runs.
+    pub timed: TimedCallers,
     /// How often each case was reached.
     pub counts: BTreeMap<&'static str, u64>,
 }
@@ -35,6 +40,8 @@ struct Program {
     /// Each start of the program is another candidate.
     starts: u64,
     step_millis_max: u64,
+    /// The longest pause between two requests, in microseconds.
+    period: u64,
     /// The lease of its last step, and the boot of the daemon that granted the step.
     last_grant: Option<(LeaseId, u64)>,
 }
@@ -62,15 +69,34 @@ impl Cluster {
     /// Starts the programs, and the task of each daemon that hands over.
     pub(crate) fn begin_candidates(&mut self) {
         self.candidates.steadiness = if self.rng.chance(1, 2) { 1 } else { 8 };
-        for program in 0..self.rng.between(3, 5) as usize {
+        let count = if self.candidates.are_slow { 8 } else { self.rng.between(3, 5) as usize };
+        for program in 0..count {
             let host = self.rng.below(self.listed.1 as u64) as usize;
             let step_millis_max = [300, 1_500, 1_500, 3_000, 8_000][self.rng.below(5) as usize];
-            let new = Program { host, starts: 0, step_millis_max, last_grant: None };
+            let periods = match self.candidates.are_slow {
+                true => [8_000, 12_000, 20_000, 30_000, 120_000],
+                false => [40, 500, 500, 500, 3_000],
+            };
+            let period = periods[self.rng.below(5) as usize] * 1_000;
+            let new = Program { host, starts: 0, step_millis_max, period, last_grant: None };
             self.candidates.programs.push(new);
             self.repeat_soon(program);
         }
         for host in 0..self.listed.1 {
             self.plan(0, SimEvent::HandOver(host));
+        }
+        self.begin_timed_callers();
+    }
+
+    /// Runs slow candidates on a cluster without faults, where one of them must always be served.
+    pub(crate) fn serve_slow_callers(&mut self) {
+        self.run_until(3 * SECOND);
+        self.candidates.are_slow = true;
+        self.begin_candidates();
+
+        while self.now < 130 * SECOND {
+            self.run_until(self.now + SECOND / 10);
+            self.oracle.steps.check_served(self.now);
         }
     }
 
@@ -135,7 +161,7 @@ impl Cluster {
 
     /// Plans the next request of a program that was granted nothing.
     pub(crate) fn repeat_soon(&mut self, program: usize) {
-        let pause = self.rng.between(1_000, SECOND / 2);
+        let pause = self.rng.between(1_000, self.candidates.programs[program].period);
         self.plan(pause, SimEvent::Candidate(program));
     }
 
@@ -157,6 +183,7 @@ impl Cluster {
         if !self.oracle.holders.is_disabled {
             self.oracle.steps.granted(self.now, identity, token, until);
         }
+        self.oracle.steps.leads(self.now, request.step.step);
         self.oracle.holders.promised(self.now, lease, until);
 
         let rest_of_step = until.saturating_sub(self.now);
@@ -171,6 +198,7 @@ impl Cluster {
                 self.candidates.count("leaders silent");
                 rest_of_step + self.rng.between(2 * SECOND, 4 * SECOND)
             }
+            _ if self.candidates.are_slow => return self.repeat_soon(request.program),
             _ if self.rng.chance(1, 5) => rest_of_step,
             _ => self.rng.below(SECOND / 3),
         };

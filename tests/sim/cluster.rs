@@ -57,6 +57,8 @@ pub enum SimEvent {
     Join(usize),
     /// A message arrives.
     Message(Box<Delivery>),
+    /// A caller of timed locks acts, or its daemon looks at its request again.
+    TimedCaller(usize),
     /// The operator sends a request.
     Operator,
     /// A replica is polled.
@@ -310,6 +312,7 @@ impl Cluster {
                 let rng = self.faults.rng.fork();
                 self.with_rng(rng, Self::next_fault);
             }
+            SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),
             SimEvent::HelloArrives { from, to, link, hello } => {
                 self.hello_arrives(from, to, link, hello);

@@ -89,12 +89,15 @@ impl Cluster {
             StepAction::Grant(token) => {
                 let queue = request.step.candidacy.queue();
                 let entry = read(&process.view).machine.place(&queue, token);
+                self.oracle.numbers.granted(read(&process.view).machine.epoch(), token);
                 self.step_granted(&request, entry.expect("a leader has an entry").lease, token);
             }
             StepAction::Refuse(..) => {
                 self.candidates.count("steps refused");
+                self.oracle.steps.refused(self.now);
                 self.repeat_soon(request.program);
             }
+            StepAction::Outdated(_) => self.repeat_soon(request.program),
             _ if now >= request.deadline => self.repeat_soon(request.program),
             StepAction::Renew(lease) => self.submit_work(host, Work::Renew(lease), Some(request)),
             StepAction::Submit(write) => self.submit_work(host, Work::Write(write), Some(request)),
@@ -103,7 +106,7 @@ impl Cluster {
 
     /// Runs one round of the task that hands over. An obstacle may come or go first.
     pub(crate) fn hand_over(&mut self, host: usize) {
-        if self.rng.chance(1, 20 * self.candidates.steadiness) {
+        if !self.candidates.are_slow && self.rng.chance(1, 20 * self.candidates.steadiness) {
             self.log(|| format!("n{} may not lead", self.nodes[host].id));
             self.candidates.barred.insert(host);
         } else if self.rng.chance(1, 8) && self.candidates.barred.remove(&host) {

@@ -54,7 +54,7 @@ pub struct Lock {
 }
 
 /// Returns an exclusive lock, a lock that readers share, a semaphore, an election or a barrier.
-fn lock(number: u64, reads: bool) -> Lock {
+pub fn lock(number: u64, reads: bool) -> Lock {
     let (kind, name, slots, shared) = match number {
         0 => (QueueKind::Lock, "l0", 1, false),
         1 => (QueueKind::Lock, "l1", 1, reads),
@@ -66,7 +66,7 @@ fn lock(number: u64, reads: bool) -> Lock {
     Lock { queue: QueueName { kind, name: Bytes::from(name) }, slots, mode }
 }
 
-fn new_lease(client: usize, ttl: Span, bind: Bind) -> NewLease {
+pub fn new_lease(client: usize, ttl: Span, bind: Bind) -> NewLease {
     let process = (bind == Bind::Process).then(|| format!("process of c{client}"));
     NewLease { ttl, bind, pid: None, uid: 7, info: String::new(), process }
 }

@@ -42,6 +42,7 @@ mod restorer;
 mod run;
 mod shrink;
 mod supervisors;
+mod timed_locks;
 mod trace;
 mod upgrades;
 mod workload;
@@ -161,6 +162,11 @@ fn candidates_reach_their_cases() {
         ("leaders silent", 1),
         ("leaders kept through a restart", 1),
         ("silences timed", 1),
+        ("slow callers served", 1),
+        ("timed locks granted", 20),
+        ("timed locks extended", 5),
+        ("timed locks awaited", 5),
+        ("timed requests repeated", 1),
     ];
 
     // Any change to the protocol changes what a seed does, so the number of seeds is not fixed.

@@ -7,8 +7,6 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorumd_base::mutation;
-
 use crate::run::{self, Lean, Plan, Report};
 use crate::shrink;
 use crate::trace::{Keep, Trace};

@@ -117,7 +117,7 @@ pub struct Plan {
     pub seed: u64,
     /// The situation that the run makes more frequent.
     pub lean: Lean,
-    /// True if programs lead an election in steps.
+    /// True if programs lead an election in steps, and others take timed locks.
     pub has_candidates: bool,
     /// If set, the run measures three voters and this number of learners, without clients and
     /// faults.
@@ -201,7 +201,10 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
         report.count("lives ended", 1);
         cluster = cluster.next_life();
     }
-    if plan.lean == Lean::Failover && plan.has_candidates {
+    if plan.lean == Lean::Failover && plan.has_candidates && plan.seed % 16 >= 8 {
+        cluster.serve_slow_callers();
+        report.count("slow callers served", 1);
+    } else if plan.lean == Lean::Failover && plan.has_candidates {
         cluster.time_silent_candidates();
         report.count("silences timed", 1);
     } else if plan.lean == Lean::Failover && plan.seed % 5 == 2 {

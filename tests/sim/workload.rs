@@ -388,6 +388,9 @@ impl Cluster {
             self.adopt(node, result.is_ok());
             return;
         }
+        if self.candidates.timed.awaits(ticket) {
+            return self.continue_timed(ticket, result);
+        }
         if self.candidates.submitted.contains_key(&ticket) {
             return self.continue_lead(ticket, result);
         }
@@ -494,6 +497,7 @@ impl Cluster {
         self.operator.waiting.retain(|_, asked| *asked != node);
         self.end_sessions(node, with_host);
         self.fail_lead_requests(node);
+        self.fail_timed_requests(node);
         if with_host {
             self.candidates.host_rebooted(node);
             self.end_supervised_work(node);

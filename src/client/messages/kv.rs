@@ -50,6 +50,26 @@ pub struct ListAnswer {
     pub more: bool,
 }
 
+/// The response to `GET /v1/kv`, which has an epoch if it was a long poll.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ListAnswer"))]
+#[non_exhaustive]
+pub struct PrefixAnswer {
+    /// The keys.
+    #[serde(flatten)]
+    pub list: ListAnswer,
+    /// Only with `wait_after`: the epoch of `revision`. Pass both to the next request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
+}
+
+impl PrefixAnswer {
+    #[doc(hidden)]
+    pub fn new(list: ListAnswer, epoch: Option<u64>) -> Self {
+        Self { list, epoch }
+    }
+}
+
 /// The response to `PUT /v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -29,6 +29,7 @@ mod reboots;
 mod service_reports;
 mod services;
 mod text;
+mod timed;
 mod tokens;
 mod watch;
 
@@ -48,8 +49,8 @@ pub use history::{EndReason, PastHolder, Revoker};
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ForgetAnswer,
-    ListAnswer, Operand, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation,
-    TxnRequest, TxnResult,
+    ListAnswer, Operand, PrefixAnswer, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer,
+    TxnOperation, TxnRequest, TxnResult,
 };
 pub use lead::{LeadAnswer, LeaveAnswer};
 pub use line::write_json_line;
@@ -78,6 +79,7 @@ pub use services::{
     ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
 };
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
+pub use timed::TimedLockAnswer;
 pub use tokens::{
     JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };

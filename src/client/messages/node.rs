@@ -57,8 +57,8 @@ pub struct HealthNote {
     /// `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`,
     /// `reports_nearly_full`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`,
     /// `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`,
-    /// `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and
-    /// `reboot_waits`. Later versions may add more.
+    /// `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`,
+    /// `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,
@@ -74,6 +74,12 @@ impl HealthNote {
     /// A note of such a node: another host waits for one of its services.
     #[doc(hidden)]
     pub const HANDOVER_WANTED: &str = "handover_wanted";
+    /// A note: a holder on this node has a token from before a restore or a recovery.
+    #[doc(hidden)]
+    pub const OUTDATED_TOKEN: &str = "outdated_token";
+    /// A note: several programs on this node take steps as one candidate.
+    #[doc(hidden)]
+    pub const SHARED_ID: &str = "shared_id";
 
     /// Returns how the detail of a note about this service begins.
     #[doc(hidden)]

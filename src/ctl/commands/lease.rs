@@ -147,7 +147,7 @@ impl Revoke {
     }
 
     async fn user_leases(&self, session: &Session, uid: u32) -> Result<u8, Failure> {
-        // Even without --locks there can be holders, because etcd clients make locks from keys.
+        // Even without --locks there can be holders, because programs can make locks from keys.
         if !self.yes {
             confirm_takeover(&format!("revoking the leases of user {uid}"))?;
         }

@@ -152,6 +152,12 @@ fn service_report(path: &str, value: &[u8]) -> Option<Sentence> {
     if service == "behind" {
         return Some(Sentence::new(&format!("node {node}"), "has fallen behind the cluster"));
     }
+    if let Some((_, name)) = service.strip_prefix("standby/").and_then(|it| it.split_once('/')) {
+        return Some(Sentence::new(
+            &format!("election {name}"),
+            &format!("has a standby on {node}"),
+        ));
+    }
 
     // The daemon stores fields of its own beside those of the report.
     let report: Value = serde_json::from_slice(value).ok()?;

@@ -9,7 +9,9 @@ use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant};
 
 use super::{Action, Replica, View};
 use crate::raft::{Entry, Payload};
-use crate::state::{Applied, Bind, Command, Holder, LeaseChange, Operation, Outcome, StateMachine};
+use crate::state::{
+    Applied, Bind, Claim, Command, Holder, LeaseChange, Operation, Outcome, StateMachine,
+};
 use crate::watch::History;
 use crate::wire::decode_stamped;
 
@@ -171,6 +173,17 @@ impl Replica {
             return;
         }
 
+        // Without an idempotency key, nobody can ever learn the token of this timed lock.
+        if let Operation::AcquireTimed(acquire) = &command.operation
+            && let Outcome::Acquired { token, .. } = applied.outcome
+            && !caller_waits
+            && command.idempotency.is_none()
+        {
+            let (queue, generation) = (acquire.queue.clone(), Claim::NONE_YET + 1);
+            self.requests.submit_own(Operation::Forgo { queue, token, generation }, now);
+            return;
+        }
+
         let Some(finished) = finished else { return };
         if let Operation::AdoptLeases { leases } = &command.operation {
             self.promise_adopted_leases(view, leases, finished.received);
@@ -186,6 +199,9 @@ impl Replica {
                 self.restart_announced(view, received, now);
             } else {
                 view.promises.keep(lease, received);
+                if lease.is_timed {
+                    view.promises.note_claim(lease, received);
+                }
             }
             self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), received);
         }
@@ -224,7 +240,10 @@ fn new_lease(operation: &Operation, applied: &Applied) -> Option<LeaseId> {
         {
             *lease
         }
-        (Operation::Lead(_), Outcome::Acquired { lease, .. }) => *lease,
+        (
+            Operation::AcquireTimed(_) | Operation::Claim(_) | Operation::Lead(_),
+            Outcome::Acquired { lease, .. },
+        ) => *lease,
         _ => return None,
     };
     applied.leases.contains(&LeaseChange::Began(id)).then_some(id)

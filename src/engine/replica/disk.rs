@@ -54,7 +54,8 @@ impl Disk {
 /// sending even if this node cannot apply them.
 pub(super) fn needs_no_outcome(operation: &Operation) -> bool {
     match operation {
-        Operation::Release { .. }
+        Operation::Forgo { .. }
+        | Operation::Release { .. }
         | Operation::RevokeLeases { .. }
         | Operation::RevokeWithCause { .. } => true,
         Operation::Put { key, .. } | Operation::Delete { selection: Selection::Key(key), .. } => {

@@ -71,7 +71,7 @@ mod slow_network_test;
 mod snapshots;
 mod status;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod view;
 
 pub use action::{Action, Published};
@@ -82,6 +82,7 @@ pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
 pub use leases::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
+pub use leases::timed::{TimedAction, TimedRequest};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::addresses::AddressChange;
 pub use members::bootstrap::{Bootstrap, BootstrapStep, Seed};

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quorumd_base::{
-    Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
-    is_reserved,
+    Epoch, Feature, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token,
+    WallMillis, is_reserved,
 };
 
 use super::digest::name_hash;
-use super::{Candidacy, EpochStart, ManageRequest};
+use super::{Candidacy, Claim, EpochStart, ManageRequest};
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,9 @@ pub enum Operation {
     /// Enter the queue of a lock, election or barrier. The log entry itself decides whether the
     /// request is granted or waits.
     Acquire(Acquire),
+    /// Enter the queue of a lock under a new, unbound lease. The lease has the requested time to
+    /// live only if the lock is granted at once: see `claim.rs`. Format 5.
+    AcquireTimed(Acquire),
     /// Continue leases that earlier boots of the request's node bound to processes. They belong to
     /// the request's boot from now on, and have their full time to live again. Leases that no
     /// longer exist are skipped.
@@ -107,6 +110,8 @@ pub enum Operation {
         /// The token of the queue entry.
         token: Token,
     },
+    /// Set the time to live of a candidate or a timed lock whose turn it is. Format 5.
+    Claim(Claim),
     /// Compact the history before `revision`. Reads at `revision` itself stay possible. One entry
     /// compacts a limited number of changes, and leaves the rest to further entries.
     Compact {
@@ -154,6 +159,15 @@ pub enum Operation {
     Forget {
         /// The keys.
         selection: Selection,
+    },
+    /// Remove the queue entry of a timed lock that no caller was told of. Format 5.
+    Forgo {
+        /// The lock.
+        queue: QueueName,
+        /// The token of the queue entry.
+        token: Token,
+        /// The entry stays if its lease has a later generation: another request has claimed it.
+        generation: u64,
     },
     /// Create a lease under an id that the caller has chosen. Not in format 1.
     GrantChosenLease {
@@ -204,7 +218,7 @@ pub enum Operation {
         format: u32,
     },
     /// Leave a queue, as holder or waiter. If the `Acquire` itself created the lease, the lease
-    /// ends too.
+    /// ends too. From format 5 on, it ends only with its last queue entry.
     Release {
         /// The queue.
         queue: QueueName,
@@ -219,6 +233,13 @@ pub enum Operation {
         id: u64,
         /// The keys. None of them is reserved.
         records: Vec<BackupRecord>,
+    },
+    /// End those of these leases that are in no queue, as `RevokeLeases` does. Format 5.
+    RevokeIdle {
+        /// The leases to end.
+        leases: Vec<LeaseId>,
+        /// The user who sent the request.
+        by: u32,
     },
     /// End leases and delete their keys and queue entries. Each lease ends in one revision together
     /// with its keys. One entry ends a limited number of leases, and leaves the rest to further
@@ -258,6 +279,19 @@ pub enum Operation {
         /// The token of the queue entry.
         token: Token,
     },
+}
+
+impl Operation {
+    /// Returns what the cluster's format must have before a leader accepts this operation.
+    pub(crate) fn needed_feature(&self) -> Option<Feature> {
+        match self {
+            Self::AcquireTimed(_) | Self::Claim(_) | Self::Forgo { .. } => Some(Feature::Claims),
+            Self::Lead(_) => Some(Feature::Steps),
+            Self::Manage(_) => Some(Feature::Unmanaged),
+            Self::RevokeIdle { .. } => Some(Feature::KeepsOtherLocks),
+            _ => None,
+        }
+    }
 }
 
 /// A key in a backup.

@@ -219,7 +219,7 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         .word(u64::from(lease.uid))
         .bytes(lease.info.as_bytes())
         .word(lease.generation)
-        .word(u64::from(lease.owned_by_place));
+        .word(u64::from(lease.owned_by_place) | u64::from(lease.is_timed) << 1);
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),

@@ -13,7 +13,7 @@
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
-use quorumd_base::{Epoch, Feature, Revision, WallMillis, limits, mutant};
+use quorumd_base::{Epoch, Feature, Revision, Token, WallMillis, limits, mutant};
 
 use super::machine::Effects;
 use super::{Outcome, StateMachine};
@@ -93,6 +93,13 @@ impl StateMachine {
     /// have seen changes at lower revisions that this history does not contain.
     pub fn epoch_revision(&self) -> Revision {
         self.epoch_revision
+    }
+
+    /// Returns true if the token is from before this epoch. A database may have seen greater tokens
+    /// from another history, and then refuses this one.
+    pub fn is_outdated(&self, token: Token) -> bool {
+        mutant!(OutdatedTokenGranted, return false);
+        token.get() <= self.epoch_revision.get()
     }
 
     /// Returns true if a lease of this epoch has had this number.

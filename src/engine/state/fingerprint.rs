@@ -16,7 +16,8 @@ use super::{
 pub(super) fn fingerprint(operation: &Operation) -> u32 {
     let kind = Hash::new;
     let hash = match operation {
-        Operation::Acquire(acquire) => {
+        // Only the lease of a timed lock is both new and unbound.
+        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
             let hash = kind(1).queue(&acquire.queue).bytes(&acquire.value);
             let hash = hash.word(acquire.slots.into()).word((acquire.mode == Mode::Shared).into());
             match &acquire.holder {
@@ -49,14 +50,17 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::BeginRestoreAt { .. }
         | Operation::BindLease { .. }
         | Operation::CancelWait { .. }
+        | Operation::Claim(_)
         | Operation::ExpireLeases { .. }
         | Operation::Forget { .. }
+        | Operation::Forgo { .. }
         | Operation::GrantChosenLease { .. }
         | Operation::Lead(_)
         | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
         | Operation::RestoreKeys { .. }
+        | Operation::RevokeIdle { .. }
         | Operation::StartEpoch { .. }
         | Operation::Withdraw { .. } => kind(0),
     };

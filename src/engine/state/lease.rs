@@ -23,7 +23,7 @@ use super::machine::Effects;
 use super::rows::lease_row;
 use super::{
     Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
-    UserTotals,
+    UserTotals, parse_queue_key,
 };
 
 /// All leases.
@@ -55,7 +55,16 @@ impl Lease {
     pub fn waits_for_restart(&self) -> bool {
         // However long the lease of a candidate is, little of it is left at the end of a step.
         let is_short = self.ttl < limits::RESTART_TTL || self.candidate().is_some();
-        matches!(self.bind, Bind::None | Bind::Process) && is_short
+        matches!(self.bind, Bind::None | Bind::Process) && is_short && !self.is_timed
+    }
+
+    /// Returns true if the lease holds or waits for something. etcd's clients make their locks and
+    /// elections from ordinary keys, which end with the id of the lease.
+    pub fn is_in_queue(&self) -> bool {
+        let etcd_suffix = format!("/{:x}", self.id.get());
+        let is_entry =
+            |key: &Bytes| parse_queue_key(key).is_some() || key.ends_with(etcd_suffix.as_bytes());
+        self.keys.iter().any(is_entry)
     }
 
     fn candidate_key(&self) -> Option<(NodeId, String, LeaseId)> {
@@ -370,6 +379,25 @@ impl StateMachine {
         Outcome::Revoked { revoked, revision: self.revision_after(effects) }
     }
 
+    /// Applies `Operation::RevokeIdle`. A lease may have acquired a lock since its sender looked.
+    pub(super) fn revoke_idle(
+        &mut self,
+        leases: &[LeaseId],
+        by: u32,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let is_idle = |lease: &Lease| !lease.bind.is_of_daemon() && !lease.is_in_queue();
+        let found = leases.iter().copied().filter(|id| self.leases.find(*id).is_some_and(is_idle));
+        let found: BTreeSet<LeaseId> = found.collect();
+
+        let left = self.end_leases(&found, effects);
+        let revoked = (found.len() - left.len()) as u64;
+        if !left.is_empty() {
+            effects.rest = Some(Operation::RevokeIdle { leases: left, by });
+        }
+        Outcome::Revoked { revoked, revision: self.revision_after(effects) }
+    }
+
     /// Applies `Operation::ExpireLeases`. `named` is the term of the leader that found the leases
     /// overdue. If that leader was deposed since, the entry has another term, and nothing ends
     /// (etcd#15247). A lease that was adopted since has another generation, and stays.
@@ -562,6 +590,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         info: new.info.clone(),
         generation: 1,
         owned_by_place: false,
+        is_timed: false,
         process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }

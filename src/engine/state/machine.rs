@@ -224,6 +224,7 @@ impl StateMachine {
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(request, acquire, effects),
+            Operation::AcquireTimed(acquire) => self.acquire_timed(request, acquire, effects),
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
             Operation::BeginRestore { id } => {
                 self.begin_restore(*id, Revision(self.revision.get() + limits::RESTORE_REVISIONS))
@@ -231,6 +232,7 @@ impl StateMachine {
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
             Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),
+            Operation::Claim(claim) => self.claim(claim, effects),
             Operation::Compact { revision } => self.compact(*revision, effects),
             Operation::Delete { selection, condition } => {
                 self.delete(selection, *condition, effects)
@@ -243,6 +245,9 @@ impl StateMachine {
                 self.finish_restore(*id, *keys, *epoch, effects)
             }
             Operation::Forget { selection } => self.forget(selection, effects),
+            Operation::Forgo { queue, token, generation } => {
+                self.forgo(queue, *token, *generation, effects)
+            }
             Operation::GrantChosenLease { id, lease } => {
                 self.grant_chosen(request, *id, lease, effects)
             }
@@ -266,6 +271,7 @@ impl StateMachine {
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
+            Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, effects),
             Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, effects),
             Operation::RevokeWithCause { lease, by, cause, has_failed } => {
                 let reason = if *has_failed { EndReason::Failed } else { EndReason::Released };

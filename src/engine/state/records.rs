@@ -47,11 +47,13 @@ pub struct Lease {
     pub uid: u32,
     /// Free text for people.
     pub info: String,
-    /// The number of the lease's generation. It grows when a new boot adopts the lease or a
-    /// candidate prepares it for steps, and makes an expiry void that was decided before.
+    /// The number of the lease's generation. It grows when a new boot adopts the lease or its
+    /// time to live is set anew, and makes an expiry void that was decided before.
     pub generation: u64,
-    /// True if the lease was created by an `Acquire`. It ends with that queue entry.
+    /// True if the lease was created by an `Acquire`. It ends with its last queue entry.
     pub owned_by_place: bool,
+    /// True if the lease was created by an `AcquireTimed`. Format 5.
+    pub is_timed: bool,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

@@ -197,6 +197,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         uid: lease.uid,
         generation: lease.generation,
         owned_by_place: lease.owned_by_place,
+        is_timed: lease.is_timed,
         process: lease.process.clone(),
     })
 }

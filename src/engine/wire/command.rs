@@ -9,9 +9,9 @@ use quorumd_base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
 use crate::state::{
-    Acquire, BackupRecord, Bind, Candidacy, Command, Compare, CompareField, CompareOp, Condition,
-    EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease, Operation, QueueKind,
-    QueueName, Selection, Stamp, Txn, TxnOperation, WaitPolicy,
+    Acquire, BackupRecord, Bind, Candidacy, Claim, Command, Compare, CompareField, CompareOp,
+    Condition, EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease, Operation,
+    QueueKind, QueueName, Selection, Stamp, Txn, TxnOperation, WaitPolicy,
 };
 
 const COMMAND_VERSION: u8 = 1;
@@ -134,6 +134,10 @@ one_of! {
         41 RevokeWithCause { 1 lease, 2 by, 3 cause: 0..=limits::INFO_BYTES_MAX, 4 has_failed },
         42 Lead(0),
         43 Manage(0),
+        44 AcquireTimed(0),
+        45 Claim(0),
+        46 Forgo { 1 queue, 2 token, 3 generation },
+        47 RevokeIdle { 1 leases: 0..=limits::LEASES_MAX, 2 by },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -159,6 +163,10 @@ fn check_record(record: BackupRecord) -> Result<BackupRecord, WireError> {
 
 fn check_operation(operation: Operation) -> Result<Operation, WireError> {
     match operation {
+        Operation::AcquireTimed(ref acquire) => match (acquire.queue.kind, &acquire.holder) {
+            (QueueKind::Lock, Holder::New(NewLease { bind: Bind::None, .. })) => Ok(operation),
+            _ => Err(WireError::Malformed("a timed entry outside a lock, or with another lease")),
+        },
         Operation::Delete { selection: Selection::Key(_), .. } => Ok(operation),
         Operation::Delete { condition, .. } if condition != Condition::None => {
             Err(WireError::Malformed("a condition on several keys"))
@@ -200,6 +208,7 @@ message! {
         6 info: 0..=limits::INFO_BYTES_MAX,
         7 value: 0..=limits::VALUE_BYTES_MAX,
     }
+    Claim { 1 queue, 2 token, 3 generation, 4 ttl: limits::TTL_MIN..=limits::TTL_MAX }
     ManageRequest {
         1 name: 1..=limits::NAME_BYTES_MAX,
         2 step,

@@ -13,7 +13,7 @@ use crate::state::StateMachine;
 
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/formats.md` together. `replica/members/upgrade.rs` explains when members write in it.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -207,6 +207,7 @@ message! {
         9 generation,
         10 owned_by_place,
         11 process: 1..=limits::PROCESS_IDENTITY_BYTES_MAX,
+        12 is_timed,
         _ keys,
     }
     Meta {

@@ -423,6 +423,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 info: text(rng, 0, 20),
                 generation: number(rng),
                 owned_by_place: rng.chance(1, 2),
+                is_timed: false,
                 process: None,
                 keys: BTreeSet::new(),
             };

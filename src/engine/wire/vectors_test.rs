@@ -117,6 +117,7 @@ fn generated() -> String {
     format_2(&mut line);
     of_leases(&mut line);
     format_4(&mut line);
+    format_5(&mut line);
     lines
 }
 
@@ -281,6 +282,28 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
         note: "n".to_owned(),
     });
     line("command-v1", &encode_command(&Command { operation, ..command }));
+}
+
+fn format_5(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::{lease_record, timed_lock};
+    use crate::state::{Bind, Claim, Row, RowKey};
+
+    let acquire = timed_lock("l");
+    let (queue, token, ttl) = (acquire.queue.clone(), quorumd_base::Token(7), Span::from_secs(9));
+    let mut lease = lease_record(3, ttl, Bind::None, None);
+    lease.is_timed = true;
+    for operation in [
+        Operation::AcquireTimed(acquire),
+        Operation::Claim(Claim { queue: queue.clone(), token, generation: 2, ttl }),
+        Operation::Forgo { queue, token, generation: 1 },
+        Operation::RevokeIdle { leases: vec![lease.id], by: 5 },
+    ] {
+        let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+        line("command-v1", &encode_command(&command));
+    }
+
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -1,13 +1,11 @@
-//! Handles `/v1/kv`: reads, writes, deletes and lists keys.
+//! Handles `/v1/kv`: reads, writes and deletes keys. `kv_list.rs` lists them.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
-use quorumd_base::{Revision, Span, is_reserved_prefix, limits};
-use quorumd_client::messages::{DeleteAnswer, ListAnswer, PutAnswer, Record as RecordView};
-use quorumd_engine::state::{
-    Condition, Operation, Outcome, RangeContent, RangeQuery, Record, Selection,
-};
+use quorumd_base::{Epoch, Revision, Span, is_reserved_prefix, limits};
+use quorumd_client::messages::{DeleteAnswer, PutAnswer};
+use quorumd_engine::state::{Condition, Operation, Outcome, Record, Selection};
 use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 use tokio::time::Instant;
 
@@ -19,11 +17,7 @@ use super::http::response::{StoreVersion, etag, json, number, stamp};
 use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
-use super::shared::memory::{MANY_RECORDS, json_bytes};
-use super::shared::page::{limit, read_page};
-use super::shared::permit::{
-    AccessPermit, Requester, read_key, read_prefix, write_key, write_prefix,
-};
+use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use super::shared::reservation;
 use super::shared::views::record_view;
 
@@ -123,13 +117,27 @@ async fn changed_after(
         None => after,
     };
 
+    until_changed(context, permit, Filter::Key(key.clone()), from, store_version.epoch, deadline)
+        .await
+}
+
+/// Waits for a change after this revision of this epoch, or until that cannot be known. Returns
+/// false at the deadline, and when the request must end.
+pub(super) async fn until_changed(
+    context: &Context,
+    permit: &AccessPermit,
+    filter: Filter,
+    after: Revision,
+    epoch: Epoch,
+    deadline: Instant,
+) -> bool {
     let request = WatchRequest {
-        filter: Filter::Key(key.clone()),
-        from: Some(Revision(from.get().saturating_add(1))),
+        filter,
+        from: Some(Revision(after.get().saturating_add(1))),
         initial: false,
         previous: false,
         resume_after: None,
-        epoch: Some(store_version.epoch),
+        epoch: Some(epoch),
     };
     // The history no longer reaches back so far. The caller gets the current value instead.
     let Ok(mut watcher) = context.node.watch(request) else { return true };
@@ -271,65 +279,7 @@ async fn remove(
     }
 }
 
-/// `GET /v1/kv?prefix=`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
-    let params = request.params(&[
-        "prefix",
-        "limit",
-        "start_after",
-        "keys_only",
-        "count_only",
-        "revision",
-        "consistency",
-        "min_revision",
-    ])?;
-    let prefix =
-        params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
-    check_prefix(context, &prefix)?;
-    context.permit(&request.subject, vec![read_prefix(&prefix)])?;
-    let content = match (params.flag("keys_only")?, params.flag("count_only")?) {
-        (_, true) => RangeContent::Count,
-        (true, false) => RangeContent::Keys,
-        (false, false) => RangeContent::Records,
-    };
-    let query = RangeQuery {
-        selection: Selection::Prefix(prefix),
-        start_after: params.bytes("start_after"),
-        limit: limit(&params)?,
-        bytes_max: limits::PAGE_BYTES_MAX,
-        at: params.revision("revision")?,
-        content,
-    };
-    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-
-    // Most lists are short, and need no room for their records.
-    let account = request.account();
-    let short = RangeQuery { limit: query.limit.min(MANY_RECORDS), ..query.clone() };
-    let (mut page, mut store_version) = read_page(context, &short).await?;
-    if page.more && page.records.len() == MANY_RECORDS {
-        drop(page);
-        account.reserve_records(query.limit).await?;
-        (page, store_version) = read_page(context, &query).await?;
-    }
-
-    store_version.revision = page.revision;
-    let with_value = content == RangeContent::Records;
-    let view = |record: &Record| match with_value {
-        true => record_view(record),
-        false => RecordView { value: None, ..record_view(record) },
-    };
-    let response = ListAnswer {
-        revision: page.revision.get(),
-        count: page.count,
-        keys: page.records.iter().map(view).collect(),
-        more: page.more,
-    };
-    let estimate = json_bytes(&page.records);
-    drop(page);
-    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, store_version)).await?)
-}
-
-fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {
+pub(super) fn check_prefix(context: &Context, prefix: &[u8]) -> Result<(), ApiError> {
     let max = context.options.key_bytes_max;
     if prefix.len() > max { Err(ApiError::too_large("the prefix", max, "bytes")) } else { Ok(()) }
 }

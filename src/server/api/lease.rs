@@ -14,13 +14,14 @@ use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
-use super::http::connection::Activity;
+use super::http::connection::{Activity, Phase};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json, stamp};
 use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::http::{body, params};
+use super::services::standby;
 use super::shared::changes::Changes;
 use super::shared::context::Context;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
@@ -237,8 +238,9 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {
-    // A candidate relies on its steps. Its lease is not at risk when it runs low during one.
-    let promise = if lease.candidate().is_some() { None } else { promise };
+    // These leases are meant to run low between two requests, and are not at risk then.
+    let runs_low = lease.candidate().is_some() || lease.is_timed || standby::is_marker(lease);
+    let promise = if runs_low { None } else { promise };
     let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
     LeaseView {
         lease: HexId(lease.id.get()),
@@ -316,6 +318,7 @@ impl Tether {
         }
         let node = context.node.clone();
         let connection = request.connection.clone();
+        connection.enter(Phase::Holding);
         Ok(Self { node, lease: Some(lease), connection })
     }
 }

@@ -21,6 +21,10 @@ use crate::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+    if request.has_param("for") || request.has_param("token") {
+        return super::timed_lock::acquire(context, request).await;
+    }
+
     let queue = request.queue(QueueKind::Lock)?;
     let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
@@ -29,13 +33,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         body::json(request.body, context.options.request_bytes_max).await?;
     let info = payload.info.clone().unwrap_or_default();
     check_info(&info)?;
-    let slots = waiter::slots(payload.slots)?;
-    let mode = mode(payload.mode);
-    if mode == Mode::Shared && slots != 1 {
-        return Err(ApiError::invalid(
-            "\"slots\" above 1 and \"mode\": \"shared\" exclude each other",
-        ));
-    }
+    let (slots, mode) = slots_and_mode(&payload)?;
 
     // Locks, elections and barriers share everything from here on.
     let queue_request = QueueRequest {
@@ -53,10 +51,14 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     waiter::acquire(context, head, queue_request, permit).await
 }
 
-fn mode(wanted: Option<ModeView>) -> Mode {
-    match wanted.unwrap_or_default() {
-        ModeView::Exclusive => Mode::Exclusive,
-        ModeView::Shared => Mode::Shared,
+/// Checks how a request wants to share its lock.
+pub(super) fn slots_and_mode(request: &AcquireRequest) -> Result<(u32, Mode), ApiError> {
+    match (waiter::slots(request.slots)?, request.mode.unwrap_or_default()) {
+        (slots, ModeView::Exclusive) => Ok((slots, Mode::Exclusive)),
+        (1, ModeView::Shared) => Ok((1, Mode::Shared)),
+        (_, ModeView::Shared) => {
+            Err(ApiError::invalid("\"slots\" above 1 and \"mode\": \"shared\" exclude each other"))
+        }
     }
 }
 

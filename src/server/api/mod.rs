@@ -29,11 +29,13 @@ mod etcd;
 mod headroom;
 mod health;
 mod help;
+mod holder_notes;
 #[cfg(test)]
 mod hostile_test;
 mod http;
 mod key_log;
 mod kv;
+mod kv_list;
 mod lead;
 mod lease;
 #[cfg(test)]
@@ -53,6 +55,7 @@ mod shared;
 #[cfg(test)]
 mod socket_test;
 mod status;
+mod timed_lock;
 mod tokens;
 mod txn;
 mod user_leases;

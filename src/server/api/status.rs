@@ -14,7 +14,6 @@ use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
 use super::etcd::alarm_note;
-use super::headroom;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
@@ -26,6 +25,7 @@ use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::split::split_block;
 use super::shared::views::{member_views, node_name};
+use super::{headroom, holder_notes};
 use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
@@ -36,6 +36,9 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
     // Digests from before and after a write would confirm a guess of the written value.
     if !context.may(&request.subject, read_prefix(&Bytes::new())) {
         view.digest = HexId(0);
+    }
+    if !context.may_use_all_leases(&request.subject) {
+        view.notes.retain(|note| !holder_notes::CODES.contains(&note.code.as_str()));
     }
     let store_version =
         StoreVersion { revision: Revision(view.revision), epoch: Epoch(view.epoch) };
@@ -50,6 +53,7 @@ pub(super) fn status_of(services: &Services) -> StatusAnswer {
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
     view.health.extend(enrolment.health().into_iter().map(note));
     view.notes.extend(enrolment.notes().map(note));
+    view.notes.extend(holder_notes::notes(host));
     RebootReport::of(host.node()).add_to(&mut view);
     view.health.extend(alarm_note(host.node()));
     if view.state != NodeState::Removed {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
-use quorumd_base::{LeaseId, is_reserved, limits, log};
+use quorumd_base::{Feature, LeaseId, is_reserved, limits, log};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Bind, Lease, Operation, QueueName, parse_queue_key};
 
@@ -62,10 +62,20 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
 
         // The state machine refuses only a single lease that has ended meanwhile.
-        let count = leases.len() as u64;
-        let operation = Operation::RevokeLeases { leases, by: Some(request.subject.uid()) };
+        let by = request.subject.uid();
+        let operation =
+            if includes_locks || !Feature::KeepsOtherLocks.is_in(node.view().machine.format()) {
+                Operation::RevokeLeases { leases: leases.clone(), by: Some(by) }
+            } else {
+                Operation::RevokeIdle { leases: leases.clone(), by }
+            };
         match node.submit(operation, None, timeout).await {
-            Ok(_) => response.revoked += count,
+            Ok(_) => {
+                let view = node.view();
+                let kept = leases.iter().filter(|id| view.machine.lease(**id).is_some()).count();
+                response.kept += kept as u64;
+                response.revoked += (leases.len() - kept) as u64;
+            }
             Err(error) if response.revoked == 0 => return Err(error.into()),
             Err(error) => {
                 let revoked = response.revoked;
@@ -88,8 +98,13 @@ enum Spared {
 
 impl Spared {
     fn contains(&self, lease: &Lease) -> bool {
+        if matches!(self, Self::All) && lease.is_in_queue() {
+            return true;
+        }
+
         // A supervisor renews its lease itself, so that the lease outlives its process.
-        let may_supervise = lease.bind == Bind::None && lease.candidate().is_none();
+        let may_supervise =
+            lease.bind == Bind::None && lease.candidate().is_none() && !lease.is_timed;
         lease.keys.iter().any(|key| match (parse_queue_key(key), self) {
             (None, _) => is_reserved(key) || key.starts_with(OWN_PREFIX),
             (Some(_), Self::All) => true,

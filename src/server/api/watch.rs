@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Epoch, Revision, limits};
+use quorumd_base::{Epoch, Revision, Span, limits};
 use quorumd_client::messages::{Record as RecordView, WatchEvent, WatchEventKind, WatchMessage};
 use quorumd_engine::state::{Event, EventKind, Record, RevisionEvents, Selection};
 use quorumd_engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchRequest};
 use quorumd_support::when_woken::when_woken;
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
@@ -34,6 +34,9 @@ const PART_BYTES: usize = 256 * 1024;
 /// Largest total size in bytes of the previous values in one message. The end of one lease can
 /// delete a thousand values of 1 MiB.
 const PREVIOUS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The pause before a node without a leader tries again to confirm its revision.
+const CONFIRM_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 const PARAMETERS: [&str; 7] =
     ["key", "prefix", "from", "initial", "prev", "require_leader", "epoch"];
@@ -58,6 +61,11 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     if watch_request.epoch > Some(context.node.view().machine.epoch()) {
         // This node may lag behind the entry that began this epoch.
         context.node.barrier(Consistency::Linearizable, timeout).await?;
+    }
+
+    let must_resync = may_be_of_other_cluster(context, &watch_request, timeout).await?;
+    if must_resync {
+        (watch_request.resume_after, watch_request.from) = (None, None);
     }
 
     let slot = context.stream_slot(request.caller.uid)?;
@@ -86,11 +94,21 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         opened: Clock.instant(),
     };
 
+    let resync = must_resync.then(|| Delivery::Resync {
+        compact_revision: context.node.view().machine.compact_revision(),
+        revision: store_version.revision,
+    });
+
     // No task is spawned: the connection polls this future, and drops it when the reader leaves.
     let body = Body::stream(|sender| async move {
         let _slot = slot;
         if begins_with_snapshot {
             stream.reserve_snapshot().await;
+        }
+        if let Some(resync) = resync
+            && let Output::Message(message) = stream.on_delivery(resync).await
+        {
+            sender.send(message).await;
         }
         stream.run(&sender, status, &permit).await;
     });
@@ -139,6 +157,32 @@ fn last_event_id(request: &ApiRequest) -> Result<Option<Revision>, ApiError> {
     }
     let number = text.parse().map_err(|_| invalid())?;
     Ok(Some(Revision(number)))
+}
+
+/// Returns true if a reader that accepts a snapshot resumes at a revision that another cluster may
+/// have had too. An EventSource sends no epoch, and every new cluster counts from 1.
+async fn may_be_of_other_cluster(
+    context: &Context,
+    request: &WatchRequest,
+    timeout: Span,
+) -> Result<bool, ApiError> {
+    let (Some(last), true, None) = (request.resume_after, request.initial, request.epoch) else {
+        return Ok(false);
+    };
+
+    // The snapshot of a node that lags must not be older than what the reader has seen. An
+    // EventSource never returns after an error status, so this waits for as long as it takes.
+    let is_ahead = || last > context.node.view().machine.revision();
+    while is_ahead() && context.node.barrier(Consistency::Linearizable, timeout).await.is_err() {
+        tokio::select! {
+            () = tokio::time::sleep(CONFIRM_AGAIN_AFTER) => {}
+            () = context.stopped() => return Err(ApiError::shutting_down()),
+        }
+    }
+
+    // After a restore or a recovery, the revisions are above those of all earlier clusters.
+    let are_unique = context.node.view().machine.epoch_revision() > Revision(1);
+    Ok(!are_unique || is_ahead())
 }
 
 /// One open watch.

@@ -51,6 +51,9 @@ pub struct DevOptions {
     /// Directory for the nodes' configuration files, certificates, data, sockets and logs
     #[arg(long = "dir", value_name = "DIR", default_value = "quorumd-dev")]
     pub directory: PathBuf,
+    /// Also serve the API over TCP, as Java needs it: n1 on 127.0.0.1:PORT, n2 on the next port...
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65_000))]
+    pub http: Option<u16>,
 }
 
 /// Runs a cluster until SIGINT or SIGTERM.
@@ -59,7 +62,13 @@ pub fn dev(options: &DevOptions) -> ExitCode {
 }
 
 fn start(options: &DevOptions) -> Result<(), Failure> {
-    let cluster = dev_files::prepare(&options.directory, options.voters, options.learners)?;
+    let mut cluster = dev_files::prepare(&options.directory, options.voters, options.learners)?;
+    if let Some(first_port) = options.http {
+        for (node, port) in cluster.nodes.iter_mut().zip(first_port..=u16::MAX) {
+            node.serve_http(port)?;
+        }
+    }
+
     // The runtime uses only this thread, because the kernel kills a child when the *thread* that
     // started it ends (prctl(2)).
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -109,8 +118,8 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
 async fn reserve_ports(cluster: &DevCluster) -> anyhow::Result<Vec<TcpSocket>> {
     let deadline = Instant::now() + PORT_TIMEOUT;
     let addresses = cluster.nodes.iter().flat_map(|node| {
-        let both = [Some(node.config.listen), node.config.etcd];
-        both.into_iter().flatten().map(move |address| (node, address))
+        let all = [Some(node.config.listen), node.config.etcd, node.http()];
+        all.into_iter().flatten().map(move |address| (node, address))
     });
 
     let mut sockets = Vec::new();
@@ -355,6 +364,9 @@ struct ClusterNode<'a> {
     /// The address of the API of etcd.
     #[serde(skip_serializing_if = "Option::is_none")]
     etcd: Option<String>,
+    /// The address of the loopback port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    http: Option<String>,
 }
 
 fn cluster_file(cluster: &DevCluster) -> PathBuf {
@@ -368,6 +380,7 @@ fn write_cluster_file(cluster: &DevCluster, processes: &Processes<'_>) -> anyhow
         socket: &process.node.config.socket.path,
         config: &process.node.config_path,
         etcd: process.node.config.etcd.map(|address| format!("http://{address}")),
+        http: process.node.http().map(|address| format!("http://{address}")),
     });
     let text = serde_json::to_string_pretty(&ClusterFile { nodes: nodes.collect() })?;
     dev_files::write_atomically(&cluster_file(cluster), &text)
@@ -403,12 +416,15 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
         learners => format!(", the last {learners} of them learners"),
     };
 
+    let over_tcp = cluster.nodes[0].http().map(|at| format!("curl http://{at}/v1/status\n"));
+    let over_tcp = over_tcp.unwrap_or_default();
+
     Ok(format!(
         "{} nodes are ready in {}{learners}; Ctrl-C stops them\n\n\
          curl --unix-socket {first} -X PUT -d hello http://q/v1/kv/greeting\n\
          curl --unix-socket {last} http://q/v1/kv/greeting\n\
          curl --unix-socket {last} -N 'http://q/v1/watch?prefix='\n\
-         curl --unix-socket {first} http://q/v1/status\n\n\
+         curl --unix-socket {first} http://q/v1/status\n{over_tcp}\n\
          export QUORUMD_SOCKET={first}\n\
          {control} status\n\
          {control} lock demo -- sh -c 'echo holding with token $QUORUMD_TOKEN; sleep 5'\n\

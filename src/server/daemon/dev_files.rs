@@ -63,6 +63,36 @@ pub(super) struct DevNode {
     pub log: PathBuf,
 }
 
+impl DevNode {
+    /// Returns the address of the loopback port, if the node has one.
+    pub(super) fn http(&self) -> Option<SocketAddr> {
+        self.config.http.as_ref().map(|http| http.listen)
+    }
+
+    /// Adds the loopback port to the node's configuration, or moves the one that was added before.
+    pub(super) fn serve_http(&mut self, port: u16) -> Result<(), Failure> {
+        let section = |address| format!("\nhttp: {{listen: \"{address}\", auth: user}}\n");
+        let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let path = self.config_path.display();
+        let text =
+            fs::read_to_string(&self.config_path).with_context(|| format!("cannot read {path}"))?;
+
+        let text = match self.http() {
+            None => text + &section(wanted),
+            Some(old) if text.contains(&section(old)) => {
+                text.replace(&section(old), &section(wanted))
+            }
+            Some(_) => {
+                let error = anyhow!("{path} has its own section `http`: remove it, or omit --http");
+                return Err(Failure::new(ExitCode::Usage, error));
+            }
+        };
+        write_atomically(&self.config_path, &text)?;
+        (self.config, _) = check::read(&self.config_path)?;
+        Ok(())
+    }
+}
+
 /// The names and ports that were chosen when the cluster was created.
 #[derive(Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(super) struct Plan {

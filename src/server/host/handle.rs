@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::refusal_log::RefusalLog;
 use super::usage::{CountUsage, Usage, UsageSource};
-use super::{AccessRules, Bindings, Denied};
+use super::{AccessRules, Bindings, Denied, SharedIds};
 use crate::node::Node;
 
 /// The services that one daemon offers on its host. Clones are cheap and share the same state.
@@ -24,6 +24,7 @@ struct HostInner {
     /// Only the newest value matters.
     access: watch::Sender<Arc<AccessRules>>,
     refusals: RefusalLog,
+    shared_ids: SharedIds,
     usage: UsageSource,
 }
 
@@ -35,7 +36,8 @@ impl Host {
         let bindings = Bindings::new(node.clone());
         let refusals = RefusalLog::default();
         let usage = UsageSource::default();
-        Self { shared: Arc::new(HostInner { node, bindings, access, refusals, usage }) }
+        let shared_ids = SharedIds::default();
+        Self { shared: Arc::new(HostInner { node, bindings, access, refusals, shared_ids, usage }) }
     }
 
     /// Returns the node.
@@ -46,6 +48,11 @@ impl Host {
     /// Returns the leases that are bound to processes.
     pub fn bindings(&self) -> &Bindings {
         &self.shared.bindings
+    }
+
+    /// Returns who takes the steps of this host's leaders.
+    pub fn shared_ids(&self) -> &SharedIds {
+        &self.shared.shared_ids
     }
 
     /// Returns the access rules in force.

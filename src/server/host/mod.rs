@@ -29,6 +29,7 @@ mod process;
 mod quota;
 mod refusal_log;
 mod resource;
+mod shared_ids;
 mod target;
 mod usage;
 
@@ -49,5 +50,6 @@ pub use open_files::{check_open_files, is_reserved_file};
 pub use process::{Found, Process};
 pub use quota::{Claim, Counted, Quota, Room};
 pub use resource::percent_decoded;
+pub use shared_ids::SharedIds;
 pub use target::TargetError;
 pub use usage::{Consumer, CountUsage, Usage};

@@ -275,7 +275,9 @@ fn puts_only_coordination(txn: &Txn) -> bool {
 fn creates_lease(machine: &StateMachine, node: NodeId, operation: &Operation) -> bool {
     match operation {
         Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
-        Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => true,
+        Operation::AcquireTimed(_)
+        | Operation::GrantChosenLease { .. }
+        | Operation::GrantLease(_) => true,
         Operation::Lead(candidacy) => {
             machine.candidate(node, &candidacy.queue(), &candidacy.identity).is_none()
         }

@@ -41,6 +41,7 @@ fn the_metrics_port_checks_only_listed_elections() {
         ("HEAD /v1/lead/app/db", 200),
         ("GET /v1/lead/billing", 503),
         ("HEAD /v1/lead/billing", 503),
+        ("OPTIONS /v1/lead/app/db", 200),
         ("GET /v1/lead/app/db2", 403),
         ("GET /v1/lead/", 403),
         ("GET /v1/elections/app/db", 403),

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod bad_input;
+mod configuration;
 pub mod etcd;
 pub mod identity;
 pub mod leaks;

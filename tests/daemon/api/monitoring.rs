@@ -53,7 +53,9 @@ fn metrics_port_answers_only_metrics() {
     for (arguments, expected) in [
         (vec![url("/v1/kv/secret-key")], "403"),
         (vec![url("/v1/status")], "403"),
-        (vec![url("/healthz")], "403"),
+        (vec![url("/healthz")], "200"),
+        (vec![url("/readyz")], "200"),
+        (vec!["-X".to_owned(), "OPTIONS".to_owned(), url("/readyz")], "200"),
         (vec!["-X".to_owned(), "POST".to_owned(), url("/metrics")], "403"),
     ] {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

@@ -2,13 +2,14 @@
 
 use std::io::BufReader;
 use std::path::Path;
+use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::support::harness::{Cluster, Options, quorumctl, wait_until};
+use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_for, wait_until};
 use crate::support::http::{self, Answer, ask, read_answer, try_ask};
 
 const PATH: &str = "/v1/lead/billing";
@@ -263,4 +264,56 @@ fn an_application_that_is_a_new_candidate_in_each_request_is_a_problem() {
         lead(&cluster, 0, &format!("for=1ms&id={id}&wait=300ms"));
         service(&cluster)["problem"]["detail"].as_str()?.contains("its `id`").then_some(())
     });
+}
+
+#[test]
+fn a_caller_skips_silent_waiters_whose_host_stays_a_standby() {
+    let cluster = Cluster::start();
+    let first = token(&cluster, 0, "for=1h");
+    for worker in 0..5 {
+        lead(&cluster, 1, &format!("for=1h&id={worker}")).expect(409);
+    }
+    leave(&cluster, 0, "");
+
+    assert!(token(&cluster, 2, "for=1h") > first);
+    assert_eq!(election(&cluster, 2)["candidates"], json!([]));
+    assert_eq!(service(&cluster)["standbys"], json!(["n2"]));
+    assert_eq!(service(&cluster)["problem"], Value::Null);
+
+    // A move waits for the standby's next request.
+    let mut moving = Process::spawn(quorumctl(cluster.socket(0)).args(["move", "billing"]));
+    wait_until("the move begins", || (lead(&cluster, 2, "for=1h").status == 409).then_some(()));
+    assert!(cluster.nodes[2].get("/v1/kv?prefix=_services/n3/standby/").json()["count"] == 1);
+    leave(&cluster, 2, "");
+    wait_for(Duration::from_secs(3), "the standby sleeps");
+    token(&cluster, 1, "for=1h&id=0");
+    assert!(moving.until_ended().success());
+
+    leave(&cluster, 1, "id=0");
+    assert_eq!(cluster.nodes[2].get("/v1/leases").json()["leases"], json!([]));
+}
+
+#[test]
+fn doctor_mentions_an_id_that_two_living_processes_share() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let is_mentioned = || {
+        let notes = quorumctl(cluster.socket(0)).arg("doctor").output().unwrap().stderr;
+        String::from_utf8_lossy(&notes).contains("the same `id`")
+    };
+
+    token(&cluster, 0, "for=1h&id=1");
+    for _ in 0..2 {
+        let mut curl = Command::new("curl");
+        curl.args(["-fX", "POST", "--noproxy", "*", &format!("http://q{PATH}?for=1h&id=1")]);
+        assert!(
+            curl.arg("--unix-socket").arg(cluster.socket(0)).output().unwrap().status.success()
+        );
+    }
+    assert!(!is_mentioned(), "a script sends each request from another process");
+
+    token(&cluster, 0, "for=1h&id=1");
+    assert!(is_mentioned());
 }

@@ -1,7 +1,12 @@
 //! Tests `quorumd dev`: its cluster starts, survives failures, stops, and leaves no process behind.
 
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+
 use rustix::process::Signal;
 
+use crate::support::harness::{Port, test_directory};
+use crate::support::http::read_answer;
 use crate::support::started::{Dev, ask, ask_until, output_of, runs, signal_process, start, until};
 
 /// Follows the tour of the README, and adds what a tour does not have: `quorumd dev` is killed
@@ -69,4 +74,22 @@ fn second_dev_in_the_same_directory_is_refused() {
 
     dev.process.signal(Signal::INT);
     assert_eq!(dev.process.until_ended().code(), Some(0), "{}", dev.process.said());
+}
+
+#[test]
+fn dev_serves_tcp_on_request_and_moves_its_port() {
+    let directory = test_directory();
+    for port in [Port::reserve(), Port::reserve()] {
+        let number = port.address.port().to_string();
+        let mut dev =
+            Dev::start(&directory.path().join("c"), &["--voters", "1", "--http", &number]);
+        assert_eq!(dev.nodes[0]["http"], format!("http://{}", port.address));
+
+        let mut connection = TcpStream::connect(port.address).unwrap();
+        write!(connection, "GET /v1/kv?prefix= HTTP/1.1\r\nHost: localhost:{number}\r\n\r\n")
+            .unwrap();
+        read_answer(&mut BufReader::new(connection), false).unwrap().expect(200);
+        dev.process.signal(Signal::TERM);
+        dev.process.until_ended();
+    }
 }

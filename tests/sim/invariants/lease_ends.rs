@@ -37,6 +37,9 @@ impl LeaseEnds {
                 }
                 *longest = candidacy.ttl;
             }
+            if let Operation::Claim(claim) = operation {
+                self.requested.insert(lease, claim.ttl);
+            }
             self.renewed(lease);
         }
     }

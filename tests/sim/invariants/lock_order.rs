@@ -98,7 +98,9 @@ impl LockOrder {
     ) {
         self.check_expiry(entry, command, applied);
         let joined = match &command.operation {
-            Operation::Acquire(acquire) => Some((queue_prefix(&acquire.queue), acquire.slots)),
+            Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+                Some((queue_prefix(&acquire.queue), acquire.slots))
+            }
             Operation::Lead(candidacy) => Some((queue_prefix(&candidacy.queue()), 1)),
             _ => None,
         };

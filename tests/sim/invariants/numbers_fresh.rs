@@ -1,9 +1,9 @@
 //! Checks that no epoch, lease id, revision or token is given out twice in all lives of a cluster.
 //! Tokens are revisions. Only a new cluster may repeat revisions, until a backup is restored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Epoch, Index, LeaseId, Revision};
+use quorumd_base::{Epoch, Index, LeaseId, Revision, Token};
 use quorumd_engine::state::{Applied, LeaseChange, StateMachine};
 
 /// All numbers that were given out.
@@ -14,6 +14,8 @@ pub struct NumbersFresh {
     leases: BTreeSet<LeaseId>,
     /// The leases that exist. They begin again when they are adopted.
     living: BTreeSet<LeaseId>,
+    /// For each epoch that a restore or a recovery has begun, the greatest token before it.
+    before: BTreeMap<Epoch, Revision>,
 }
 
 impl NumbersFresh {
@@ -40,6 +42,16 @@ impl NumbersFresh {
         }
     }
 
+    /// Checks a step or a timed lock that a node grants in this epoch.
+    pub fn granted(&self, epoch: Epoch, token: Token) {
+        let before = self.before.get(&epoch).copied().unwrap_or_default();
+        crate::ensure!(
+            token.get() > before.get(),
+            "token_rises_across_epochs",
+            "{token} is granted in epoch {epoch}, and tokens had reached {before}"
+        );
+    }
+
     fn epoch_began(&mut self, machine: &StateMachine) {
         let (epoch, revision) = (machine.epoch(), machine.revision());
         let is_new_cluster = machine.applied_index() == Index(0);
@@ -50,6 +62,9 @@ impl NumbersFresh {
             self.epoch,
             self.revision
         );
+        if !is_new_cluster {
+            self.before.insert(epoch, self.revision);
+        }
         (self.epoch, self.revision) = (epoch, self.revision.max(revision));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - Steps of different candidates never overlap, and a later leader has a greater token.
 //! - On a calm cluster, a silent candidate is gone after 1.2 times its longest step plus 3 s.
+//! - On a calm cluster, the next caller leads once that time has passed for each granted step.
 //!
 //! A step ends when the caller's own clock says so, or when the caller sends `DELETE`.
 
@@ -24,6 +25,10 @@ pub struct StepsExclusive {
     until: u64,
     /// For each candidate, the true time of its last request and its longest step.
     requests: BTreeMap<String, (u64, Span)>,
+    /// The true time until which a granted step may keep others from leading.
+    leads_until: u64,
+    /// When a request was first refused after that time, unless a step was granted since.
+    refused_at: Option<u64>,
     /// Number of tokens for which a step was granted.
     pub leaders: u64,
 }
@@ -59,6 +64,31 @@ impl StepsExclusive {
         self.until = self.until.max(until);
     }
 
+    /// Records for how long a granted step keeps its candidate the leader.
+    pub fn leads(&mut self, now: u64, step: Span) {
+        // A daemon looks for silent candidates four times a second.
+        self.leads_until = self.leads_until.max(now + stated_time(step) + 2 * LATENCY_MAX);
+        self.refused_at = None;
+    }
+
+    /// Records that a request is refused because of another candidate.
+    pub fn refused(&mut self, now: u64) {
+        if now > self.leads_until {
+            self.refused_at.get_or_insert(now);
+        }
+    }
+
+    /// Checks that a caller was refused only for a leader, whose response may have come later.
+    pub fn check_served(&self, now: u64) {
+        crate::ensure!(
+            self.refused_at.is_none_or(|at| now <= at + LATENCY_MAX),
+            "somebody_leads",
+            "a caller was refused at {:?} us, and nobody leads since {} us",
+            self.refused_at,
+            self.leads_until
+        );
+    }
+
     /// Records that a candidate stops its work and sends `DELETE`.
     pub fn leaves(&mut self, candidate: &str) {
         if self.leader.0 == candidate {
@@ -70,13 +100,17 @@ impl StepsExclusive {
     pub fn check_silent(&self, now: u64, machine: &StateMachine) {
         for candidate in machine.leases().filter_map(Lease::candidate) {
             let (sent, longest) = self.requests[candidate];
-            let stated = longest.as_micros() * 12 / 10 + 3_000_000;
-            let on_slowest_clock = stated * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX);
             crate::ensure!(
-                now <= sent + on_slowest_clock + LATENCY_MAX,
+                now <= sent + stated_time(longest) + LATENCY_MAX,
                 "silent_leader_replaced",
                 "{candidate} is silent since {sent} us, and its longest step was {longest:?}"
             );
         }
     }
+}
+
+/// Returns for how many microseconds the manual lets a step keep its entry, on the slowest clock.
+fn stated_time(step: Span) -> u64 {
+    let stated = step.as_micros() * 12 / 10 + 3_000_000;
+    stated * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX)
 }

@@ -60,7 +60,8 @@ impl Doctor {
         let findings = findings(&facts);
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
-        let notes = notes::collect(&session.client, &facts.services).await;
+        let mut notes = notes::collect(&session.client, &facts.services).await;
+        notes.extend(facts.cluster.iter().flat_map(notes::about_holders));
         session.output.print(&Report { findings, notes: &notes }, text)?;
         for note in &notes {
             print_note(note);

@@ -1,4 +1,4 @@
-//! What `quorumctl doctor` mentions about services without calling it a problem.
+//! What `quorumctl doctor` mentions about services and holders without calling it a problem.
 //!
 //! Notes do not change the exit status, because they describe maintenance, the past, or a
 //! measurement that a busy machine can spoil.
@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 use quorumd_base::SERVICE_REPORT_PREFIX;
 use quorumd_client::messages::FullReport;
 use quorumd_client::{
-    Client, DurationText, ListOptions, ReadOptions, Record, ServiceId, ServiceView,
+    Client, ClusterAnswer, DurationText, HealthNote, ListOptions, ReadOptions, Record, ServiceId,
+    ServiceView,
 };
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::escaped;
@@ -36,6 +37,19 @@ pub(super) async fn collect(client: &Client, services: &[ServiceView]) -> Vec<St
 
     let now_ms = millis_since_1970(SystemTime::now());
     services.iter().flat_map(|view| notes(view, &needed, now_ms)).collect()
+}
+
+/// Returns what the members have noticed about the programs that hold locks or lead on them.
+pub(super) fn about_holders(cluster: &ClusterAnswer) -> Vec<String> {
+    let mut notes = Vec::new();
+    for status in cluster.members.iter().filter_map(|member| member.status.as_ref()) {
+        for HealthNote { code, detail } in &status.notes {
+            if [HealthNote::OUTDATED_TOKEN, HealthNote::SHARED_ID].contains(&code.as_str()) {
+                notes.push(escaped(format!("{}: {detail}", status.node).as_bytes()));
+            }
+        }
+    }
+    notes
 }
 
 fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {

@@ -204,9 +204,8 @@ async fn until_arrived(
 
         match target.state {
             CandidateState::Running => return Ok(view),
-            CandidateState::Standby | CandidateState::Starting if !view.hosts.is_empty() => {
-                seen_at = Instant::now();
-            }
+            CandidateState::Starting => seen_at = Instant::now(),
+            CandidateState::Standby if !view.hosts.is_empty() => seen_at = Instant::now(),
             _ if seen_at.elapsed() < ABSENCE_MAX => {}
             _ if view.state == ServiceState::Paused => return Err("it is paused".to_owned()),
             CandidateState::Standby if target.detail == ServiceReport::APPLICATION => {

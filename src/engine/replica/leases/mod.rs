@@ -7,6 +7,7 @@
 //! | the holder's node | `waiter.rs` | what a waiter or lock holder is told |
 //! | the holder's node | `guards.rs` | what is released when a request ends |
 //! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
+//! | the holder's node | `timed.rs` | when a timed lock is granted, and until when |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
 //! | the voters | `elections.rs` | how these times reach the next leader |
@@ -33,6 +34,9 @@ pub(super) mod steps;
 #[cfg(test)]
 mod steps_test;
 pub(super) mod time_left;
+pub(super) mod timed;
+#[cfg(test)]
+mod timed_test;
 pub(super) mod waiter;
 
 use std::collections::BTreeMap;

@@ -69,6 +69,8 @@ pub struct Promises {
     /// Number of bound leases for each time to live. The shortest one determines how often
     /// keepalives are sent.
     ttls: BTreeMap<Span, usize>,
+    /// For each timed lock: the last generation that this node has written, and when it sent that.
+    claims: BTreeMap<LeaseId, (u64, Instant)>,
 }
 
 /// What the deadline of one lease is computed from.
@@ -108,7 +110,7 @@ impl LeaseDeadline {
 }
 
 /// Returns the part of a time to live on which a holder may rely.
-fn reliable_part(ttl: Span) -> Span {
+pub(super) fn reliable_part(ttl: Span) -> Span {
     ttl.less(promise_margin(ttl))
 }
 
@@ -139,6 +141,17 @@ impl Promises {
         (deadline.counts_from >= since).then(|| deadline.lost_from(deadline.counts_from))
     }
 
+    /// Notes that this node has sent the write of a timed lock's current generation at `since`.
+    pub(crate) fn note_claim(&mut self, lease: &Lease, since: Instant) {
+        self.claims.insert(lease.id, (lease.generation, since));
+    }
+
+    /// Returns from when a timed lock counts, if this node has written its current generation.
+    pub(crate) fn claimed_at(&self, lease: &Lease) -> Option<Instant> {
+        let &(generation, since) = self.claims.get(&lease.id)?;
+        (generation == lease.generation).then_some(since)
+    }
+
     /// Returns the number of lease deadlines.
     pub fn len(&self) -> usize {
         self.deadlines.len()
@@ -155,7 +168,7 @@ impl Promises {
         assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
         match self.deadlines.get(&lease.id) {
             Some(deadline) if deadline.ttl == lease.ttl => return self.confirm(lease.id, since),
-            // The lease of a candidate was lengthened, which has also started its time again.
+            // The lease got another time to live, which has also started its time again.
             Some(_) => _ = self.end(lease.id),
             None => {}
         }
@@ -298,6 +311,7 @@ impl Promises {
     /// one.
     pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         self.hosts.remove(&lease);
+        self.claims.remove(&lease);
         let Some(deadline) = self.deadlines.remove(&lease) else { return false };
 
         self.at_risk.remove(&(deadline.renewed_by(lease), lease));

@@ -3,7 +3,9 @@
 //! A step is safe because the queue entry outlasts it:
 //!
 //! - The lease cannot expire, because it was renewed after the request arrived, and its deadline
-//!   covers the step. No later request shortens the lease (`state/queue/candidate.rs`).
+//!   covers the step.
+//! - This daemon shortens the lease only when the longer steps have ended, and grants no step while
+//!   that write may still be applied.
 //! - This daemon releases the entry only when all its steps have ended, and grants no step once it
 //!   has decided to release.
 //! - A release by an earlier boot may still be on its way. The state machine refuses it as soon as
@@ -12,13 +14,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
+use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Operation, StateMachine};
+use crate::state::{Candidacy, Candidate, Claim, Operation, StateMachine};
 
 /// The time that a leader has between the end of a step and the confirmation of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
+
+/// A lease that is longer than its steps need is shortened if that saves more than this.
+const WORTH_SHORTENING: Span = Span::from_secs(5);
+const SILENT: &str = "it has stopped requesting steps";
+const OUTDATED: &str = "its token is from before a restore or a recovery";
 
 /// Returns the time to live of a lease that covers a step: the longest that the step can take on
 /// this node's clock, the margin of a lease deadline, and the time between two steps.
@@ -27,7 +34,7 @@ pub fn ttl_for_step(step: Span) -> Span {
 }
 
 /// NTP may slow the caller's clock by a tenth, and does not steer the clock of this node.
-fn on_own_clock(step: Span) -> Span {
+pub(super) fn on_own_clock(step: Span) -> Span {
     mutant!(StepIgnoresSlowClock, return step);
     step.times(9).divided_by(8)
 }
@@ -52,6 +59,8 @@ pub enum StepAction {
     Grant(Token),
     /// Respond that another candidate leads. The caller waits with this lease and token.
     Refuse(LeaseId, Token),
+    /// Respond that the candidate needs a new token, which it gets when its steps end at this time.
+    Outdated(Instant),
     /// Renew the lease, and decide again.
     Renew(LeaseId),
     /// Submit the operation, and decide again.
@@ -83,9 +92,59 @@ struct StepRecord {
     end: Option<Instant>,
     /// When the newest granted request arrived.
     last_granted: Option<Instant>,
-    last_request: Instant,
+    /// When the candidate counts as silent: its steps and the time between steps are over.
+    stays_until: Instant,
+    /// The time to live that the last request needed.
+    needed_ttl: Span,
+    /// The last generation of the lease for which a claim may have been submitted.
+    claimed: Option<u64>,
     /// The release that may have been submitted. It can be applied at any later time.
     release: Option<Operation>,
+}
+
+impl StepRecord {
+    fn stay(&mut self, since: Instant, ttl: Span) {
+        self.stays_until = self.stays_until.max(since + ttl);
+        self.needed_ttl = ttl;
+    }
+
+    fn claim(&mut self, candidate: &Candidate<'_>, ttl: Span) -> StepAction {
+        let generation = candidate.lease.generation;
+        self.claimed = Some(generation);
+        let claim =
+            Claim { queue: candidate.queue.clone(), token: candidate.token, generation, ttl };
+        StepAction::Submit(Operation::Claim(claim))
+    }
+
+    /// Returns true if the lease is still long because of a step that has ended. It would delay the
+    /// failover after the loss of this host.
+    fn may_shorten(&self, candidate: &Candidate<'_>, ttl: Span, now: Instant) -> bool {
+        let lease = candidate.lease;
+        self.stays_until <= now + ttl && lease.ttl > ttl + WORTH_SHORTENING && lease.keys.len() == 1
+    }
+
+    fn release(&mut self, candidate: &Candidate<'_>, reason: Departure<'_>) -> Operation {
+        let (cause, has_failed) = match reason {
+            Departure::Obstacle(obstacle) => (obstacle, false),
+            Departure::Outdated => (OUTDATED, false),
+            Departure::Silent => (SILENT, self.end.is_some()),
+        };
+        let release = Operation::RevokeWithCause {
+            lease: candidate.lease.id,
+            by: candidate.lease.uid,
+            cause: cause[..cause.floor_char_boundary(limits::INFO_BYTES_MAX)].to_owned(),
+            has_failed,
+        };
+        self.release.insert(release).clone()
+    }
+}
+
+/// Why the daemon takes a candidate out of its queue.
+#[derive(Clone, Copy)]
+enum Departure<'a> {
+    Obstacle(&'a str),
+    Outdated,
+    Silent,
 }
 
 impl Steps {
@@ -111,20 +170,35 @@ impl Steps {
         }
 
         let record = self.record(&candidate, now);
-        record.last_request = now;
+        record.stay(now, short_ttl);
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
             return StepAction::Submit(release.clone());
         }
 
-        let Candidate { queue, token, lease, value: published } = candidate;
+        let Candidate { ref queue, token, lease, value: published } = candidate;
+        if machine.is_outdated(token) {
+            return match record.end {
+                Some(end) if now < end => StepAction::Outdated(end),
+                _ => StepAction::Submit(record.release(&candidate, Departure::Outdated)),
+            };
+        }
         if let Some(value) = request.value.take().filter(|value| value != published) {
-            return StepAction::Submit(Operation::Proclaim { name: queue.name, token, value });
+            return StepAction::Submit(Operation::Proclaim {
+                name: queue.name.clone(),
+                token,
+                value,
+            });
+        }
+
+        // Nobody leads, and those ahead may not call again for minutes.
+        if machine.may_skip_waiters(queue, token) {
+            return record.claim(&candidate, candidacy.ttl);
         }
 
         // An earlier renewal might cover the step, but would hide a forced takeover.
         let deadline = view.promises.deadline_if_renewed_since(lease.id, request.arrived);
-        if machine.is_waiting(&queue, token) {
+        if machine.is_waiting(queue, token) {
             return match deadline {
                 Some(_) => StepAction::Refuse(lease.id, token),
                 None => StepAction::Renew(lease.id),
@@ -133,6 +207,15 @@ impl Steps {
 
         if !lease.covers_steps(candidacy.ttl) {
             return lead(candidacy.ttl);
+        }
+
+        // A claim whose outcome is unknown could shorten the lease later. The next one voids it.
+        let is_claim_open = record.claimed == Some(lease.generation);
+        mutant!(StepGrantedWhileShortening, let is_claim_open = false);
+        let is_too_long = Feature::Claims.is_in(machine.format())
+            && record.may_shorten(&candidate, candidacy.ttl, now);
+        if is_claim_open || is_too_long {
+            return record.claim(&candidate, candidacy.ttl.max(record.stays_until.since(now)));
         }
 
         let end = request.arrived + on_own_clock(request.step);
@@ -144,13 +227,14 @@ impl Steps {
         mutant!(ShortStepEndsLongStep, record.end = None);
         record.end = record.end.max(Some(end));
         record.last_granted = record.last_granted.max(Some(request.arrived));
+        record.stay(now, candidacy.ttl);
         StepAction::Grant(token)
     }
 
     /// Notes that a refused request is still open, so its candidate is not silent.
     pub fn keep_waiting(&mut self, lease: LeaseId, now: Instant) {
         if let Some(record) = self.records.get_mut(&lease) {
-            record.last_request = now;
+            record.stay(now, limits::WAITING_CANDIDATE_TTL.min(record.needed_ttl));
         }
     }
 
@@ -193,22 +277,19 @@ impl Steps {
             return Handover::Now(release.clone());
         }
 
-        let is_silent = now.since(record.last_request) >= limits::WAITING_CANDIDATE_TTL;
-        let cause = match (obstacle, record.end) {
-            (Some(_), Some(end)) if now < end => return Handover::At(end),
-            (Some(obstacle), _) => obstacle,
-            // Its request may have lengthened the lease, and then have timed out.
-            (None, None) if is_silent => "it has stopped requesting steps",
-            (None, _) => return Handover::Stay,
+        // A lease that is no longer than its last request needed expires at that time by itself.
+        let is_silent = now >= record.stays_until && candidate.lease.ttl > record.needed_ttl;
+        let departure = match obstacle {
+            Some(obstacle) => Departure::Obstacle(obstacle),
+            None if machine.is_outdated(candidate.token) => Departure::Outdated,
+            None if is_silent => Departure::Silent,
+            None => return Handover::Stay,
         };
 
-        let release = Operation::RevokeWithCause {
-            lease: candidate.lease.id,
-            by: candidate.lease.uid,
-            cause: cause[..cause.floor_char_boundary(limits::INFO_BYTES_MAX)].to_owned(),
-            has_failed: false,
-        };
-        Handover::Now(record.release.insert(release).clone())
+        match record.end {
+            Some(end) if now < end => Handover::At(end),
+            _ => Handover::Now(record.release(candidate, departure)),
+        }
     }
 
     /// Forgets the candidates whose leases have ended.
@@ -229,7 +310,17 @@ impl Steps {
             let is_inherited = lease.boot != self.boot && !lease.awaits_first_step();
             mutant!(RestartForgetsStep, let is_inherited = false);
             let end = is_inherited.then(|| now + lease.ttl.less(TIME_BETWEEN_STEPS));
-            StepRecord { end, last_granted: None, last_request: now, release: None }
+            let needed_ttl =
+                if is_inherited { lease.ttl } else { lease.ttl.min(limits::WAITING_CANDIDATE_TTL) };
+            let stays_until = now + needed_ttl;
+            StepRecord {
+                end,
+                last_granted: None,
+                stays_until,
+                needed_ttl,
+                claimed: None,
+                release: None,
+            }
         })
     }
 }

@@ -1,12 +1,12 @@
 //! Tests the steps of candidates on three replicas, with a clock that the test advances.
 
 use bytes::Bytes;
-use quorumd_base::{NodeId, Span, Token};
+use quorumd_base::{NodeId, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
 use super::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
-use crate::replica::tests::cluster::Cluster;
-use crate::state::{Candidacy, Operation};
+use crate::replica::tests::cluster::{Cluster, lock};
+use crate::state::{Candidacy, EpochStart, Operation};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const PAUSED: Option<&str> = Some("it is paused");
@@ -53,7 +53,7 @@ impl Host {
         for _ in 0..4 {
             match self.decide(who, seconds) {
                 StepAction::Grant(token) => return Some(token),
-                StepAction::Refuse(..) => return None,
+                StepAction::Refuse(..) | StepAction::Outdated(_) => return None,
                 StepAction::Submit(operation) => self.submit(operation),
                 StepAction::Renew(lease) => {
                     self.cluster.keepalive(self.node, lease, TIMEOUT);
@@ -224,3 +224,81 @@ fn a_long_lease_without_a_granted_step_is_released() {
     host.pass(10);
     assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
 }
+
+#[test]
+fn the_next_caller_leads_unless_another_kind_of_waiter_is_ahead() {
+    let mut host = Host::new();
+    let first = host.request("a", 1).unwrap();
+    for frozen in ["b", "c", "d"] {
+        assert_eq!(host.request(frozen, 60), None);
+    }
+    host.pass(5);
+    assert!(host.request("e", 1) > Some(first));
+    assert_eq!(host.request("b", 60), None);
+    let queue = candidacy("a", 1).queue();
+    assert_eq!(host.cluster.replicas[&host.node].view().machine.past_holds(&queue).count(), 1);
+
+    let Operation::Acquire(mut campaign) = lock("l", TIMEOUT) else { unreachable!() };
+    campaign.queue = queue;
+    host.submit(Operation::Acquire(campaign));
+    host.pass(5);
+    assert_eq!(host.request("f", 1), None);
+}
+
+caught_by!(SilentWaiterKeepsTurn, the_next_caller_leads_unless_another_kind_of_waiter_is_ahead());
+
+#[test]
+fn a_long_step_that_has_ended_delays_no_failover() {
+    for last_request in [20, 40] {
+        let mut host = Host::new();
+        host.request("a", 30).unwrap();
+        for _ in 0..last_request {
+            host.pass(1);
+            host.request("a", 1).unwrap();
+        }
+
+        if last_request == 20 {
+            host.pass(18);
+            assert_eq!(host.hand_over("a", None), Handover::Stay);
+            host.pass(2);
+            assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
+        } else {
+            host.pass(5);
+            assert_eq!(host.queue_length(), 0, "the lease expires without its daemon");
+        }
+    }
+}
+
+#[test]
+fn a_late_claim_does_not_shorten_a_new_step() {
+    let mut host = Host::new();
+    host.request("a", 20).unwrap();
+    host.pass(25);
+    let StepAction::Submit(shorten) = host.decide("a", 1) else { panic!("the step is over") };
+
+    host.request("a", 20).unwrap();
+    host.submit(shorten);
+    host.pass(19);
+    assert_eq!(host.request("b", 1), None);
+}
+
+caught_by!(StepGrantedWhileShortening, a_late_claim_does_not_shorten_a_new_step());
+
+#[test]
+fn after_a_restore_the_leader_gets_a_new_token_when_its_step_has_ended() {
+    let mut host = Host::new();
+    host.request("a", 5).unwrap();
+    let EpochStart { epoch, revision } = EpochStart::draw(WallMillis(1_800_000_000_000), 1);
+    host.submit(Operation::BeginRestoreAt { id: 1, revision });
+    host.submit(Operation::FinishRestore { id: 1, keys: 0, epoch: Some(epoch) });
+
+    host.pass(4);
+    assert_eq!((host.request("a", 5), host.request("b", 5)), (None, None));
+    host.pass(2);
+    assert!(host.request("a", 5) > Some(Token(revision.get())));
+}
+
+caught_by!(
+    OutdatedTokenGranted,
+    after_a_restore_the_leader_gets_a_new_token_when_its_step_has_ended()
+);

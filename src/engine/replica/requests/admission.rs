@@ -130,14 +130,7 @@ impl Admission {
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
-        if !Feature::Steps.is_in(machine.format())
-            && matches!(command.operation, Operation::Lead(_))
-        {
-            return Err(ForwardRefusal::Malformed);
-        }
-        if !Feature::Unmanaged.is_in(machine.format())
-            && matches!(command.operation, Operation::Manage(_))
-        {
+        if command.operation.needed_feature().is_some_and(|it| !it.is_in(machine.format())) {
             return Err(ForwardRefusal::Malformed);
         }
 

@@ -95,15 +95,19 @@ fn is_urgent(operation: &Operation) -> bool {
     matches!(
         operation,
         Operation::Acquire(_)
+            | Operation::AcquireTimed(_)
             | Operation::AdoptLeases { .. }
             | Operation::BindLease { .. }
             | Operation::CancelWait { .. }
+            | Operation::Claim(_)
             | Operation::ExpireLeases { .. }
+            | Operation::Forgo { .. }
             | Operation::GrantChosenLease { .. }
             | Operation::GrantLease(_)
             | Operation::Lead(_)
             | Operation::RaiseFormat { .. }
             | Operation::Release { .. }
+            | Operation::RevokeIdle { .. }
             | Operation::RevokeLeases { .. }
             | Operation::RevokeWithCause { .. }
             | Operation::Withdraw { .. }

@@ -33,19 +33,21 @@ impl Demand {
     pub(super) fn of(node: NodeId, operation: &Operation, machine: &StateMachine) -> Self {
         let mut demand = Self::default();
         match operation {
-            Operation::Acquire(acquire) => match acquire.holder {
-                Holder::Existing(lease) => {
-                    // A holder must find its own entry again, however full the queue is.
-                    let key = queue_key(&acquire.queue, lease, acquire.mode);
-                    if !matches!(machine.get(&key, None), Ok(Some(_))) {
+            Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+                match acquire.holder {
+                    Holder::Existing(lease) => {
+                        // A holder must find its own entry again, however full the queue is.
+                        let key = queue_key(&acquire.queue, lease, acquire.mode);
+                        if !matches!(machine.get(&key, None), Ok(Some(_))) {
+                            demand.add_entry(acquire.queue.clone(), &acquire.value);
+                        }
+                    }
+                    Holder::New(_) => {
+                        demand.leases = 1;
                         demand.add_entry(acquire.queue.clone(), &acquire.value);
                     }
                 }
-                Holder::New(_) => {
-                    demand.leases = 1;
-                    demand.add_entry(acquire.queue.clone(), &acquire.value);
-                }
-            },
+            }
             Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => demand.leases = 1,
             Operation::Lead(candidacy) => {
                 let queue = candidacy.queue();
@@ -67,17 +69,20 @@ impl Demand {
             | Operation::BeginRestoreAt { .. }
             | Operation::BindLease { .. }
             | Operation::CancelWait { .. }
+            | Operation::Claim(_)
             | Operation::Compact { .. }
             | Operation::Delete { .. }
             | Operation::DeleteRest { .. }
             | Operation::ExpireLeases { .. }
             | Operation::FinishRestore { .. }
             | Operation::Forget { .. }
+            | Operation::Forgo { .. }
             | Operation::Manage(_)
             | Operation::NodeBooted
             | Operation::RaiseFormat { .. }
             | Operation::Release { .. }
             | Operation::RestoreKeys { .. }
+            | Operation::RevokeIdle { .. }
             | Operation::RevokeLeases { .. }
             | Operation::RevokeWithCause { .. }
             | Operation::StartEpoch { .. }

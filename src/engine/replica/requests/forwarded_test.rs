@@ -59,7 +59,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
     let place = queue_key(&queue, lease, Mode::Exclusive);
     let at = Token(rng.between(1, machine.revision().get()));
     match &mut command.operation {
-        Operation::Acquire(acquire) => {
+        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
             acquire.queue.name = queue.name;
             acquire.slots = 1 + acquire.slots % 2;
             if let Holder::Existing(holder) = &mut acquire.holder {
@@ -67,6 +67,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
             }
         }
         Operation::AdoptLeases { leases: named }
+        | Operation::RevokeIdle { leases: named, .. }
         | Operation::RevokeLeases { leases: named, .. } => {
             named.extend([lease, lease]);
         }
@@ -80,6 +81,8 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         Operation::Proclaim { name, token, .. } => (*name, *token) = (queue.name, at),
         Operation::Put { key, lease: attached, .. } => (*key, *attached) = (place, Some(lease)),
         Operation::CancelWait { queue: named, token }
+        | Operation::Claim(crate::state::Claim { queue: named, token, .. })
+        | Operation::Forgo { queue: named, token, .. }
         | Operation::Withdraw { queue: named, token }
         | Operation::Release { queue: named, token, .. } => (*named, *token) = (queue, at),
         Operation::Txn(txn) => {

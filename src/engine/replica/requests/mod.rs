@@ -415,7 +415,9 @@ impl PendingRequests {
 
 fn is_batch(operation: &Operation) -> bool {
     let leases = match operation {
-        Operation::AdoptLeases { leases } | Operation::RevokeLeases { leases, .. } => leases.len(),
+        Operation::AdoptLeases { leases }
+        | Operation::RevokeIdle { leases, .. }
+        | Operation::RevokeLeases { leases, .. } => leases.len(),
         Operation::ExpireLeases { leases, .. } => leases.len(),
         _ => 0,
     };

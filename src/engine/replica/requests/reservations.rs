@@ -174,7 +174,10 @@ fn needed_permissions(
     machine: &StateMachine,
 ) -> Vec<Permission> {
     match operation {
-        Operation::Acquire(acquire) => vec![queue(&acquire.queue)],
+        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+            vec![queue(&acquire.queue)]
+        }
+        Operation::Claim(claim) => vec![queue(&claim.queue)],
         // A leader does this on its own.
         Operation::Compact { .. } | Operation::RaiseFormat { .. } if origin.leads => Vec::new(),
         Operation::AbortRestore { .. }
@@ -209,12 +212,15 @@ fn needed_permissions(
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
         // A name may be reserved for others while a caller waits. If its node could not remove the
         // queue entry, the lock would go to a caller that has left.
-        Operation::CancelWait { queue, token } | Operation::Withdraw { queue, token }
+        Operation::CancelWait { queue, token }
+        | Operation::Forgo { queue, token, .. }
+        | Operation::Withdraw { queue, token }
             if machine.entry_lease(queue, *token).is_some_and(|it| it.node == origin.node) =>
         {
             Vec::new()
         }
         Operation::CancelWait { queue: name, .. }
+        | Operation::Forgo { queue: name, .. }
         | Operation::Release { queue: name, .. }
         | Operation::Withdraw { queue: name, .. } => {
             vec![queue(name)]
@@ -224,7 +230,9 @@ fn needed_permissions(
             let all = leases.iter().filter_map(|&lease| machine.lease(lease));
             all.filter(|lease| lease.node != origin.node).map(|_| Permission::Never).collect()
         }
-        Operation::RevokeLeases { leases, .. } => revoked(origin, leases, machine),
+        Operation::RevokeIdle { leases, .. } | Operation::RevokeLeases { leases, .. } => {
+            revoked(origin, leases, machine)
+        }
         Operation::RevokeWithCause { lease, .. } => revoked(origin, &[*lease], machine),
         Operation::Txn(txn) => written(txn),
     }

@@ -563,7 +563,17 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         info: String::new(),
         generation: 1,
         owned_by_place: false,
+        is_timed: false,
         process: None,
         keys: BTreeSet::new(),
     }
+}
+
+/// Returns the request for a timed lock, which waits.
+pub(crate) fn timed_lock(name: &'static str) -> Acquire {
+    let Operation::Acquire(mut acquire) = lock(name, Span::from_secs(7)) else { unreachable!() };
+    if let Holder::New(lease) = &mut acquire.holder {
+        lease.bind = Bind::None;
+    }
+    acquire
 }

@@ -40,9 +40,13 @@ impl Author {
             Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
                 (Cause::LeaseEnded, by)
             }
-            Operation::RevokeWithCause { by, .. } => (Cause::LeaseEnded, Some(by)),
+            Operation::RevokeIdle { by, .. } | Operation::RevokeWithCause { by, .. } => {
+                (Cause::LeaseEnded, Some(by))
+            }
             Operation::AdoptLeases { .. }
             | Operation::CancelWait { .. }
+            | Operation::Claim(_)
+            | Operation::Forgo { .. }
             | Operation::NodeBooted
             | Operation::Withdraw { .. } => (Cause::LeaseEnded, None),
             Operation::Manage(ref request) => (Cause::Request, Some(request.by)),

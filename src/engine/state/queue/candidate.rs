@@ -9,7 +9,7 @@ use quorumd_base::{NodeId, RequestId, Span, Token, limits, mutant};
 
 use crate::state::machine::Effects;
 use crate::state::{
-    Acquire, Bind, Holder, Lease, LeaseChange, Mode, NewLease, Outcome, QueueKind, QueueName,
+    Acquire, Bind, Claim, Holder, Lease, Mode, NewLease, Outcome, QueueKind, QueueName,
     StateMachine, WaitPolicy, parse_queue_key,
 };
 
@@ -80,7 +80,7 @@ impl Lease {
 
     /// Returns true if this is the lease of a candidate that cannot have been granted a step yet.
     pub fn awaits_first_step(&self) -> bool {
-        self.candidate().is_some() && self.generation == 1
+        self.candidate().is_some() && self.generation == Claim::NONE_YET
     }
 
     /// Returns true if steps that need this time to live can be granted without a write.
@@ -113,15 +113,9 @@ impl StateMachine {
         let is_prepared = self.lease(lease).is_some_and(|lease| lease.covers_steps(candidacy.ttl));
         mutant!(ShortStepShortensLease, let is_prepared = false);
         if !is_prepared && !self.is_waiting(&queue, token) {
-            // The new generation voids an expiry that was decided for the shorter time to live.
-            self.change_lease(lease, |lease| {
-                mutant!(ShortStepShortensLease, lease.ttl = candidacy.ttl);
-                lease.ttl = lease.ttl.max(candidacy.ttl);
-                lease.generation += 1;
-            });
-            if !effects.leases.contains(&LeaseChange::Began(lease)) {
-                effects.leases.push(LeaseChange::Began(lease));
-            }
+            let ttl = self.lease(lease).map_or(candidacy.ttl, |it| it.ttl.max(candidacy.ttl));
+            mutant!(ShortStepShortensLease, let ttl = candidacy.ttl);
+            self.restart_lease(lease, ttl, effects);
         }
         self.acquired(&queue, lease, token, effects)
     }
@@ -145,7 +139,7 @@ impl StateMachine {
         self.leases.candidates_from(node, "").filter_map(|lease| self.candidate_of(lease))
     }
 
-    fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
+    pub(super) fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
         let entries = lease.keys.iter().filter_map(|key| {
             let (queue, ..) = parse_queue_key(key)?;
             let (_, content) = self.keys.content(key)?;

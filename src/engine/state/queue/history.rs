@@ -10,7 +10,9 @@ use quorumd_base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
 
 use crate::state::digest::hold_hash;
 use crate::state::machine::Effects;
-use crate::state::{Bind, Command, Lease, Operation, QueueName, Row, RowKey, StateMachine};
+use crate::state::{
+    Bind, Command, Lease, Operation, QueueKind, QueueName, Row, RowKey, StateMachine,
+};
 
 /// A holder record: the period during which one queue entry held a lock or led an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,50 +117,76 @@ impl EndCause {
     }
 }
 
+/// A holder record of less than this time is in another [`Group`]. Must be equal on all replicas.
+const BRIEF_MILLIS: u64 = 60_000;
+
+/// The past holder records that displace each other. An application that locks a new name for each
+/// order fills only its own group, and leaves the failovers of services alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    kind: QueueKind,
+    uid: u32,
+    is_brief: bool,
+}
+
+impl Group {
+    fn of(hold: &Hold, end: HoldEnd) -> Self {
+        let is_brief = end.at.0.saturating_sub(hold.since.0) < BRIEF_MILLIS;
+        Self { kind: hold.queue.kind, uid: hold.uid, is_brief }
+    }
+}
+
+/// Past holder records. The first one ended first.
+type ByAge = BTreeSet<(WallMillis, Token)>;
+
+fn remove_from<K: Ord>(index: &mut BTreeMap<K, ByAge>, key: &K, record: (WallMillis, Token)) {
+    if index.get_mut(key).is_some_and(|records| records.remove(&record) && records.is_empty()) {
+        index.remove(key);
+    }
+}
+
 /// The records of current and past holders.
 ///
 /// - `all` has the exclusive holders of locks, the leaders of elections, and the past holders that
 ///   are not forgotten.
 /// - `past` has exactly the records with an end, at most
-///   [`PAST_HOLDS_MAX`](limits::PAST_HOLDS_MAX). The first one ended first.
+///   [`PAST_HOLDS_MAX`](limits::PAST_HOLDS_MAX) in all groups together.
 /// - `past_of_queue` has the same, at most
 ///   [`PAST_HOLDS_OF_QUEUE_MAX`](limits::PAST_HOLDS_OF_QUEUE_MAX) of each queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holds {
     pub(crate) all: BTreeMap<Token, Hold>,
-    past: BTreeSet<(WallMillis, Token)>,
-    past_of_queue: BTreeMap<QueueName, BTreeSet<(WallMillis, Token)>>,
+    past: BTreeMap<Group, ByAge>,
+    past_of_queue: BTreeMap<QueueName, ByAge>,
 }
 
 impl Holds {
     pub(crate) fn insert(&mut self, hold: Hold) {
         if let Some(end) = hold.end {
             let sort_key = (end.log_time.unwrap_or(end.at), hold.token);
-            self.past.insert(sort_key);
+            self.past.entry(Group::of(&hold, end)).or_default().insert(sort_key);
             self.past_of_queue.entry(hold.queue.clone()).or_default().insert(sort_key);
         }
         self.all.insert(hold.token, hold);
     }
 
     /// Removes the oldest past holder record of this queue if it has too many, or else the oldest
-    /// one of all if there are too many.
-    fn forget_oldest(&mut self, queue: &QueueName) -> Option<Hold> {
+    /// one of the largest group if there are too many in all.
+    fn forget_oldest(&mut self, queue: &QueueName, format: u32) -> Option<Hold> {
         let of_queue = self.past_of_queue.get(queue)?;
         let oldest = if of_queue.len() > limits::PAST_HOLDS_OF_QUEUE_MAX {
             *of_queue.first()?
-        } else if self.past.len() > limits::PAST_HOLDS_MAX {
-            *self.past.first()?
-        } else {
+        } else if self.past.values().map(ByAge::len).sum::<usize>() <= limits::PAST_HOLDS_MAX {
             return None;
+        } else if Feature::FairHistory.is_in(format) {
+            *self.past.values().max_by_key(|group| group.len())?.first()?
+        } else {
+            *self.past.values().filter_map(ByAge::first).min()?
         };
 
-        self.past.remove(&oldest);
         let hold = self.all.remove(&oldest.1)?;
-        let of_queue = self.past_of_queue.get_mut(&hold.queue)?;
-        of_queue.remove(&oldest);
-        if of_queue.is_empty() {
-            self.past_of_queue.remove(&hold.queue);
-        }
+        remove_from(&mut self.past, &Group::of(&hold, hold.end?), oldest);
+        remove_from(&mut self.past_of_queue, &hold.queue, oldest);
         Some(hold)
     }
 }
@@ -168,6 +196,12 @@ impl StateMachine {
     /// not a holder, or is shared.
     pub fn hold(&self, token: Token) -> Option<&Hold> {
         self.holds.all.get(&token).filter(|hold| hold.end.is_none())
+    }
+
+    /// Returns the exclusive holders whose tokens are [outdated](Self::is_outdated).
+    pub fn outdated_holds(&self) -> impl Iterator<Item = &Hold> {
+        let outdated = self.holds.all.values().take_while(|hold| self.is_outdated(hold.token));
+        outdated.filter(|hold| hold.end.is_none())
     }
 
     /// Returns the records of the past holders of a lock or an election, the newest first.
@@ -211,9 +245,12 @@ impl StateMachine {
         }
         let Some(mut hold) = self.holds.all.remove(&token) else { return };
         self.digest.subtract(hold_hash(&hold));
-        if effects.holds.contains(&token) {
-            // One log entry ends several leases of a host. The next waiter may belong to one of
-            // them, and has never held the lock.
+
+        // One log entry ends several leases of a host. The next waiter may belong to one of them,
+        // and has never held the lock. Nor has a candidate led that was first but did not call.
+        let has_missed_turn = Feature::Claims.is_in(self.format)
+            && self.leases.find(lease).is_some_and(Lease::awaits_first_step);
+        if effects.holds.contains(&token) || has_missed_turn {
             self.unsaved.remove(RowKey::Hold(token));
             return;
         }
@@ -233,7 +270,7 @@ impl StateMachine {
 
         let queue = hold.queue.clone();
         self.store_hold(hold);
-        if let Some(oldest) = self.holds.forget_oldest(&queue) {
+        if let Some(oldest) = self.holds.forget_oldest(&queue, self.format) {
             self.digest.subtract(hold_hash(&oldest));
             self.unsaved.remove(RowKey::Hold(oldest.token));
         }

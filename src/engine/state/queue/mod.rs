@@ -14,6 +14,7 @@
 
 pub(super) mod barrier;
 pub(super) mod candidate;
+pub(super) mod claim;
 pub(super) mod entry_key;
 pub(super) mod history;
 pub(super) mod maintenance;
@@ -22,7 +23,7 @@ pub(super) mod withdraw;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, RequestId, Revision, Token, is_reserved, mutant};
+use quorumd_base::{Feature, LeaseId, RequestId, Revision, Token, is_reserved, mutant};
 
 use super::digest::queue_hash;
 use super::lease::check_bind;
@@ -253,7 +254,8 @@ impl StateMachine {
         // All checks come before the first change, because a refusal must change nothing.
         match &acquire.holder {
             Holder::Existing(lease) => {
-                if self.leases.find(*lease).is_none() {
+                // The lease of a timed lock can be shortened, so no other lock may rely on it.
+                if self.leases.find(*lease).is_none_or(|lease| lease.is_timed) {
                     return Refusal::LeaseNotFound { lease: *lease }.into();
                 }
 
@@ -404,13 +406,27 @@ impl StateMachine {
             return Refusal::LeasePinned.into();
         }
 
-        // A lease that was created for this queue entry ends with it. The caller's own lease stays.
-        if self.leases.find(lease).is_some_and(|lease| lease.owned_by_place) {
+        if self.lease_ending_with(name, token).is_some() {
             self.end_leases(&BTreeSet::from([lease]), effects);
         } else {
             assert!(self.delete_key(&key, effects), "the key of a place does not exist");
         }
         Outcome::Released { revision: self.revision_after(effects) }
+    }
+
+    /// Returns the lease that the release of this queue entry would end. The caller's own lease
+    /// stays, and so does one on which another queue entry relies.
+    pub fn lease_ending_with(&self, name: &QueueName, token: Token) -> Option<&Lease> {
+        let entry = self.entry_record(name, token)?;
+        let lease = self.lease(entry.lease).filter(|lease| lease.owned_by_place)?;
+        let ends = if !Feature::KeepsOtherLocks.is_in(self.format) {
+            true
+        } else if lease.candidate().is_some() {
+            self.candidate_of(lease)?.token == token
+        } else {
+            lease.keys.iter().all(|key| *key == entry.key || parse_queue_key(key).is_none())
+        };
+        ends.then_some(lease)
     }
 
     /// Applies `Operation::CancelWait`.
@@ -531,7 +547,7 @@ impl StateMachine {
     }
 
     /// Returns the lease of the queue entry with this token, if there is one.
-    pub(crate) fn entry_lease(&self, name: &QueueName, token: Token) -> Option<&Lease> {
+    pub fn entry_lease(&self, name: &QueueName, token: Token) -> Option<&Lease> {
         self.lease(self.entry_record(name, token)?.lease)
     }
 

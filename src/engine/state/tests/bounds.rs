@@ -6,6 +6,7 @@ use quorumd_base::{
 };
 use quorumd_testkit::caught_by;
 
+use crate::replica::tests::cluster::timed_lock;
 use crate::state::{
     Acquire, Applied, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder,
     IdempotencyKey, Limit, Mode, NewLease, Operation, Outcome, PageReader, QueueKind, QueueName,
@@ -292,6 +293,40 @@ fn past_holders_are_bounded_for_each_lock_and_together() {
     hold(&mut log, "and another");
     assert_eq!((past(&log, "nightly"), past(&log, "and another")), (0, 1));
     assert_eq!(log.machine.holds.all.len(), limits::PAST_HOLDS_MAX);
+}
+
+#[test]
+fn short_locks_displace_no_election_from_format_5_on() {
+    for (format, kept) in [(4, 0), (5, 1)] {
+        let mut log = Log::new();
+        log.apply(Operation::RaiseFormat { term: Term(1), format });
+        let holder = Holder::Existing(log.grant(Bind::None));
+        let election = QueueName { kind: QueueKind::Election, name: "web".into() };
+        let orders = (0..limits::PAST_HOLDS_MAX).map(|order| lock(&order.to_string()));
+        for queue in [election.clone()].into_iter().chain(orders) {
+            let acquire =
+                Acquire { queue: queue.clone(), holder: holder.clone(), ..timed_lock("") };
+            log.apply(Operation::Acquire(acquire));
+            let token = log.machine.holders(&queue)[0].token;
+            log.apply(Operation::Release { queue, token, by: None });
+        }
+        assert_eq!(log.machine.past_holds(&election).count(), kept);
+        assert_eq!(log.machine.holds.all.len(), limits::PAST_HOLDS_MAX);
+    }
+}
+
+#[test]
+fn idle_leases_end_in_parts_and_those_with_a_lock_stay() {
+    let mut log = Log::new();
+    let leases = Vec::from_iter((0..limits::ENTRY_CHANGES_MAX).map(|_| log.grant(Bind::None)));
+    let [ours, etcds] = [leases[0], leases[1]];
+    log.apply(Operation::Acquire(Acquire { holder: Holder::Existing(ours), ..timed_lock("l") }));
+    let (key, value) = (format!("mutex/{:x}", etcds.get()).into(), Bytes::new());
+    log.apply(Operation::Put { key, value, lease: Some(etcds), condition: Condition::None });
+
+    log.finish(Operation::RevokeIdle { leases, by: 0 });
+    let left = Vec::from_iter(log.machine.leases().map(|lease| lease.id));
+    assert_eq!(left, [ours.min(etcds), ours.max(etcds)]);
 }
 
 /// One large value, compared with many equal ones, took a tenth of a second on every member.

@@ -212,8 +212,12 @@ impl Model {
                 }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
-            Operation::Lead(_)
+            Operation::AcquireTimed(_)
+            | Operation::Claim(_)
+            | Operation::Forgo { .. }
+            | Operation::Lead(_)
             | Operation::Manage(_)
+            | Operation::RevokeIdle { .. }
             | Operation::RevokeWithCause { .. }
             | Operation::Withdraw { .. } => unreachable!("scripts and the simulator cover it"),
             Operation::RevokeLeases { leases, .. } => self.revoke(leases)?,

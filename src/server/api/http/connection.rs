@@ -89,6 +89,9 @@ pub enum Phase {
     Request = 2,
     /// Waits for its first request, without a time limit.
     Unused = 3,
+    /// Streams the state of a lease that depends on this connection. Its holder may work without
+    /// reading, so a full socket only pauses the messages.
+    Holding = 4,
 }
 
 /// A command to the task of a connection.
@@ -129,12 +132,12 @@ impl Activity {
         let now = self.millis();
         let is_old = |since| now.saturating_sub(since) > WRITE_TIMEOUT.as_millis();
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
-        if (blocked > 0 && is_old(blocked))
+        let phase = self.phase.load(Ordering::Relaxed);
+        if (blocked > 0 && is_old(blocked) && phase != Phase::Holding as u8)
             || (self.has_unread_response() && is_old(self.taken_millis.load(Ordering::Relaxed)))
         {
             return true;
         }
-        let phase = self.phase.load(Ordering::Relaxed);
         let limit = match phase {
             phase if phase == Phase::Idle as u8 => limits::IDLE_TIMEOUT,
             phase if phase == Phase::Head as u8 => limits::HEAD_TIMEOUT,
@@ -146,7 +149,8 @@ impl Activity {
     /// Returns for how many milliseconds the connection has waited for a request, if that is long
     /// enough to close it in favour of a new one.
     pub fn silence(&self) -> Option<u64> {
-        if self.phase.load(Ordering::Relaxed) == Phase::Request as u8
+        if [Phase::Request as u8, Phase::Holding as u8]
+            .contains(&self.phase.load(Ordering::Relaxed))
             || self.blocked_millis.load(Ordering::Relaxed) > 0
             || self.killed.load(Ordering::Relaxed)
         {
@@ -433,5 +437,15 @@ mod tests {
         activity.record_read();
         assert!(!activity.is_overdue());
         assert_eq!(activity.phase.load(Ordering::Relaxed), Phase::Head as u8);
+    }
+
+    #[test]
+    fn only_a_holder_may_leave_its_socket_full() {
+        for (phase, is_overdue) in [(Phase::Request, true), (Phase::Holding, false)] {
+            let activity = aged(phase, super::WRITE_TIMEOUT + Span::from_secs(1));
+            assert_eq!(activity.silence(), None);
+            activity.blocked_millis.store(1, std::sync::atomic::Ordering::Relaxed);
+            assert_eq!(activity.is_overdue(), is_overdue);
+        }
     }
 }

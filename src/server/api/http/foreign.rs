@@ -1,4 +1,4 @@
-//! Names the equivalent of a request in the form of Consul or etcd, for the error that refuses it.
+//! Names the equivalent of a request that was guessed, or is in the form of Consul or etcd.
 
 const KEYS: &str = "GET, PUT or DELETE /v1/kv/KEY, or GET /v1/kv?prefix=PREFIX";
 const WATCH: &str = "GET /v1/watch?prefix=PREFIX";
@@ -15,6 +15,12 @@ const PATHS: &[(&[&str], &str)] = &[
     (&["/v3/lease/", "/v3/kv/lease/", "/v1/session/"], "GET /v1/leases or GET /v1/leases/ID"),
     (&["/v3/kv/", "/v2/keys", "/v1/kv/"], KEYS),
     (&["/v3/watch", "/v1/event/"], WATCH),
+    (
+        &["/v1/watch/"],
+        "GET /v1/kv?prefix=PREFIX&wait_after=REVISION, or GET /v1/watch?prefix=PREFIX",
+    ),
+    (&["/v1/lock"], "POST /v1/locks/NAME?for=5s"),
+    (&["/v1/lead", "/v1/elect"], "POST /v1/lead/NAME?for=5s"),
     (&["/v3/lock/"], "POST or DELETE /v1/locks/NAME"),
     (&["/v3/election/"], "GET, POST, PUT or DELETE /v1/elections/NAME"),
     (&["/v3/cluster/", "/v2/members", "/v1/operator/raft/"], "GET or PUT /v1/members"),
@@ -52,8 +58,10 @@ pub(super) fn for_parameter(name: &str) -> Option<&'static str> {
         "prevValue" => "compare the value in POST /v1/txn",
         "index" | "waitIndex" => "use GET /v1/kv/KEY?wait_after=REVISION&timeout=60s",
         "wait" => {
-            "wait for a key with wait_after=REVISION, and for a lock with \"wait\" in the body"
+            "wait for a key with wait_after=REVISION, and for a lock with for=5s&wait=20s, or with \
+             \"wait\" in the body"
         }
+        "slots" | "mode" | "info" => "send it in the JSON body, as in {\"slots\": 3}",
         "acquire" => "use POST /v1/locks/NAME",
         "release" => "use DELETE /v1/locks/NAME?token=TOKEN",
         "ttl" => "send \"ttl\" in the body of POST /v1/leases, and attach keys with lease=ID",

@@ -8,8 +8,8 @@ use super::params::path_bytes;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::route;
-use crate::api::lead;
 use crate::api::shared::context::{Context, Options};
+use crate::api::{health, lead};
 
 /// Number of connections for scraping the metrics.
 const SCRAPE_CONNECTIONS: usize = 16;
@@ -24,13 +24,24 @@ pub fn connections_max(options: &Options) -> usize {
     SCRAPE_CONNECTIONS + for_checks.min(options.connections_max / 8)
 }
 
-/// Handles a request for the metrics or for a listed election, and refuses all others.
+/// Handles a request for the metrics or a health check, and refuses all others.
 pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     if request.parts.method == Method::GET && request.parts.uri.path() == "/metrics" {
         return Ok(route::respond(context, request).await);
     }
 
-    if matches!(request.parts.method, Method::GET | Method::HEAD)
+    // HAProxy checks with OPTIONS by default.
+    let is_check = matches!(request.parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    if is_check && request.parts.uri.path() == "/healthz" {
+        return Ok(health::alive());
+    }
+    if is_check && request.parts.uri.path() == "/readyz" {
+        // The reason may name members and their addresses.
+        let response = health::readyz(context, request).await;
+        return response.map_err(|_| ApiError::unavailable("this node is not ready"));
+    }
+
+    if is_check
         && let Some(encoded_name) = request.parts.uri.path().strip_prefix("/v1/lead/")
         && let Ok(name) = path_bytes(encoded_name, "name")
         && context.options.metrics_elections.iter().any(|listed| name == listed.as_bytes())
@@ -39,7 +50,7 @@ pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     }
 
     Err(ApiError::forbidden(
-        "this port serves only GET /metrics, and GET /v1/lead/NAME for the names in \
+        "this port serves only GET /metrics, /healthz, /readyz, and /v1/lead/NAME for the names in \
          `metrics.elections`",
     ))
 }

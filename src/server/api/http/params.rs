@@ -89,6 +89,16 @@ impl<'a> Params<'a> {
         Ok(Some(span(duration)))
     }
 
+    /// Returns `for`: the length of a step or of a timed lock.
+    pub fn length(&self) -> Result<Option<Span>, ApiError> {
+        match self.duration("for")? {
+            Some(length) if length < Span::from_millis(1) || length > limits::STEP_MAX => {
+                Err(ApiError::invalid("\"for\" must be from 1ms to 12h"))
+            }
+            length => Ok(length),
+        }
+    }
+
     /// Returns the longest time that the request may take.
     pub fn timeout(&self) -> Result<Span, ApiError> {
         let span = self.duration("timeout")?.unwrap_or(limits::TIMEOUT_DEFAULT);

@@ -16,8 +16,8 @@ use super::stream::Body;
 use super::{foreign, priority};
 use crate::api::shared::context::Context;
 use crate::api::{
-    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, lead, lease, lock,
-    management, members, metrics, services, status, tokens, txn, user_leases, watch,
+    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list, lead,
+    lease, lock, management, members, metrics, services, status, tokens, txn, user_leases, watch,
 };
 use crate::host::RequiredRight;
 
@@ -62,7 +62,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/kv/{*rest}"                Rules         kv::get;
     PUT    "/v1/kv/{*rest}"                Rules         kv::put;
     DELETE "/v1/kv/{*rest}"                Rules         kv::delete;
-    GET    "/v1/kv"                        Rules         kv::list;
+    GET    "/v1/kv"                        Rules         kv_list::list;
     DELETE "/v1/kv"                        Rules         kv::delete_prefix;
     GET    "/v1/log/{*rest}"               Rules         key_log::get;
     DELETE "/v1/log/{*rest}"               Administrator key_log::forget_key;

@@ -44,13 +44,15 @@ pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> I
     accept(|| listener.accept(), starting, respond).await
 }
 
-/// Does the same for the metrics port, if there is one. Every request gets 503.
+/// Does the same for the metrics port, if there is one. All but `/healthz` gets 503.
 pub async fn fail_health_checks(listener: Option<&TcpListener>, starting: &Starting) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
 
     // The start phase may name members and their addresses, and these callers are anonymous.
-    let not_ready: Responder =
-        |_, _| ApiError::unavailable("this node is starting").into_response();
+    let not_ready: Responder = |request, _| match request.uri().path() {
+        "/healthz" => health::alive(),
+        _ => ApiError::unavailable("this node is starting").into_response(),
+    };
     accept(|| listener.accept(), starting, not_ready).await
 }
 

@@ -190,6 +190,8 @@ impl Framing {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, media_type);
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // nginx would otherwise pass the messages on only when its buffer is full.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
         response
     }
 }

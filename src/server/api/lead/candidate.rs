@@ -57,8 +57,8 @@ fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, Api
     let process = || caller.process.as_ref()?.identity().lasting_name();
     let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
         return Err(ApiError::invalid(
-            "the calling process is unknown, as it is on a TCP port: add \"id\" with a name that \
-             no other running copy of the program uses on this host",
+            "the calling process is unknown, as it is on a TCP port: add \"id\" with a random \
+             text, which each copy of the program draws when it starts",
         ));
     };
 

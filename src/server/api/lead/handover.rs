@@ -1,4 +1,5 @@
-//! Takes this host's candidates out of their queues when a pause, a drain or a move requires it.
+//! Takes this host's candidates out of their queues for a pause, a drain or a move, and when they
+//! are silent or need a new token.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
-use quorumd_base::{Feature, LeaseId, Span, Token, limits};
+use quorumd_base::{Feature, Instant, LeaseId, Span, Token};
 use quorumd_client::messages::{LeadAnswer, Place};
 use quorumd_engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
 use quorumd_engine::state::{Candidacy, Outcome, QueueName, Refusal};
@@ -18,22 +18,27 @@ use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
 use crate::api::http::stream::Body;
-use crate::api::services::applications;
+use crate::api::services::{applications, standby};
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, use_queue};
 use crate::api::shared::split::check_not_split;
 use crate::api::shared::views::entry_view;
-use crate::host::Caller;
+use crate::host::{Caller, Process};
 use crate::node::{Clock, Consistency, Node, Topic};
 
 /// A third of the shortest lease that a candidate can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
+/// A pause or a drain is refused even without a quorum, and that must not take long.
+const MARK_WITHIN: Span = Span::from_secs(2);
 
 /// One request, from its arrival to its response.
 struct Campaign<'a> {
     context: &'a Arc<Context>,
     candidate: NamedCandidate,
     uid: u32,
+    process: Option<Arc<Process>>,
+    /// For how long a refused request makes its host a standby.
+    ttl: Span,
     permit: AccessPermit,
     timeout: Span,
     wait: Span,
@@ -51,6 +56,8 @@ enum Reason {
     Queued(LeaseId, Token),
     /// A pause, a drain or a move keeps the election from this host.
     Barred,
+    /// The candidate gets a new token when its steps end, at this time.
+    Outdated(Instant),
 }
 
 /// `POST /v1/lead/{name}?for=DURATION`
@@ -67,6 +74,8 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         context,
         candidate,
         uid: request.caller.uid,
+        process: request.caller.process.clone(),
+        ttl: step.candidacy.ttl,
         permit,
         timeout: params.timeout()?,
         wait: params.duration("wait")?.unwrap_or_default(),
@@ -87,12 +96,9 @@ fn step_request(
     candidate: &NamedCandidate,
     params: &Params<'_>,
 ) -> Result<StepRequest, ApiError> {
-    let Some(step) = params.duration("for")? else {
+    let Some(step) = params.length()? else {
         return Err(ApiError::invalid("the query must give the length of a step, as in ?for=5s"));
     };
-    if step < Span::from_millis(1) || step > limits::STEP_MAX {
-        return Err(ApiError::invalid("\"for\" must be from 1ms to 12h"));
-    }
 
     let (pid, info) = match &candidate.id {
         Some(id) => (None, format!("id={id}")),
@@ -115,34 +121,35 @@ impl Campaign<'_> {
     async fn serve(&self, request: StepRequest) -> ApiResult {
         let node = &self.context.node;
         check_not_split(self.context).await?;
-        self.check_format().await?;
+        self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
         applications::check_room(self.context, self.uid, &self.candidate.service)?;
 
         let decision = self.decide(request).await?;
         applications::list(node, self.uid, &self.candidate.service, self.timeout).await?;
+        if let Decision::Refused(_) = decision {
+            self.mark_as_standby().await;
+        }
         match decision {
-            Decision::Granted(token) => Ok(leads(node, &self.candidate.queue, token)),
-            Decision::Refused(_) if self.wait == Span::ZERO => Err(self.refusal()),
+            Decision::Granted(token) => {
+                if let (Some(_), Some(process)) = (&self.candidate.id, &self.process) {
+                    self.context.services.host.shared_ids().granted(token, process);
+                }
+                Ok(leads(node, &self.candidate.queue, token))
+            }
+            Decision::Refused(reason) if self.wait == Span::ZERO => Err(self.refusal(reason)),
             Decision::Refused(reason) => self.refuse_later(reason).await,
         }
-    }
-
-    async fn check_format(&self) -> Result<(), ApiError> {
-        let node = &self.context.node;
-        let is_supported = || Feature::Steps.is_in(node.view().machine.format());
-        if !is_supported() {
-            node.barrier(Consistency::Linearizable, self.timeout).await?;
-        }
-        if !is_supported() {
-            return Err(ApiError::unavailable("/v1/lead works once all members are upgraded"));
-        }
-        Ok(())
     }
 
     async fn decide(&self, mut request: StepRequest) -> Result<Decision, ApiError> {
         let node = &self.context.node;
         let deadline = request.arrived + self.timeout;
+        let mut joined = None;
         loop {
+            // To join again would undo a `DELETE` from another thread of the caller.
+            if joined.is_some_and(|lease| node.view().machine.lease(lease).is_none()) {
+                return Err(ApiError::step_refused("the candidate has left the queue meanwhile"));
+            }
             if self.obstacle().is_some() {
                 return Ok(Decision::Refused(Reason::Barred));
             }
@@ -154,6 +161,7 @@ impl Campaign<'_> {
                 StepAction::Refuse(lease, token) => {
                     return Ok(Decision::Refused(Reason::Queued(lease, token)));
                 }
+                StepAction::Outdated(end) => return Ok(Decision::Refused(Reason::Outdated(end))),
                 _ if left == Span::ZERO => return Err(RequestError::Timeout.into()),
                 StepAction::Renew(lease) => {
                     // The lease has ended. This node must apply that before it joins again.
@@ -165,8 +173,9 @@ impl Campaign<'_> {
                     let requester = self.permit.requester(left);
                     let _claims = self.context.claim_quotas(&requester, &operation).await?;
                     match node.submit(operation, None, left).await? {
-                        // The entry has left meanwhile, so the next action joins again.
+                        // The entry has changed meanwhile, which the next decision sees.
                         Outcome::Refused(Refusal::NotHeld | Refusal::LeaseNotFound { .. }) => {}
+                        Outcome::Acquired { lease, .. } => joined = Some(lease),
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
                     self.context.candidate_joined.notify_one();
@@ -183,7 +192,7 @@ impl Campaign<'_> {
         let _slot = self.context.stream_slot(self.uid)?;
         tokio::select! {
             result = self.until_worth_repeating(reason) => result?,
-            () = sleep(self.wait.as_duration()) => return Err(self.refusal()),
+            () = sleep(self.wait.as_duration()) => return Err(self.refusal(reason)),
             () = self.context.must_end(&self.permit) => {
                 return Err(self.context.ending(&self.permit).0);
             }
@@ -196,11 +205,13 @@ impl Campaign<'_> {
     }
 
     async fn until_worth_repeating(&self, reason: Reason) -> Result<(), ApiError> {
-        if let Reason::Queued(lease, token) = reason {
-            tokio::select! {
+        match reason {
+            Reason::Queued(lease, token) => tokio::select! {
                 () = self.until_turn(token) => {}
-                result = self.keep_entry(lease) => result?,
-            }
+                result = self.keep_entry(lease, token) => result?,
+            },
+            Reason::Outdated(end) => sleep(end.since(Clock.instant()).as_duration()).await,
+            Reason::Barred => {}
         }
 
         while self.obstacle().is_some() {
@@ -219,15 +230,24 @@ impl Campaign<'_> {
         }
     }
 
-    /// Renews the lease of a waiter until it has ended.
-    async fn keep_entry(&self, lease: LeaseId) -> Result<(), ApiError> {
+    /// Renews the lease of a waiter until it has ended, or until nobody leads. The first waiter is
+    /// woken at once instead, so it usually keeps its turn.
+    async fn keep_entry(&self, lease: LeaseId, token: Token) -> Result<(), ApiError> {
+        let node = &self.context.node;
         loop {
             sleep(RENEW_WAITER_EVERY).await;
             self.context.with_steps(|steps, _| steps.keep_waiting(lease, Clock.instant()));
-            if self.context.node.keepalive(lease, self.timeout).await?.is_none() {
+            let has_ended = node.keepalive(lease, self.timeout).await?.is_none();
+            if has_ended || node.view().machine.may_skip_waiters(&self.candidate.queue, token) {
                 return Ok(());
             }
+            self.mark_as_standby().await;
         }
+    }
+
+    async fn mark_as_standby(&self) {
+        let timeout = self.timeout.min(MARK_WITHIN);
+        standby::mark(&self.context.node, &self.candidate.service, self.ttl, timeout).await;
     }
 
     fn obstacle(&self) -> Option<String> {
@@ -237,9 +257,15 @@ impl Campaign<'_> {
             .or_else(|| self.context.handovers.order_for(&self.candidate.service))
     }
 
-    fn refusal(&self) -> ApiError {
+    fn refusal(&self, reason: Reason) -> ApiError {
         if let Some(obstacle) = self.obstacle() {
             return ApiError::step_refused(obstacle);
+        }
+        if let Reason::Outdated(_) = reason {
+            return ApiError::step_refused(
+                "the token is from before a restore or a recovery: the candidate gets a new one \
+                 when its steps have ended, or after DELETE",
+            );
         }
 
         let node = &self.context.node;

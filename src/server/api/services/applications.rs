@@ -91,6 +91,7 @@ pub(crate) async fn unlist_if_last(
         return Ok(());
     }
     node.submit(super::delete(&status.name, id), None, timeout).await?;
+    super::standby::unmark(node, id, timeout).await;
 
     // A candidate that has joined meanwhile has still seen the report.
     if has_candidates() {

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage};
 use quorumd_client::messages::{
-    Drained, FileReport, FullReport, Move, PastHolder, ServiceId, ServiceKind, ServiceReport,
-    ServiceView,
+    CandidateState, Drained, FileReport, FullReport, Move, PastHolder, ServiceId, ServiceKind,
+    ServiceReport, ServiceView,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -42,6 +42,8 @@ pub(super) struct Entry {
     /// True if the holder is the supervisor of a service file, which always reports.
     pub(super) holder_reports: bool,
     pub(super) waiters: Vec<String>,
+    /// The hosts whose candidates are expected to call again: see `standby.rs`.
+    pub(super) expected: Vec<String>,
     pub(super) history: Vec<PastHolder>,
     /// Since when and why it is paused.
     pub(super) pause: Option<String>,
@@ -69,6 +71,7 @@ impl Entry {
             reports,
             holders: Vec::new(),
             waiters: Vec::new(),
+            expected: Vec::new(),
             history: Vec::new(),
             pause: None,
             moves_to: None,
@@ -130,6 +133,17 @@ impl Entry {
         entry
     }
 
+    /// Adds the hosts that will call again. A move waits for the next call of its target.
+    fn expecting(mut self, expected: Vec<String>) -> Self {
+        let target =
+            self.moves_to.as_ref().filter(|to| self.holders.is_empty() && expected.contains(to));
+        if let Some(own) = self.reports.iter_mut().find(|own| Some(&own.host) == target) {
+            own.report.state = CandidateState::Starting;
+            own.report.since_ms = millis_since_1970(SystemTime::now());
+        }
+        Self { expected, ..self }
+    }
+
     /// Completes the report of the leader's host, if an application leads with this lease.
     fn describe_application(&mut self, lease: &Lease, machine: &StateMachine, status: &NodeStatus) {
         let is_candidate = lease.candidate().is_some();
@@ -168,7 +182,15 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
         rebooting,
         behind: behind::hosts(&records),
     };
-    let entry = |(id, reports)| Entry::read(id, reports, &node.view(), &status);
+
+    let mut marked: BTreeMap<ServiceId, Vec<String>> = BTreeMap::new();
+    for (id, host) in records.iter().filter_map(|record| super::standby::parse(&record.key)) {
+        marked.entry(id).or_default().push(host.to_owned());
+    }
+    let entry = |(id, reports)| {
+        let expected = marked.remove(&id).unwrap_or_default();
+        Entry::read(id, reports, &node.view(), &status).expecting(expected)
+    };
     (hosts, reports.into_iter().map(entry).collect())
 }
 
@@ -224,7 +246,7 @@ fn json<T: DeserializeOwned>(machine: &StateMachine, key: &str) -> Option<T> {
     serde_json::from_slice(&value(machine, key)?).ok()
 }
 
-fn records(machine: &StateMachine, prefix: Bytes) -> Vec<Record> {
+pub(super) fn records(machine: &StateMachine, prefix: Bytes) -> Vec<Record> {
     let selection = Selection::Prefix(prefix);
     machine.records(&selection, None, machine.revision()).into_iter().flatten().collect()
 }

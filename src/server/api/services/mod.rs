@@ -9,6 +9,7 @@ pub(super) mod applications;
 pub(super) mod behind;
 mod facts;
 pub(super) mod room;
+pub(super) mod standby;
 mod verdict;
 #[cfg(test)]
 mod verdict_test;

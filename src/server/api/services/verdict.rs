@@ -278,7 +278,7 @@ fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<St
         .all(|past| past.end == EndReason::Expired && age_ms(past.until_ms, now_ms) < 60_000);
 
     let text = "its candidates stop calling before their turn: each copy of the application must \
-                keep its process or its `id`";
+                keep its process or its `id`, and choose a `for` that lasts until its next request";
     (is_starting && have_expired).then(|| text.to_owned())
 }
 
@@ -313,6 +313,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         _ if hosts.rebooting.contains(host) => Rebooting,
         Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
         Some(state @ (Following | Unfit)) => state,
+        Some(state @ (Standby | Starting)) if entry.expected.iter().any(|it| it == host) => state,
         Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
         _ => Absent,
     };

@@ -21,7 +21,7 @@ use quorumd_engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError
 use quorumd_engine::state::{IdempotencyKey, Operation, Outcome};
 use tokio::runtime::Handle;
 
-use crate::api::http::connection::Activity;
+use crate::api::http::connection::{Activity, Phase};
 use crate::host::Host;
 
 /// Creates the guards for leases and queue entries that are bound to connections.
@@ -120,6 +120,7 @@ impl ReleaseGuard {
             && self.connection.is_none()
         {
             self.shared.guards().report(guarded);
+            connection.enter(Phase::Holding);
             self.connection = Some(connection.clone());
         }
     }

@@ -25,7 +25,7 @@ use crate::api::http::params::Freshness;
 use crate::api::http::problem::ApiError;
 use crate::api::http::response::{StoreVersion, json};
 use crate::api::http::stream::Body;
-use crate::node::{Node, NodeStatus, Topic};
+use crate::node::{Consistency, Node, NodeStatus, Topic};
 
 /// How long a stream outlasts a node that is not current. An election must end no stream.
 const OUTDATED_GRACE: Duration = Duration::from_secs(3);
@@ -213,6 +213,25 @@ impl Context {
     ) -> Result<(), ApiError> {
         for consistency in freshness.read_barriers() {
             self.node.barrier(consistency, timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a request for `what` until the cluster's format has this feature.
+    pub async fn require(
+        &self,
+        feature: Feature,
+        what: &str,
+        timeout: Span,
+    ) -> Result<(), ApiError> {
+        let is_supported = || feature.is_in(self.node.view().machine.format());
+        if !is_supported() {
+            self.node.barrier(Consistency::Linearizable, timeout).await?;
+        }
+        if !is_supported() {
+            return Err(ApiError::unavailable(format!(
+                "{what} works once all members are upgraded"
+            )));
         }
         Ok(())
     }

@@ -201,12 +201,7 @@ impl Context {
         token: Token,
     ) -> Result<(), ApiError> {
         self.check_entry_owner(requester, queue, token).await?;
-        let wanted = {
-            let view = self.node.view();
-            let lease =
-                view.machine.place(queue, token).and_then(|it| view.machine.lease(it.lease));
-            end_lease(lease.filter(|lease| lease.owned_by_place))
-        };
+        let wanted = end_lease(self.node.view().machine.lease_ending_with(queue, token));
         self.permit(requester.subject, wanted).map(drop)
     }
 

@@ -1,0 +1,30 @@
+//! The JSON of timed locks.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::text;
+
+/// A lock that was granted or extended by `POST /v1/locks/{name}?for=DURATION`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct TimedLockAnswer {
+    /// The name of the lock.
+    #[serde(flatten, with = "text::name")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub name: Bytes,
+    /// The fencing token, which also extends and releases the lock.
+    pub token: u64,
+    /// Nobody else holds the lock until this long after the request was sent.
+    pub until_ms: u64,
+    /// The store's revision that this response reflects.
+    pub revision: u64,
+}
+
+impl TimedLockAnswer {
+    #[doc(hidden)]
+    pub fn new(name: Bytes, token: u64, until_ms: u64, revision: u64) -> Self {
+        Self { name, token, until_ms, revision }
+    }
+}

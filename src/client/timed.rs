@@ -1,0 +1,109 @@
+//! A lock that ends by itself, through `POST /v1/locks/{name}?for=DURATION`.
+//!
+//! Nothing runs in the background, so a program that hangs loses the lock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+
+use super::call::{Call, Client};
+use super::clock::BootInstant;
+use super::error::Error;
+use super::messages::{AcquireRequest, DurationText, Mode, ReleaseAnswer, TimedLockAnswer};
+
+/// The options of [`Client::lock_for`].
+#[derive(Clone, Debug, Default)]
+pub struct TimedLockOptions {
+    /// How long to wait for the lock, at most five minutes. By default, a taken lock is refused.
+    pub wait: Duration,
+    /// How many callers can hold the lock at once. All must pass the same number; the default is 1.
+    pub slots: Option<u32>,
+    /// Exclusive or shared.
+    pub mode: Mode,
+    /// A description that others can read.
+    pub info: Option<String>,
+}
+
+/// A lock that is held until a deadline, even if this process or its daemon ends.
+///
+/// Dropping it sends nothing, so the next holder waits until the lock has ended by itself.
+#[derive(Debug)]
+#[must_use = "work only until `valid_until`, and release the lock for the next holder"]
+pub struct TimedLock {
+    client: Client,
+    name: Bytes,
+    token: u64,
+    valid_until: BootInstant,
+}
+
+impl Client {
+    /// Acquires a lock for `length`, in one request. Fails with the code `lock_held` if others
+    /// still hold it when the wait ends.
+    pub async fn lock_for(
+        &self,
+        name: impl AsRef<[u8]>,
+        length: Duration,
+        options: &TimedLockOptions,
+    ) -> Result<TimedLock, Error> {
+        let name = Bytes::copy_from_slice(name.as_ref());
+        let body = AcquireRequest {
+            slots: options.slots,
+            mode: Some(options.mode),
+            info: options.info.clone(),
+            ..AcquireRequest::default()
+        };
+        let call = call(Method::POST, &name).waiting(options.wait).json(&body)?;
+        let (token, valid_until) = self.request_time(call, length).await?;
+        Ok(TimedLock { client: self.clone(), name, token, valid_until })
+    }
+
+    async fn request_time(
+        &self,
+        call: Call,
+        length: Duration,
+    ) -> Result<(u64, BootInstant), Error> {
+        let call = call.query("for", DurationText(length).to_string());
+        let sent = BootInstant::now();
+        let granted: TimedLockAnswer = self.json(&call).await?;
+        Ok((granted.token, sent + Duration::from_millis(granted.until_ms)))
+    }
+}
+
+impl TimedLock {
+    /// Returns the fencing token.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Returns until when nobody else holds the lock.
+    pub fn valid_until(&self) -> BootInstant {
+        self.valid_until
+    }
+
+    /// Returns the time until the deadline, or zero if it has passed.
+    pub fn remaining(&self) -> Duration {
+        self.valid_until.remaining()
+    }
+
+    /// Keeps the lock for at least `length` from now. Fails with the code `lock_not_held` if the
+    /// lock has ended. After any other error, the earlier deadline still holds.
+    pub async fn extend(&mut self, length: Duration) -> Result<(), Error> {
+        let (_, valid_until) = self.client.request_time(self.call(Method::POST), length).await?;
+        self.valid_until = self.valid_until.max(valid_until);
+        Ok(())
+    }
+
+    /// Releases the lock, so stop the work first. If this fails, the lock ends by itself.
+    pub async fn release(self) -> Result<ReleaseAnswer, Error> {
+        self.client.json(&self.call(Method::DELETE)).await
+    }
+
+    fn call(&self, method: Method) -> Call {
+        call(method, &self.name).query("token", self.token.to_string())
+    }
+}
+
+fn call(method: Method, name: &[u8]) -> Call {
+    Call::new(method, "/v1/locks/").name(name)
+}

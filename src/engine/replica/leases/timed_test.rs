@@ -1,0 +1,151 @@
+//! Tests timed locks on three replicas, with a clock that the test advances.
+
+use quorumd_base::{NodeId, Span, Token};
+use quorumd_testkit::caught_by;
+
+use super::timed::{TimedAction, TimedRequest};
+use crate::replica::tests::cluster::{Cluster, timed_lock};
+use crate::state::{Operation, Outcome};
+
+const TIMEOUT: Span = Span::from_secs(5);
+const HERE: NodeId = NodeId(1);
+const THERE: NodeId = NodeId(2);
+
+struct Scene(Cluster);
+
+impl Scene {
+    fn new() -> Self {
+        Self(Cluster::upgraded().0)
+    }
+
+    fn request(&self, seconds: u64, wait: u64) -> TimedRequest {
+        let [length, wait] = [seconds, wait].map(Span::from_secs);
+        TimedRequest::new(timed_lock("l"), None, length, wait, self.0.now)
+    }
+
+    fn submit(&mut self, node: NodeId, operation: Operation) -> Outcome {
+        let ticket = self.0.submit(node, operation, TIMEOUT);
+        self.0.settle();
+        self.0.answer(node, ticket).unwrap().clone().unwrap()
+    }
+
+    /// Serves a request until it has its response or waits.
+    fn serve(&mut self, node: NodeId, request: &mut TimedRequest) -> TimedAction {
+        let mut has_written = false;
+        loop {
+            let action = request.decide(&self.0.replicas[&node].view(), self.0.now);
+            match action {
+                TimedAction::Submit(operation, _) => {
+                    assert!(!std::mem::replace(&mut has_written, true), "one write must be enough");
+                    request.applied(&self.submit(node, operation));
+                }
+                TimedAction::Renew(lease) => {
+                    self.0.keepalive(node, lease, TIMEOUT);
+                    self.0.settle();
+                }
+                other => return other,
+            }
+        }
+    }
+
+    fn granted(&mut self, node: NodeId, mut request: TimedRequest) -> Token {
+        match self.serve(node, &mut request) {
+            TimedAction::Grant(token, _) => token,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the length of the queue after this time.
+    fn after(&mut self, seconds: u64) -> usize {
+        self.0.advance(Span::from_secs(seconds));
+        self.0.replicas[&HERE].view().machine.queue_length(&timed_lock("l").queue)
+    }
+}
+
+#[test]
+fn a_free_lock_costs_one_write_and_ends_by_itself() {
+    let mut scene = Scene::new();
+    let applied = |scene: &Scene| scene.0.replicas[&HERE].view().machine.applied_index();
+    let before = applied(&scene);
+    scene.granted(HERE, scene.request(5, 0));
+    assert_eq!(applied(&scene), before.next());
+    assert_eq!([scene.after(6), scene.after(2)], [1, 0]);
+}
+
+#[test]
+fn a_short_extension_does_not_shorten_the_lock() {
+    // Only the node that has granted the lock knows how much of it is left.
+    for (node, left) in [(HERE, 0), (THERE, 1)] {
+        let mut scene = Scene::new();
+        let token = scene.granted(HERE, scene.request(10, 0));
+        scene.after(5);
+        scene.granted(node, scene.request(1, 0).extending(token));
+        assert_eq!([scene.after(7), scene.after(2), scene.after(5)], [1, left, 0]);
+
+        let mut late = scene.request(1, 0).extending(token);
+        assert_eq!(scene.serve(node, &mut late), TimedAction::NotHeld);
+    }
+}
+
+caught_by!(ExtensionShortensLock, a_short_extension_does_not_shorten_the_lock());
+
+#[test]
+fn a_grant_covers_the_wait_on_a_slow_clock() {
+    let mut scene = Scene::new();
+    scene.granted(THERE, scene.request(40, 0));
+    let mut waiter = scene.request(1, 60);
+    while let TimedAction::Wait(..) = scene.serve(HERE, &mut waiter) {
+        scene.after(1);
+    }
+
+    // After 49 s, a clock that NTP slows is five seconds behind.
+    let TimedAction::Grant(_, until) = scene.serve(HERE, &mut waiter) else { panic!() };
+    assert!(until >= Span::from_secs(50), "{until:?}");
+    assert_eq!([scene.after(7), scene.after(3)], [1, 0]);
+}
+
+caught_by!(TimedLockIgnoresWait, a_grant_covers_the_wait_on_a_slow_clock());
+
+#[test]
+fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
+    let mut scene = Scene::new();
+    scene.granted(HERE, scene.request(1, 0));
+    let waits = [(); 5].map(|()| scene.serve(THERE, &mut scene.request(3_600, 300)));
+    assert_eq!(scene.after(3), 5);
+
+    let TimedAction::Wait(first, _) = waits[0] else { panic!("{waits:?}") };
+    assert_eq!(scene.serve(HERE, &mut scene.request(1, 0).extending(first)), TimedAction::NotHeld);
+    assert_eq!(scene.after(8), 0);
+}
+
+#[test]
+fn a_request_that_gives_up_frees_the_lock_unless_another_has_claimed_it() {
+    for is_extended in [false, true] {
+        let mut scene = Scene::new();
+        let mut request = scene.request(60, 0);
+        let TimedAction::Grant(token, _) = scene.serve(HERE, &mut request) else { panic!() };
+        if is_extended {
+            scene.granted(THERE, scene.request(1, 0).extending(token));
+        }
+        scene.submit(HERE, request.give_up().unwrap());
+        assert_eq!(scene.after(1), usize::from(is_extended));
+    }
+}
+
+#[test]
+fn a_lock_that_is_shorter_than_a_write_is_granted() {
+    let mut scene = Scene::new();
+    let mut request = scene.request(1, 0);
+    let mut writes = 0;
+    loop {
+        let action = request.decide(&scene.0.replicas[&HERE].view(), scene.0.now);
+        match action {
+            TimedAction::Submit(write, _) if writes < 2 => {
+                request.applied(&scene.submit(HERE, write))
+            }
+            other => return assert!(matches!(other, TimedAction::Grant(..)), "{other:?}"),
+        }
+        writes += 1;
+        scene.after(2);
+    }
+}

@@ -1,0 +1,102 @@
+//! Tests how a program follows a prefix: with a long poll, or with a stream that it resumes.
+
+use std::io::BufReader;
+
+use serde_json::{Value, json};
+
+use crate::support::harness::{Cluster, Node, Options};
+use crate::support::http::{self, Stream, ask, read_answer};
+
+fn single_node() -> Cluster {
+    Cluster::with(&Options { size: Some(1), ..Options::default() })
+}
+
+fn target(last: &Value, timeout: &str) -> String {
+    let (revision, epoch) = (&last["revision"], &last["epoch"]);
+    format!("/v1/kv?prefix=app/&wait_after={revision}&epoch={epoch}&timeout={timeout}")
+}
+
+/// Sends the request that follows `last`, and returns its response after `meanwhile`.
+fn poll(node: &Node, last: &Value, meanwhile: impl FnOnce()) -> Value {
+    let request = http::request(&format!("GET {}", target(last, "10m")), &[], b"");
+    let connection = http::send(&node.socket, &request).unwrap();
+    meanwhile();
+    read_answer(&mut BufReader::new(connection), false).unwrap().expect(200).json()
+}
+
+fn first(node: &Node) -> Value {
+    poll(node, &json!({"revision": 0, "epoch": 0}), || {})
+}
+
+fn values(list: &Value) -> Vec<&str> {
+    list["keys"].as_array().unwrap().iter().map(|key| key["value"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn a_long_poll_follows_changes_compaction_a_restore_and_a_new_cluster() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let empty = first(node);
+    let one = poll(node, &empty, || {
+        (0..20).for_each(|_| drop(node.put("other", "x")));
+        node.put("app/a", "1");
+    });
+    assert_eq!((values(&empty), values(&one)), (vec![], vec!["1"]));
+    assert_eq!(values(&node.get(&target(&one, "1s")).expect(200).json()), ["1"]);
+
+    let backup = node.get("/v1/backup").expect(200).body;
+    let deleted = poll(node, &one, || drop(ask(&node.socket, "DELETE /v1/kv/app/a", &[], b"")));
+    assert!(values(&deleted).is_empty());
+    let compaction = json!({"revision": deleted["revision"]}).to_string();
+    http::post(&node.socket, "/v1/compact", &compaction).expect(200);
+    assert!(values(&poll(node, &one, || {})).is_empty());
+
+    let restored = poll(node, &deleted, || drop(ask(&node.socket, "PUT /v1/backup", &[], &backup)));
+    assert_eq!(values(&restored), ["1"]);
+
+    // Its revisions have passed the position, and nothing below the prefix has changed since.
+    let rebuilt = single_node();
+    let node = &rebuilt.nodes[0];
+    node.put("app/a", "new");
+    (0..30).for_each(|_| drop(node.put("other", "x")));
+    for last in [&one, &restored] {
+        assert_eq!(values(&poll(node, last, || {})), ["new"]);
+    }
+}
+
+#[test]
+fn a_long_poll_never_returns_a_part_of_the_keys() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    for part in ["limit=1", "start_after=app/a", "revision=1", "count_only=true"] {
+        node.get(&format!("/v1/kv?prefix=app/&wait_after=0&{part}")).expect(400);
+    }
+
+    for key in 0..6 {
+        node.put(&format!("app/{key}"), &"x".repeat(1_000_000)).expect(201);
+    }
+    assert_eq!(node.get("/v1/kv?prefix=app/&wait_after=0").expect(413).code(), "too_large");
+}
+
+#[test]
+fn a_stream_resumes_without_a_snapshot_only_in_its_own_cluster() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    node.put("app/a", "1");
+    let Value::Object(seen) = first(node) else { panic!("a list is an object") };
+    node.put("app/a", "2");
+
+    let resume = |query: &str, last: &str| {
+        let line = format!("GET /v1/watch?prefix=app/&initial=true{query}");
+        let stream = Stream::open(&node.socket, &line, &[("Last-Event-ID", last)], b"");
+        [stream.next()["type"].clone(), stream.next()["type"].clone()]
+    };
+    let last = seen["revision"].to_string();
+    assert_eq!(resume(&format!("&epoch={}", seen["epoch"]), &last), ["synced", "changes"]);
+    assert_eq!(resume("", &last), ["resync", "snapshot"]);
+    assert_eq!(resume("", "999999"), ["resync", "snapshot"]);
+
+    let head = ask(&node.socket, "HEAD /v1/watch?prefix=", &[], b"");
+    assert_eq!(head.header("x-accel-buffering"), Some("no"));
+    assert!(node.get("/v1/watch/app/").expect(404).text().contains("?prefix="));
+}

@@ -1,0 +1,39 @@
+//! Tests what becomes of holders and waiters whose tokens are from before a restore.
+
+use std::fs;
+
+use crate::support::harness::{Cluster, Options, Process, quorumctl, wait_until};
+use crate::support::http::{ask, post};
+
+#[test]
+fn nothing_ends_but_nothing_begins_with_an_old_token() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    let request = |target: &str| post(&node.socket, target, "");
+    let step = "/v1/lead/billing?for=1s";
+    request(step).expect(200);
+    let timed = request("/v1/locks/timed?for=1h").expect(200).json()["token"].clone();
+    let bound = post(&node.socket, "/v1/locks/bound", r#"{"bind": "process"}"#).json();
+
+    let file = node.home.join("token");
+    let work = ["lock", "bound", "--", "sh", "-c", "printf $QUORUMD_TOKEN >$0"];
+    let mut supervisor = Process::spawn(quorumctl(&node.socket).args(work).arg(&file));
+    wait_until("it waits", || node.get("/v1/locks/bound").json()["waiters"][0]["token"].as_u64());
+
+    let backup = node.get("/v1/backup").body;
+    let restored = ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200).json();
+    let restored = restored["revision"].as_u64().unwrap();
+
+    assert!(wait_until("it leads again", || request(step).json()["token"].as_u64()) > restored);
+    assert_eq!(request(&format!("/v1/locks/timed?for=1s&token={timed}")).code(), "conflict");
+    assert_eq!(request("/v1/locks/timed?for=1s").code(), "lock_held");
+
+    let notes = quorumctl(&node.socket).arg("doctor").output().unwrap().stderr;
+    let notes = String::from_utf8(notes).unwrap();
+    assert!(notes.contains(r#"lock "bound""#) && !notes.contains(r#""timed""#), "{notes}");
+
+    let release = format!("DELETE /v1/locks/bound?token={}", bound["token"]);
+    ask(&node.socket, &release, &[], b"").expect(200);
+    assert!(supervisor.until_ended().success());
+    assert!(fs::read_to_string(file).unwrap().parse::<u64>().unwrap() > restored);
+}
