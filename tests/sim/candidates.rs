@@ -91,6 +91,7 @@ impl Cluster {
     /// Runs slow candidates on a cluster without faults, where one of them must always be served.
     pub(crate) fn serve_slow_callers(&mut self) {
         self.run_until(3 * SECOND);
+        self.workload.is_stopped = false;
         self.candidates.are_slow = true;
         self.begin_candidates();
 
@@ -98,6 +99,7 @@ impl Cluster {
             self.run_until(self.now + SECOND / 10);
             self.oracle.steps.check_served(self.now);
         }
+        crate::ensure!(self.oracle.steps.leaders > 0, "converges", "no step was granted");
     }
 
     /// Runs candidates on a cluster without faults, until all have fallen silent and are gone.

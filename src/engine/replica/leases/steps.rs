@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Claim, Operation, StateMachine};
+use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine};
 
 /// The time that a leader has between the end of a step and the confirmation of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
@@ -92,8 +92,9 @@ struct StepRecord {
     end: Option<Instant>,
     /// When the newest granted request arrived.
     last_granted: Option<Instant>,
-    /// When the candidate counts as silent: its steps and the time between steps are over.
+    /// When all granted steps, their margins and the time between steps are over.
     stays_until: Instant,
+    last_request: Instant,
     /// The time to live that the last request needed.
     needed_ttl: Span,
     /// The last generation of the lease for which a claim may have been submitted.
@@ -103,9 +104,11 @@ struct StepRecord {
 }
 
 impl StepRecord {
-    fn stay(&mut self, since: Instant, ttl: Span) {
-        self.stays_until = self.stays_until.max(since + ttl);
-        self.needed_ttl = ttl;
+    /// Returns true if the candidate has stopped calling, and its lease would outlast that. A lease
+    /// that is no longer than its last request needed expires in time by itself.
+    fn is_silent(&self, lease: &Lease, now: Instant) -> bool {
+        now >= self.stays_until.max(self.last_request + self.needed_ttl)
+            && lease.ttl > self.needed_ttl
     }
 
     fn claim(&mut self, candidate: &Candidate<'_>, ttl: Span) -> StepAction {
@@ -170,7 +173,8 @@ impl Steps {
         }
 
         let record = self.record(&candidate, now);
-        record.stay(now, short_ttl);
+        record.last_request = now;
+        record.needed_ttl = short_ttl;
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
             return StepAction::Submit(release.clone());
@@ -227,14 +231,15 @@ impl Steps {
         mutant!(ShortStepEndsLongStep, record.end = None);
         record.end = record.end.max(Some(end));
         record.last_granted = record.last_granted.max(Some(request.arrived));
-        record.stay(now, candidacy.ttl);
+        record.stays_until = record.stays_until.max(now + candidacy.ttl);
+        record.needed_ttl = candidacy.ttl;
         StepAction::Grant(token)
     }
 
     /// Notes that a refused request is still open, so its candidate is not silent.
     pub fn keep_waiting(&mut self, lease: LeaseId, now: Instant) {
         if let Some(record) = self.records.get_mut(&lease) {
-            record.stay(now, limits::WAITING_CANDIDATE_TTL.min(record.needed_ttl));
+            record.last_request = now;
         }
     }
 
@@ -277,12 +282,10 @@ impl Steps {
             return Handover::Now(release.clone());
         }
 
-        // A lease that is no longer than its last request needed expires at that time by itself.
-        let is_silent = now >= record.stays_until && candidate.lease.ttl > record.needed_ttl;
         let departure = match obstacle {
             Some(obstacle) => Departure::Obstacle(obstacle),
             None if machine.is_outdated(candidate.token) => Departure::Outdated,
-            None if is_silent => Departure::Silent,
+            None if record.is_silent(candidate.lease, now) => Departure::Silent,
             None => return Handover::Stay,
         };
 
@@ -312,11 +315,12 @@ impl Steps {
             let end = is_inherited.then(|| now + lease.ttl.less(TIME_BETWEEN_STEPS));
             let needed_ttl =
                 if is_inherited { lease.ttl } else { lease.ttl.min(limits::WAITING_CANDIDATE_TTL) };
-            let stays_until = now + needed_ttl;
+            let stays_until = if is_inherited { now + lease.ttl } else { now };
             StepRecord {
                 end,
                 last_granted: None,
                 stays_until,
+                last_request: now,
                 needed_ttl,
                 claimed: None,
                 release: None,

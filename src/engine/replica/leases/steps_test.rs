@@ -302,3 +302,15 @@ caught_by!(
     OutdatedTokenGranted,
     after_a_restore_the_leader_gets_a_new_token_when_its_step_has_ended()
 );
+
+#[test]
+fn a_refused_longer_step_delays_no_failover() {
+    let mut host = Host::new();
+    host.request("a", 1).unwrap();
+    host.pass(4);
+    assert_eq!(host.request("b", 5), None);
+    host.pass(1);
+    host.request("b", 1).unwrap();
+    host.pass(5);
+    assert!(matches!(host.hand_over("b", None), Handover::Now(_)));
+}
