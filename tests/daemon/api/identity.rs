@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::api::access::{Caller, allow_all_users_to_connect, can_send_as_other_users};
 use crate::support::harness::{
-    Cluster, Options, Port, Process, WAIT_TIMEOUT, has, program, report_skipped,
+    Cluster, Options, Port, Process, WAIT_TIMEOUT, has, program, report_skipped, wait_until,
 };
 use crate::support::http::{Answer, read_answer};
 
@@ -99,7 +99,16 @@ fn one_user_cannot_take_all_connections_of_the_port() {
     if !can_send_as_other_users() {
         return;
     }
-    let (_cluster, port) = node_with_port("limits: {connections: 16}\n");
+    let metrics = Port::reserve();
+    let (_cluster, port) = node_with_port(&format!(
+        "limits: {{connections: 16}}\nmetrics: {{listen: '{}'}}\n",
+        metrics.address
+    ));
+    // Our check of readiness counts against our limit until then, and the metrics port never does.
+    wait_until("the daemon has closed all other connections", || {
+        let response = ask_port(&metrics, "GET /metrics", "Host: localhost");
+        response.text().contains("\nquorumd_connections 1\n").then_some(())
+    });
 
     // Streams are never closed to make room.
     let mut watches = Vec::new();

@@ -343,6 +343,15 @@ impl Browser {
             self.text(element).contains(wanted).then_some(())
         });
     }
+
+    /// Waits until the page names the current leader of these nodes. A starting browser can stall
+    /// the machine for long enough to cause an election.
+    fn until_leader_shown(&mut self, cluster: &Cluster, nodes: &[usize]) {
+        wait_until("the page shows the leader", || {
+            let wanted = format!("led by n{}", cluster.agreed_leader(nodes) + 1);
+            self.text("#leader").contains(&wanted).then_some(())
+        });
+    }
 }
 
 /// Text that would change the title of the page if the page parsed it as HTML.
@@ -415,7 +424,7 @@ fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
 
     let ui = Ui::start(&mut quorumctl(cluster.socket(watched)));
     browser.open(&ui.link());
-    browser.until_shown("#leader", &format!("led by n{}", leader + 1));
+    browser.until_leader_shown(&cluster, &[leader, watched, other]);
     browser.until_shown("#records", HOSTILE);
 
     let mut first = request_lock(&cluster, watched, HOSTILE);
@@ -428,8 +437,7 @@ fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
     browser.until_shown("#queues", "the second holder");
 
     cluster.nodes[leader].kill();
-    let next = cluster.agreed_leader(&[watched, other]);
-    browser.until_shown("#leader", &format!("led by n{}", next + 1));
+    browser.until_leader_shown(&cluster, &[watched, other]);
     browser.until_shown("#members", "connection lost");
     assert!(browser.text("title").contains("led by"), "the page ran HTML of a key");
 
