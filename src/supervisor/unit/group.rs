@@ -51,7 +51,7 @@ pub const BOOT_TARGETS: [&str; 15] = [
 ];
 
 /// The units that the command line or the service file names, as `held.json` stores them. Decisions
-/// use the [`JobPolicy`].
+/// use the `JobPolicy`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {

@@ -24,7 +24,7 @@ pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
     Ok(source)
 }
 
-/// Checks that the directory will hold exactly these values after [`write`]. A file of a deleted
+/// Checks that the directory will hold exactly these values after [`write()`]. A file of a deleted
 /// key would come back with the next import, but an export deletes nothing.
 pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
     paths::check(root.as_os_str().as_bytes(), values)?;
