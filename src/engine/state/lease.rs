@@ -256,6 +256,11 @@ impl StateMachine {
         Outcome::Granted { lease, revision: self.revision }
     }
 
+    /// Returns true if this epoch has already given this id to a lease.
+    pub(crate) fn was_numbered(&self, id: LeaseId) -> bool {
+        number_of(id).is_some_and(|number| self.has_used_lease_number(number))
+    }
+
     /// Applies `Operation::GrantChosenLease`. The id of a numbered lease stays taken after its end,
     /// because its holder relies on a failing keepalive to learn that its locks are gone.
     pub(super) fn grant_chosen(
@@ -265,8 +270,7 @@ impl StateMachine {
         new: &NewLease,
         effects: &mut Effects,
     ) -> Outcome {
-        let was_numbered = number_of(id).is_some_and(|number| self.has_used_lease_number(number));
-        if was_numbered || self.leases.find(id).is_some() {
+        if self.was_numbered(id) || self.leases.find(id).is_some() {
             return Refusal::PreconditionFailed { mod_revision: Revision(0) }.into();
         }
 

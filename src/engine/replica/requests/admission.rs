@@ -12,6 +12,7 @@ use quorumd_base::{
     Feature, Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis, mutant,
 };
 
+use super::attachments::Attachments;
 use super::backlog::{Backlog, skips_backlog};
 use super::capacity::{Demand, InFlight};
 use super::group_commit::Group;
@@ -26,6 +27,8 @@ use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_com
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     in_flight: InFlight,
+    /// Filled only while there are reservations.
+    attachments: Attachments,
     /// The commands of the next append.
     accepted: Vec<Accepted>,
     backlog: Backlog,
@@ -73,6 +76,14 @@ pub(crate) struct Pressure {
     pub(crate) store_bytes_max: u64,
 }
 
+/// The result of the permission check.
+enum Verdict {
+    Allowed,
+    Forbidden,
+    /// The request counts as lost. Its node sends it again, and at last reports an unknown outcome.
+    Ignored,
+}
+
 impl Admission {
     /// Checks a forwarded command. An accepted command waits to be appended.
     pub(crate) fn offer(
@@ -95,6 +106,12 @@ impl Admission {
             return Ok(());
         }
 
+        match self.verdict(origin, &command, machine) {
+            Verdict::Allowed => {}
+            Verdict::Forbidden => return Err(ForwardRefusal::Forbidden),
+            Verdict::Ignored => return Ok(()),
+        }
+
         // A rolling upgrade announces restarts before the format can carry their priority.
         let priority = match &command.operation {
             Operation::GrantLease(lease) if lease.bind.is_of_daemon() => Priority::System,
@@ -114,7 +131,33 @@ impl Admission {
             self.accepted.push(passed);
         }
         self.in_flight.insert(request, demand);
+        if !self.reservations(machine).is_empty() {
+            self.attachments.insert(request, &command.operation);
+        }
         Ok(())
+    }
+
+    /// Checks the permissions of a command. A retry needs them too, because its idempotency key may
+    /// be forgotten before the entry is applied.
+    fn verdict(
+        &mut self,
+        origin: Origin<'_>,
+        command: &Command,
+        machine: &StateMachine,
+    ) -> Verdict {
+        let Command { operation, idempotency, .. } = command;
+        let reservations = self.reservations.get_or_insert_with(|| Reservations::read(machine));
+
+        if !reservations.allow(origin, operation, machine) {
+            // To refuse a retry would claim that the write was not applied, although it was.
+            let is_retry =
+                idempotency.as_ref().is_some_and(|key| machine.idempotent_outcome(key).is_some());
+            return if is_retry { Verdict::Ignored } else { Verdict::Forbidden };
+        }
+        if self.attachments.may_forbid(origin, operation, reservations, machine) {
+            return Verdict::Ignored;
+        }
+        Verdict::Allowed
     }
 
     /// Returns what the command can add to the state, or why it is refused.
@@ -160,10 +203,6 @@ impl Admission {
                 return Err(ForwardRefusal::DiskFull);
             }
         );
-
-        if !self.reservations(machine).allow(origin, &command.operation, machine) {
-            return Err(ForwardRefusal::Forbidden);
-        }
 
         let now = self.clock.steady(machine.wall(), pressure.now);
         // A backup replaces the current keys, so each of the two has the whole quota. It gets an
@@ -233,6 +272,7 @@ impl Admission {
         rejected.extend(self.backlog.take_all());
         for accepted in &rejected {
             self.in_flight.remove(&accepted.request);
+            self.attachments.remove(&accepted.request);
         }
         rejected
     }
@@ -240,6 +280,7 @@ impl Admission {
     /// Notes that the entry of this request was applied.
     pub(crate) fn applied(&mut self, request: &RequestId) {
         self.in_flight.remove(request);
+        self.attachments.remove(request);
     }
 
     /// Queues a keepalive.

@@ -10,6 +10,7 @@
 //! them.
 
 pub(super) mod admission;
+mod attachments;
 mod backlog;
 pub(super) mod callers;
 mod capacity;

@@ -4,7 +4,7 @@
 //! Three rules hold without any reservation:
 //!
 //! - Only the state machine writes the keys of queue entries.
-//! - Only voters administer the cluster. Learners run on many hosts that are less protected.
+//! - Only voters administer the cluster.
 //! - Each node may report on its own certificate and its own services.
 //!
 //! A reservation *reserves* names for nodes: other nodes may not change them. Names without a
@@ -12,7 +12,10 @@
 //! identified by its member name, which the transport compared with its certificate.
 //!
 //! Reservations are checked only when a leader accepts a request for its log. They never change the
-//! effect of an entry that is in the log.
+//! effect of an entry that is in the log. So they prevent accidents, but cannot contain a member
+//! that runs other code.
+
+use std::slice;
 
 use bytes::Bytes;
 use quorumd_base::{
@@ -63,7 +66,8 @@ pub struct Origin<'a> {
 }
 
 /// A permission that an operation needs.
-enum Permission {
+#[derive(Debug)]
+pub(super) enum Permission {
     Admin,
     Campaign(Bytes),
     Lock(Bytes),
@@ -73,8 +77,9 @@ enum Permission {
     Never,
     /// Writing the record that the node of this name keeps about itself.
     Report(Bytes),
-    /// Writing what the node of this name reports on a service. Administrators remove such reports.
-    ServiceReport(Bytes),
+    /// Deleting that record, or changing what the node reports on a service. Administrators clean
+    /// up after nodes that are gone.
+    ReportOrAdmin(Bytes),
     Write(KeyRange),
 }
 
@@ -131,7 +136,7 @@ impl Reservations {
         }
     }
 
-    fn allows(&self, origin: Origin<'_>, used: &Permission) -> bool {
+    pub(super) fn allows(&self, origin: Origin<'_>, used: &Permission) -> bool {
         let one = |name: &Bytes| KeyRange::Key(name.clone());
         match used {
             Permission::Admin => self.allow_administration(origin),
@@ -143,7 +148,7 @@ impl Reservations {
             }
             Permission::Never => false,
             Permission::Report(name) => origin.name.is_some_and(|own| own.as_bytes() == name),
-            Permission::ServiceReport(name) => {
+            Permission::ReportOrAdmin(name) => {
                 self.allows(origin, &Permission::Report(name.clone()))
                     || self.allow_administration(origin)
             }
@@ -223,24 +228,45 @@ fn needed_permissions(
         | Operation::Forgo { queue: name, .. }
         | Operation::Release { queue: name, .. }
         | Operation::Withdraw { queue: name, .. } => {
-            vec![queue(name)]
+            let mut permissions = revoked(origin, operation, machine);
+            permissions.push(queue(name));
+            permissions
         }
         // A daemon ends only its own leases by itself. `apply` checks that from format 3 on.
         Operation::RevokeLeases { leases, by: None } => {
             let all = leases.iter().filter_map(|&lease| machine.lease(lease));
             all.filter(|lease| lease.node != origin.node).map(|_| Permission::Never).collect()
         }
-        Operation::RevokeIdle { leases, .. } | Operation::RevokeLeases { leases, .. } => {
-            revoked(origin, leases, machine)
-        }
-        Operation::RevokeWithCause { lease, .. } => revoked(origin, &[*lease], machine),
+        Operation::RevokeIdle { .. }
+        | Operation::RevokeLeases { .. }
+        | Operation::RevokeWithCause { .. } => revoked(origin, operation, machine),
         Operation::Txn(txn) => written(txn),
     }
 }
 
+/// Returns the leases that an operation may end, and that may belong to other nodes.
+pub(super) fn leases_ended_by<'a>(
+    operation: &'a Operation,
+    machine: &'a StateMachine,
+) -> &'a [LeaseId] {
+    match operation {
+        Operation::CancelWait { queue, token }
+        | Operation::Forgo { queue, token, .. }
+        | Operation::Release { queue, token, .. }
+        | Operation::Withdraw { queue, token } => {
+            machine.lease_ending_with(queue, *token).map_or(&[], |it| slice::from_ref(&it.id))
+        }
+        Operation::RevokeIdle { leases, .. } | Operation::RevokeLeases { leases, by: Some(_) } => {
+            leases
+        }
+        Operation::RevokeWithCause { lease, .. } => slice::from_ref(lease),
+        _ => &[],
+    }
+}
+
 /// Returns the permissions for everything that ends with the leases of other nodes.
-fn revoked(origin: Origin<'_>, leases: &[LeaseId], machine: &StateMachine) -> Vec<Permission> {
-    let all = leases.iter().filter_map(|&lease| machine.lease(lease));
+fn revoked(origin: Origin<'_>, operation: &Operation, machine: &StateMachine) -> Vec<Permission> {
+    let all = leases_ended_by(operation, machine).iter().filter_map(|&lease| machine.lease(lease));
     let others = all.filter(|lease| lease.node != origin.node);
     let ended = |lease: &Lease| match lease.bind {
         // Revoking a host lease revokes all leases of that host. Only a leader does that, after the
@@ -266,12 +292,15 @@ fn written(txn: &Txn) -> Vec<Permission> {
 /// releasing that entry.
 fn delete(selection: &Selection) -> Permission {
     match selection {
-        Selection::Key(key) => ended(key),
+        Selection::Key(key) => match ended(key) {
+            Permission::Report(node) => Permission::ReportOrAdmin(node),
+            permission => permission,
+        },
         Selection::Prefix(_) | Selection::Range { .. } => write(&selection.key_range()),
     }
 }
 
-fn queue(queue: &QueueName) -> Permission {
+pub(super) fn queue(queue: &QueueName) -> Permission {
     match queue.kind {
         QueueKind::Election => Permission::Campaign(queue.name.clone()),
         QueueKind::Barrier | QueueKind::Lock => Permission::Lock(queue.name.clone()),
@@ -279,7 +308,7 @@ fn queue(queue: &QueueName) -> Permission {
 }
 
 /// Returns the permission to delete one key or queue entry, directly or by ending its lease.
-fn ended(key: &Bytes) -> Permission {
+pub(super) fn ended(key: &Bytes) -> Permission {
     match parse_queue_key(key) {
         Some((name, ..)) => queue(&name),
         None => write(&KeyRange::Key(key.clone())),
@@ -308,7 +337,7 @@ fn write(range: &KeyRange) -> Permission {
         && let Some(rest) = key.strip_prefix(SERVICE_REPORT_PREFIX.as_bytes())
         && let Some(end) = rest.iter().position(|byte| *byte == b'/')
     {
-        return Permission::ServiceReport(key.slice_ref(&rest[..end]));
+        return Permission::ReportOrAdmin(key.slice_ref(&rest[..end]));
     }
     if let KeyRange::Key(key) = range
         && let Some(name) = key.strip_prefix(MOVE_PREFIX.as_bytes())

@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use quorumd_base::{
-    Boot, Epoch, Index, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Span, Term, Token,
-    WallMillis,
+    Boot, Epoch, Instant, LeaseId, NodeId, Priority, RequestId, Revision, Rng, Sequence, Span,
+    Term, Token, WallMillis,
 };
 
+use super::admission::{Admission, Pressure};
 use super::reservations::{Origin, Reservations};
 use crate::replica::tests::cluster::{lease, put};
 use crate::state::{
-    Acquire, Bind, Command, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName,
-    Selection, StateMachine, Txn, TxnOperation, WaitPolicy, queue_key,
+    Acquire, Bind, Command, Condition, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind,
+    QueueName, Selection, StateMachine, Txn, TxnOperation, WaitPolicy, queue_key,
 };
+use crate::wire::{ForwardRefusal, ForwardedCommand, encode_command};
 
 struct Store {
     machine: StateMachine,
@@ -27,13 +29,42 @@ impl Store {
         store
     }
 
-    fn apply(&mut self, node: u64, operation: Operation) -> Outcome {
+    fn command(&mut self, node: u64, operation: Operation) -> Command {
         self.sequence += 1;
         let sequence = Sequence(self.sequence);
         let request = RequestId { node: NodeId(node), boot: Boot(1), sequence };
-        let command = Command { request, floor: sequence, idempotency: None, uid: None, operation };
-        let index = Index(self.sequence);
-        self.machine.apply(index, Term(1), WallMillis(0), &command).outcome
+        Command { request, floor: Sequence(1), idempotency: None, uid: None, operation }
+    }
+
+    fn apply(&mut self, node: u64, operation: Operation) -> Outcome {
+        let command = self.command(node, operation);
+        self.apply_command(&command)
+    }
+
+    fn apply_command(&mut self, command: &Command) -> Outcome {
+        let index = self.machine.applied_index().next();
+        self.machine.apply(index, Term(1), WallMillis(0), command).outcome
+    }
+
+    /// Offers a command to a leader with this state. Returns true if the leader will append it.
+    fn offer(&self, leader: &mut Admission, command: &Command) -> Result<bool, ForwardRefusal> {
+        let RequestId { node: NodeId(number), sequence, .. } = command.request;
+        let forwarded = ForwardedCommand {
+            sequence,
+            attempt: 1,
+            command: encode_command(command),
+            priority: Priority::Application,
+        };
+        let pressure = Pressure {
+            disk_full: false,
+            disk_low: false,
+            log_full: false,
+            now: Instant::default(),
+            store_bytes_max: 1 << 30,
+        };
+        leader.offer(node(number, &format!("n{number}")), &forwarded, &self.machine, pressure)?;
+        leader.release_backlog(0, pressure.now);
+        Ok(leader.accepted().iter().any(|accepted| accepted.request == command.request))
     }
 
     fn allows(&self, origin: Origin<'_>, operation: &Operation) -> bool {
@@ -127,7 +158,6 @@ fn names_are_reserved_for_the_nodes_that_are_named() {
     }
 }
 
-/// Learners' hosts are less protected: an attacker on one must not take over the cluster.
 #[test]
 fn without_any_reservation_learners_administrate_nothing_and_nobody_writes_places() {
     let mut store = Store::new(&[]);
@@ -161,6 +191,7 @@ fn without_any_reservation_learners_administrate_nothing_and_nobody_writes_place
         (put("_ca/nodes/web9", "1"), true, true),
         (delete_key(bytes("_ca/signers/web9")), true, true),
         (put("_ca/nodes/web1", "1"), false, false),
+        (delete_key(bytes("_ca/nodes/web1")), true, false),
     ] {
         let origin = node(9, "web9");
         assert_eq!(store.allows(origin, &operation), voter, "a voter: {operation:?}");
@@ -246,6 +277,76 @@ fn a_node_removes_its_own_waiter_after_the_name_was_reserved_for_others() {
             assert_eq!(store.allows(node(2, "n2"), &operation), is_own, "{operation:?}");
             assert!(!store.allows(node(3, "n3"), &operation), "{operation:?}");
         }
+    }
+}
+
+const FOR_N1: [(&str, &str); 1] =
+    [("app", r#"{"nodes":["n1"],"lock":["nightly"],"write":["app/*"]}"#)];
+
+fn attach(key: &str, lease: LeaseId) -> Operation {
+    let condition = Condition::None;
+    Operation::Put { key: bytes(key), value: Bytes::new(), lease: Some(lease), condition }
+}
+
+#[test]
+fn a_remembered_idempotency_key_gives_no_permission() {
+    let (mut store, mut leader) = (Store::new(&FOR_N1), Admission::default());
+    let [first, own_retry, foreign_retry] = [1, 1, 2].map(|node| Command {
+        idempotency: Some(IdempotencyKey::new(0, "key")),
+        ..store.command(node, put("app/x", "1"))
+    });
+    assert_eq!(store.offer(&mut leader, &foreign_retry), Err(ForwardRefusal::Forbidden));
+
+    store.apply_command(&first);
+    assert_eq!(store.offer(&mut leader, &own_retry), Ok(true));
+    assert_eq!(store.offer(&mut leader, &foreign_retry), Ok(false), "its outcome stays unknown");
+}
+
+#[test]
+fn a_release_needs_the_permissions_for_all_that_ends_with_it() {
+    let mut store = Store::new(&FOR_N1);
+    let Outcome::Acquired { lease, token, .. } = store.apply(1, acquire(QueueKind::Lock, "free"))
+    else {
+        panic!("the lock is free")
+    };
+    let release = Operation::Release { queue: queue(QueueKind::Lock, "free"), token, by: None };
+    assert!(store.allows(node(2, "n2"), &release));
+
+    store.apply(1, attach("app/x", lease));
+    assert!(!store.allows(node(2, "n2"), &release));
+    assert!(store.allows(node(1, "n1"), &release));
+}
+
+#[test]
+fn the_end_of_a_lease_waits_for_reserved_names_that_are_on_their_way_to_it() {
+    let grant = || Operation::GrantLease(lease(Span::from_secs(10), Bind::None));
+    let Outcome::Granted { lease, .. } = Store::new(&FOR_N1).apply(1, grant()) else {
+        panic!("no lease was granted")
+    };
+    let revoke = || Operation::RevokeLeases { leases: vec![lease], by: Some(0) };
+
+    for (applied, unapplied, is_reserved) in [
+        (None, acquire(QueueKind::Lock, "nightly"), true),
+        (None, acquire(QueueKind::Lock, "free"), false),
+        (Some(grant()), attach("app/x", lease), true),
+        (Some(grant()), attach("free", lease), false),
+        (Some(grant()), acquire(QueueKind::Lock, "nightly"), false),
+    ] {
+        let (mut store, mut leader) = (Store::new(&FOR_N1), Admission::default());
+        if let Some(operation) = applied {
+            store.apply(1, operation);
+        }
+        let unapplied = store.command(1, unapplied);
+        assert_eq!(store.offer(&mut leader, &unapplied), Ok(true));
+
+        let [own, foreign] = [1, 2].map(|node| store.command(node, revoke()));
+        assert_eq!(store.offer(&mut leader, &own), Ok(true));
+        assert_eq!(store.offer(&mut leader, &foreign), Ok(!is_reserved), "{unapplied:?}");
+
+        store.apply_command(&unapplied);
+        leader.applied(&unapplied.request);
+        let verdict = if is_reserved { Err(ForwardRefusal::Forbidden) } else { Ok(true) };
+        assert_eq!(store.offer(&mut leader, &foreign), verdict, "{unapplied:?}");
     }
 }
 
