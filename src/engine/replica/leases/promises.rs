@@ -114,6 +114,19 @@ pub(super) fn reliable_part(ttl: Span) -> Span {
     ttl.less(promise_margin(ttl))
 }
 
+/// Returns the longest that a time on a caller's clock can take here. NTP may slow that clock by a
+/// tenth, and does not steer the clock of this node.
+pub(super) fn on_own_clock(span: Span) -> Span {
+    mutant!(StepIgnoresSlowClock, return span);
+    span.times(9).divided_by(8)
+}
+
+/// Returns the time to live that covers a time on a caller's clock: [`on_own_clock`], and the
+/// margin that [`reliable_part`] takes from it.
+pub(super) fn ttl_covering(span: Span) -> Span {
+    span.times(6).divided_by(5)
+}
+
 impl Promises {
     /// Returns the deadline of a lease at `now`, or `None` if this node has no deadline for it.
     pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
+use super::promises::{on_own_clock, ttl_covering};
 use crate::replica::View;
 use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine};
 
@@ -27,16 +28,9 @@ const WORTH_SHORTENING: Span = Span::from_secs(5);
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
 
-/// Returns the time to live of a lease that covers a step: the longest that the step can take on
-/// this node's clock, the margin of a lease deadline, and the time between two steps.
+/// Returns the time to live of a lease that covers a step, and the time until the next one.
 pub fn ttl_for_step(step: Span) -> Span {
-    step.times(6).divided_by(5) + TIME_BETWEEN_STEPS
-}
-
-/// NTP may slow the caller's clock by a tenth, and does not steer the clock of this node.
-pub(super) fn on_own_clock(step: Span) -> Span {
-    mutant!(StepIgnoresSlowClock, return step);
-    step.times(9).divided_by(8)
+    ttl_covering(step) + TIME_BETWEEN_STEPS
 }
 
 /// One request for a step.

@@ -10,8 +10,7 @@
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits, mutant};
 
-use super::promises::reliable_part;
-use super::steps::on_own_clock;
+use super::promises::{on_own_clock, reliable_part, ttl_covering};
 use crate::replica::View;
 use crate::state::{Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, WaitPolicy};
 
@@ -25,7 +24,7 @@ const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
 /// of its request, on a clock that may be slow, so the wait needs a margin too.
 fn ttl_for(length: Span, waited: Span) -> Span {
     mutant!(TimedLockIgnoresWait, let waited = Span::ZERO);
-    length.times(6).divided_by(5) + waited.divided_by(7) + WRITE_ALLOWANCE.times(2)
+    ttl_covering(length) + waited.divided_by(7) + WRITE_ALLOWANCE.times(2)
 }
 
 /// One request, from its arrival to its response.
