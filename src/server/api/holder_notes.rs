@@ -1,7 +1,8 @@
 //! Names the holders on this host whose fencing tokens do not protect them.
 
+use quorumd_base::Token;
 use quorumd_client::messages::HealthNote;
-use quorumd_engine::state::{Hold, Lease, QueueKind};
+use quorumd_engine::state::{Lease, QueueKind, QueueName};
 
 use crate::host::Host;
 
@@ -11,6 +12,12 @@ const NAMED_MAX: usize = 8;
 /// The codes of these notes, which reveal the names of locks.
 pub(super) const CODES: [&str; 2] = [HealthNote::OUTDATED_TOKEN, HealthNote::SHARED_ID];
 
+struct Holder<'a> {
+    queue: &'a QueueName,
+    token: Token,
+    lease: &'a Lease,
+}
+
 pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
     let own = host.node().status().replica.node;
     let shared = host.shared_ids().tokens();
@@ -18,9 +25,12 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
 
     // Candidates and timed locks replace their tokens by themselves.
     let keeps_token = |lease: &Lease| !lease.is_timed && lease.candidate().is_none();
-    let outdated = machine.outdated_holds().filter(|hold| {
-        hold.node == own && machine.entry_lease(&hold.queue, hold.token).is_some_and(keeps_token)
-    });
+    let holder =
+        |queue, token| Some(Holder { queue, token, lease: machine.entry_lease(queue, token)? });
+    let outdated = machine
+        .outdated_holders()
+        .filter_map(|(queue, token)| holder(queue, token))
+        .filter(|holder| holder.lease.node == own && keeps_token(holder.lease));
     let mut notes = describe(
         HealthNote::OUTDATED_TOKEN,
         outdated,
@@ -30,7 +40,7 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
 
     notes.extend(describe(
         HealthNote::SHARED_ID,
-        shared.into_iter().filter_map(|token| machine.hold(token)),
+        shared.into_iter().filter_map(|token| holder(&machine.hold(token)?.queue, token)),
         "several processes or containers use the same `id` in turns, so all of them lead: give \
          each copy a random `id`",
     ));
@@ -39,11 +49,11 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
 
 fn describe<'a>(
     code: &str,
-    mut holds: impl Iterator<Item = &'a Hold>,
+    mut holders: impl Iterator<Item = Holder<'a>>,
     text: &str,
 ) -> Vec<HealthNote> {
-    let mut subjects: Vec<String> = holds.by_ref().take(NAMED_MAX).map(subject).collect();
-    if let more @ 1.. = holds.count() {
+    let mut subjects: Vec<String> = holders.by_ref().take(NAMED_MAX).map(subject).collect();
+    if let more @ 1.. = holders.count() {
         subjects.push(format!("{more} further holders"));
     }
 
@@ -51,9 +61,9 @@ fn describe<'a>(
     subjects.into_iter().map(note).collect()
 }
 
-fn subject(hold: &Hold) -> String {
-    let kind = if hold.queue.kind == QueueKind::Lock { "lock" } else { "election" };
-    let name = String::from_utf8_lossy(&hold.queue.name);
-    let who = hold.pid.map_or_else(|| format!("{:?}", hold.info), |pid| format!("process {pid}"));
-    format!("{kind} {name:?} (token {}, user {}, {who})", hold.token, hold.uid)
+fn subject(Holder { queue, token, lease }: Holder<'_>) -> String {
+    let kind = if queue.kind == QueueKind::Lock { "lock" } else { "election" };
+    let name = String::from_utf8_lossy(&queue.name);
+    let who = lease.pid.map_or_else(|| format!("{:?}", lease.info), |pid| format!("process {pid}"));
+    format!("{kind} {name:?} (token {token}, user {}, {who})", lease.uid)
 }

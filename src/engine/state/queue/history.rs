@@ -198,10 +198,16 @@ impl StateMachine {
         self.holds.all.get(&token).filter(|hold| hold.end.is_none())
     }
 
-    /// Returns the exclusive holders whose tokens are [outdated](Self::is_outdated).
-    pub fn outdated_holds(&self) -> impl Iterator<Item = &Hold> {
-        let outdated = self.holds.all.values().take_while(|hold| self.is_outdated(hold.token));
-        outdated.filter(|hold| hold.end.is_none())
+    /// Returns the holders of locks and elections whose tokens are [outdated](Self::is_outdated).
+    /// This reads the queues, because shared holders have no holder record.
+    pub fn outdated_holders(&self) -> impl Iterator<Item = (&QueueName, Token)> {
+        let old_queues = self.queues.iter().filter(|(name, queue)| {
+            name.kind != QueueKind::Barrier
+                && queue.entries.front().is_some_and(|first| self.is_outdated(first.token))
+        });
+        old_queues
+            .flat_map(|(name, queue)| queue.holders().into_iter().map(move |it| (name, it.token)))
+            .filter(|(_, token)| self.is_outdated(*token))
     }
 
     /// Returns the records of the past holders of a lock or an election, the newest first.
