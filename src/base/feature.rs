@@ -87,6 +87,10 @@ features! {
     CertificateStarts = 4,
     /// A host whose candidates wait has a marker that outlasts their queue entries.
     StandbyMarkers = 5,
+    /// The genesis can name the revision at which a new cluster starts.
+    InitialRevision = 5,
+    /// Join tokens and records of learners that are removed when they stay silent.
+    EphemeralLearners = 5,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

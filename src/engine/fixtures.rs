@@ -23,7 +23,14 @@ pub(crate) fn voters(count: u64) -> Membership {
 }
 
 pub(crate) fn genesis(membership: Membership) -> Genesis {
-    Genesis { cluster: ClusterId(1), membership, index: Index(0), epoch: None, format: None }
+    Genesis {
+        cluster: ClusterId(1),
+        membership,
+        index: Index(0),
+        epoch: None,
+        format: None,
+        revision: None,
+    }
 }
 
 /// Returns the state of a member with one entry.

@@ -17,7 +17,14 @@ pub(crate) fn voters(count: u64) -> Membership {
 }
 
 pub(crate) fn genesis(membership: Membership) -> Genesis {
-    Genesis { cluster: CLUSTER, membership, index: Index(0), epoch: None, format: None }
+    Genesis {
+        cluster: CLUSTER,
+        membership,
+        index: Index(0),
+        epoch: None,
+        format: None,
+        revision: None,
+    }
 }
 
 /// Returns the state of a member with one entry.

@@ -35,6 +35,9 @@ impl Cluster {
             let (name, wall) = (host.name.clone(), host.clock.now(self.now).wall);
             let mut blank =
                 Bootstrap::new(name, &claim(host.id), seeds.clone(), wall, self.rng.fork());
+            if self.plan.seed % 4 == 3 {
+                blank.date_revisions();
+            }
             if let BootstrapStep::Adopt(genesis) = blank.begin() {
                 host.genesis = Some(genesis);
             }

@@ -82,7 +82,8 @@ pub struct Oracle {
 impl Oracle {
     /// Returns the oracle of a cluster whose log begins with this state and these members.
     pub fn new(state: StateMachine, members: &Membership) -> Self {
-        let mut oracle = Self { truth: StateAgrees::founded(state), ..Self::default() };
+        let store = StoreModel::at(state.revision());
+        let mut oracle = Self { truth: StateAgrees::founded(state), store, ..Self::default() };
         oracle.configs.begin(Index(0), members);
         oracle
     }

@@ -371,6 +371,7 @@ impl PeerProgress {
             matched: self.matched,
             next: self.next,
             recent_active: self.is_active(now, options.member_timeout()),
+            silent_for: now.since(self.last_contact),
             cut_off: self.needs_snapshot(log),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Index, NodeId, Term};
+use quorumd_base::{Index, NodeId, Span, Term};
 
 use super::roles::State;
 use super::{Membership, Raft};
@@ -45,6 +45,8 @@ pub struct Progress {
     pub next: Index,
     /// True if the member responded within the last election timeout.
     pub recent_active: bool,
+    /// The time since its last response, or since this leader began to send to it.
+    pub silent_for: Span,
     /// True if the member needs entries that the leader's log no longer holds. It then gets only
     /// heartbeats until it has a snapshot.
     pub cut_off: bool,

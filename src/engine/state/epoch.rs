@@ -9,7 +9,7 @@
 //! - **Leases** are numbered from 512 times the epoch, which leaves 500 million for each second.
 //! - **Revisions**, and tokens with them, jump by [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS), and
 //!   at least to the microseconds since 2026, which no earlier history can have reached. A
-//!   new cluster continues nothing, and begins with revision 1.
+//!   new cluster begins there too if it may replace a lost one, and otherwise with revision 1.
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
@@ -87,6 +87,15 @@ impl StateMachine {
     pub fn at_least_in_format(self, format: u32) -> Self {
         assert!(self.applied_index.get() == 0, "only an entry raises the format later");
         Self { format: self.format.max(format), ..self }
+    }
+
+    /// Lets a state without entries begin at a later revision, before which it has no history.
+    pub(crate) fn at_revision(self, revision: Revision) -> Self {
+        assert!(self.applied_index.get() == 0, "only an entry raises the revision later");
+        if revision <= self.revision {
+            return self;
+        }
+        Self { revision, compact_revision: revision, epoch_revision: revision, ..self }
     }
 
     /// Returns the revision at which the epoch began; zero if it began in format 1. Programs may

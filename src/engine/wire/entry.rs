@@ -81,7 +81,14 @@ message! {
     Batch, checked by check_batch { 1 first_index, 2 entries: 1..=limits::APPEND_ENTRIES_MAX }
     Entry { _ index, 1 term, .. payload }
     HardState { 1 term, 2 vote, 3 commit }
-    Genesis, checked by check_genesis { 1 cluster, 2 membership, 3 index, 4 epoch, 5 format }
+    Genesis, checked by check_genesis {
+        1 cluster,
+        2 membership,
+        3 index,
+        4 epoch,
+        5 format,
+        6 revision,
+    }
 }
 
 one_of! {
@@ -102,6 +109,12 @@ fn check_genesis(genesis: Genesis) -> Result<Genesis, WireError> {
         .is_some_and(|format| !Feature::InitialFormat.is_in(format) || genesis.epoch.is_none())
     {
         return Err(WireError::Malformed("a first format below 3, or without an epoch"));
+    }
+    if let Some(revision) = genesis.revision
+        && (revision.get() > limits::EXACT_NUMBER_MAX
+            || !Feature::InitialRevision.is_in(genesis.format.unwrap_or(1)))
+    {
+        return Err(WireError::Malformed("a first revision that is too large, or before format 5"));
     }
     check_epoch(genesis.epoch).map(|()| genesis)
 }

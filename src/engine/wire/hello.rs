@@ -3,7 +3,7 @@
 //! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
 //! messages.
 
-use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Term, limits};
+use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term, limits};
 
 use super::WireError;
 use super::codec::{codes, message, one_of};
@@ -103,12 +103,16 @@ pub struct Genesis {
     /// The format before the first entry of the log. `None` in formats 1 and 2, which `epoch` tells
     /// apart.
     pub format: Option<u32>,
+    /// The revision before the first entry of the log, unless that is 1. Format 5.
+    pub revision: Option<Revision>,
 }
 
 impl Genesis {
     /// Returns the state before the first entry of the log.
     pub fn first_state(&self) -> StateMachine {
-        StateMachine::founded(self.epoch).at_least_in_format(self.format.unwrap_or(1))
+        StateMachine::founded(self.epoch)
+            .at_least_in_format(self.format.unwrap_or(1))
+            .at_revision(self.revision.unwrap_or_default())
     }
 }
 

@@ -92,6 +92,8 @@ pub struct Admission {
     pub voters: Vec<Member>,
     /// True if the host will become a voter.
     pub voter: bool,
+    /// True if the host is removed when it stays silent, and may then join again. Format 5.
+    pub ephemeral: bool,
 }
 
 /// The reason why a host gets no certificate. The texts are for the person who joins the host.
@@ -135,6 +137,12 @@ pub enum JoinRefusal {
     /// The proof was made with a wrong secret.
     #[error("the secret of the join token is wrong; copy the whole token again")]
     Proof,
+    /// An operator has removed this ephemeral learner. Format 5.
+    #[error(
+        "an operator has removed this node, so it does not rejoin by itself: empty its data \
+         directory, or run `quorumctl members add NAME=HOST:PORT` on a voter"
+    )]
+    Removed,
     /// The token was revoked.
     #[error("the join token was revoked; create a new one with `quorumctl token create`")]
     Revoked,
@@ -192,6 +200,7 @@ message! {
         2 roots: 1..=limits::JOIN_ANSWER_BYTES_MAX,
         3 voters: 0..=limits::VOTERS_MAX,
         4 voter,
+        5 ephemeral,
     }
 }
 
@@ -211,6 +220,7 @@ codes! {
         12 TokenName,
         13 Unknown,
         14 Used,
+        15 Removed,
     }
 }
 
@@ -251,6 +261,7 @@ mod tests {
             JoinAnswer::Refused(JoinRefusal::Used),
             JoinAnswer::Status { json: Bytes::from_static(b"{}") },
             JoinAnswer::Issued(Admission {
+                ephemeral: false,
                 certificate: "c".to_owned(),
                 roots: "r".to_owned(),
                 voters: vec![Member { name: "web1".to_owned(), address: "a:1".to_owned() }],

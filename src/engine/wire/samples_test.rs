@@ -127,6 +127,7 @@ pub(crate) fn genesis(rng: &mut Rng) -> Genesis {
         index: Index(number(rng)),
         epoch: None,
         format: None,
+        revision: None,
     }
 }
 

@@ -304,6 +304,14 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
 
     let key = encode_row_key(&RowKey::Lease(lease.id));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
+
+    let genesis = Genesis {
+        epoch: Some(Epoch(5)),
+        format: Some(5),
+        revision: Some(quorumd_base::Revision(9)),
+        ..samples::genesis(&mut Rng::new(1))
+    };
+    line("genesis-v1", &encode_genesis(&genesis));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

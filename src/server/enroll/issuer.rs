@@ -330,6 +330,7 @@ impl Issuer {
             .filter(|member| member.name != name)
             .map(|member| Member { name: member.name.clone(), address: member.address.clone() });
         Ok(JoinAnswer::Issued(Admission {
+            ephemeral: false,
             certificate,
             roots,
             voters: voters.take(limits::VOTERS_MAX).collect(),

@@ -261,6 +261,7 @@ mod tests {
                 matched: Index(matched),
                 next: Index(matched + 1),
                 recent_active: true,
+                silent_for: quorumd_base::Span::ZERO,
                 cut_off: false,
             }),
         };

@@ -40,6 +40,11 @@ impl Default for StoreModel {
 }
 
 impl StoreModel {
+    /// Returns the model of a new cluster that begins at this revision.
+    pub fn at(revision: Revision) -> Self {
+        Self { revision, ..Self::default() }
+    }
+
     /// Checks an entry that was applied by the code under test.
     pub fn applied(
         &mut self,

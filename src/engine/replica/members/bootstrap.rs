@@ -65,6 +65,8 @@ pub struct Bootstrap {
     formats: BTreeMap<String, u32>,
     /// When this node began to look, which dates the first epoch.
     began: WallMillis,
+    /// True if the first revision is derived from that time too.
+    dates_revisions: bool,
     /// The members of a running cluster that have dialed this node.
     running: BTreeSet<String>,
     /// Draws the identity of the cluster. `None` if this node must not create one.
@@ -88,12 +90,27 @@ impl Bootstrap {
         assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
         let known = BTreeMap::from([(name.clone(), own.node)]);
         let formats = BTreeMap::from([(name.clone(), own.format)]);
-        Self { name, seeds, known, formats, began, running: BTreeSet::new(), rng: Some(rng) }
+        Self {
+            name,
+            seeds,
+            known,
+            formats,
+            began,
+            dates_revisions: false,
+            running: BTreeSet::new(),
+            rng: Some(rng),
+        }
     }
 
     /// Lets this node only adopt an identity, because its cluster exists already.
     pub fn forbid_founding(&mut self) {
         self.rng = None;
+    }
+
+    /// Lets the revisions of a new cluster begin at the clock. Its fencing tokens then exceed those
+    /// of a lost cluster whose place it may take.
+    pub fn date_revisions(&mut self) {
+        self.dates_revisions = true;
     }
 
     /// Returns a hash of the member list, which must be the same on all blank members.
@@ -220,11 +237,20 @@ impl Bootstrap {
 
         let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
         let cluster = ClusterId(rng.next_u64() | 1);
-        let epoch = EpochStart::draw(self.began, rng.next_u64()).epoch;
+        let EpochStart { epoch, revision } = EpochStart::draw(self.began, rng.next_u64());
         let format = self.formats.values().copied().min().unwrap_or(1);
         let epoch = Feature::UniqueEpochs.is_in(format).then_some(epoch);
+        let is_dated = self.dates_revisions && Feature::InitialRevision.is_in(format);
+        let revision = is_dated.then_some(revision);
         let format = Feature::InitialFormat.is_in(format).then_some(format);
-        BootstrapStep::Adopt(Genesis { cluster, membership, index: Index(0), epoch, format })
+        BootstrapStep::Adopt(Genesis {
+            cluster,
+            membership,
+            index: Index(0),
+            epoch,
+            format,
+            revision,
+        })
     }
 }
 
@@ -323,6 +349,22 @@ mod tests {
             };
             assert_eq!(genesis.epoch.is_some(), format >= 2);
             assert_eq!(genesis.first_state().format(), format);
+        }
+    }
+
+    #[test]
+    fn revisions_begin_at_the_clock_only_if_all_members_can_read_that() {
+        for (format, revision) in [(4, 1), (5, 100_000_000)] {
+            let new = |node| Claim { format: 5, ..blank(node) };
+            let began = WallMillis(1_767_225_700_000);
+            let mut first = Bootstrap::new("b".to_owned(), &new(2), seeds(), began, Rng::new(1));
+            first.date_revisions();
+            first.seen("a", &Claim { format, ..blank(1) });
+            first.seen("c", &new(3));
+            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
+                panic!("b has seen all members")
+            };
+            assert_eq!(genesis.first_state().revision().get(), revision);
         }
     }
 

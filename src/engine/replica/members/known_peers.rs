@@ -568,6 +568,7 @@ mod tests {
             index: Index(11),
             epoch: None,
             format: None,
+            revision: None,
         };
         assert_eq!(known_peers.answer_hello(&blank("n3", 3)), HelloAnswer::Genesis(genesis));
     }

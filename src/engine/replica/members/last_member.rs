@@ -269,6 +269,7 @@ mod tests {
                 index: Index(0),
                 epoch: None,
                 format: None,
+                revision: None,
             }),
             hard_state: HardState { term: Term(1 << 62), vote: Some(NodeId(2)), commit: Index(6) },
             cut: Cut::default(),

@@ -516,6 +516,7 @@ pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
             index: Index(0),
             epoch: None,
             format: None,
+            revision: None,
         }),
         hard_state: Default::default(),
         cut: Cut::default(),
