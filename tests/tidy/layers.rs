@@ -28,15 +28,16 @@ const LAYERS: &[(&str, &str)] = &[
     // `peer` uses only the sender of a Raft message, to compare it with the certificate.
     ("server/peer", "support engine::raft engine::wire server::pki"),
     ("server/node", "support engine server::pki server::peer"),
-    ("server/enroll", "support engine server::pki server::peer server::node"),
+    ("server/enroll", "support client::messages engine server::pki server::peer server::node"),
     ("server/host", "support::os support::socket_owner support::systemd engine::state \
         engine::watch engine::replica server::node"),
     ("server/telemetry", "support::logging engine::raft engine::replica server::node"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
         server::node server::enroll server::host server::telemetry"),
+    // A file that is the same on all hosts leaves names and addresses to the node's other files.
     ("server/config", "support::yaml engine::*::*Options server::*::*Options \
-        server::telemetry::Log*"),
+        server::telemetry::Log* server::pki server::enroll::MemberFile"),
     // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads.
     ("ctl", "support client supervisor engine::wire::Backup*"),
     ("server/daemon", "support engine client server"),
