@@ -43,7 +43,8 @@ const REQUESTS: &[Root] = roots! {
 
 const ANSWERS: &[Root] = roots! {
     AccessAnswer AccessCheckAnswer BarrierLeaveAnswer BarrierMessage BarrierReadyAnswer BarrierView
-    BarriersAnswer CaAnswer ChangeDone ClusterAnswer CompactAnswer DeleteAnswer ElectionMessage
+    BarriersAnswer CaAnswer ChangeDone CompactAnswer DeleteAnswer ElectionMessage
+    FullClusterAnswer
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
     LeaseMessage LeaveAnswer PrefixAnswer TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage

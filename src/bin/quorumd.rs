@@ -27,13 +27,9 @@ extern "C" fn disable_huge_pages() {
 #[command(name = "quorumd", version = quorumd_base::VERSION)]
 enum Command {
     /// Run one node in the foreground
-    Run {
-        /// Configuration file
-        #[arg(long, default_value = "/etc/quorumd/quorumd.yaml")]
-        config: PathBuf,
-        #[arg(long, hide = true)]
-        exit_with_parent: Option<u32>,
-    },
+    Run(daemon::RunOptions),
+    /// Create the secret with which voters form a cluster
+    Secret(daemon::SecretOptions),
     /// Validate a configuration file and print its errors, without starting a node
     Check {
         /// Configuration file
@@ -70,7 +66,8 @@ fn main() -> ExitCode {
     quorumd_base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
 
     match Command::parse() {
-        Command::Run { config, exit_with_parent } => daemon::run(&config, exit_with_parent),
+        Command::Run(options) => daemon::run_with(&options),
+        Command::Secret(options) => daemon::secret(&options),
         Command::Check { config, user } => daemon::check(&config, user.as_deref()),
         Command::Dev(options) => daemon::dev(&options),
         Command::Init(options) => daemon::init(&options),

@@ -7,8 +7,8 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
 use super::messages::{
-    ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer, LeaderRequest,
-    MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
+    ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer, LeaderAnswer,
+    LeaderRequest, MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
 };
 use super::stream::Messages;
 
@@ -20,6 +20,11 @@ impl Client {
 
     /// Returns the status of all members. The node queries each of them. For administrators.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
+        Ok(self.full_cluster().await?.cluster)
+    }
+
+    /// Like [`cluster`](Self::cluster), with what the leader knows about members that are down.
+    pub async fn full_cluster(&self) -> Result<FullClusterAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/cluster").within(CLUSTER_TIMEOUT)).await
     }
 

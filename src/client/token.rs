@@ -1,10 +1,14 @@
 //! Requests about join tokens, for administrators.
 
+use std::time::Duration;
+
 use hyper::Method;
 
 use super::call::{Call, Client};
 use super::error::Error;
-use super::messages::{JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView, TokensAnswer};
+use super::messages::{
+    DurationText, JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView, TokensAnswer,
+};
 
 impl Client {
     /// Creates a join token. If the response is lost, an unknown token may exist until it expires.
@@ -21,6 +25,14 @@ impl Client {
         let call = Call::new(Method::POST, "/v1/tokens")
             .query_some("hosts", (hosts != 1).then_some(hosts));
         self.json(&call.json(request)?).await
+    }
+
+    /// Creates a join token that does not expire. It admits any number of learners, each of which
+    /// is removed when it has not responded for the time `silence`.
+    pub async fn create_ephemeral_token(&self, silence: Duration) -> Result<TokenAnswer, Error> {
+        let call = Call::new(Method::POST, "/v1/tokens")
+            .query_some("ephemeral", Some(DurationText(silence)));
+        self.json(&call.json(&TokenRequest::default())?).await
     }
 
     /// Returns the join tokens that the cluster still remembers.

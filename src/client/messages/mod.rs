@@ -59,8 +59,8 @@ pub use members::{
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
 pub use node::{
-    CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView, NodeRole, NodeState,
-    ReloadAnswer, SnapshotView, StatusAnswer, StorageView,
+    CertificateView, ClusterAnswer, ClusterMemberView, FullClusterAnswer, HealthNote, LinkView,
+    NodeRole, NodeState, ReloadAnswer, SilentMember, SnapshotView, StatusAnswer, StorageView,
 };
 #[doc(hidden)]
 pub use placement::{Drained, Move};

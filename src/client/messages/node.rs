@@ -55,10 +55,10 @@ pub struct HealthNote {
     /// `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`,
     /// `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`,
     /// `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`,
-    /// `reports_nearly_full`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`,
-    /// `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`,
-    /// `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`,
-    /// `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.
+    /// `reports_nearly_full`, `secret_outdated`, `snapshot_refused`, `split_cluster`, `starting`,
+    /// `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are
+    /// `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`,
+    /// `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,
@@ -276,4 +276,48 @@ pub struct ClusterAnswer {
     pub node: String,
     /// All members, in order of their names.
     pub members: Vec<ClusterMemberView>,
+}
+
+/// The response to `GET /v1/cluster`, with what the leader knows about members that are down.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ClusterAnswer"))]
+#[non_exhaustive]
+pub struct FullClusterAnswer {
+    /// The status of all members.
+    #[serde(flatten)]
+    pub cluster: ClusterAnswer,
+    /// Up to 100 members that do not respond to the leader. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent: Vec<SilentMember>,
+}
+
+impl FullClusterAnswer {
+    #[doc(hidden)]
+    pub fn new(cluster: ClusterAnswer, silent: Vec<SilentMember>) -> Self {
+        Self { cluster, silent }
+    }
+}
+
+/// A member that does not respond to the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct SilentMember {
+    /// The name of the member.
+    pub name: String,
+    /// Milliseconds since its last response, or since the leader was elected.
+    pub silent_ms: u64,
+    /// For an ephemeral learner, the silence after which it is removed. Null if the member stays.
+    pub removed_after_ms: Option<u64>,
+    /// True if the cluster waits for the member before it writes a newer format.
+    pub blocks_format: bool,
+    /// True if a rotation of the CA waits for the member.
+    pub blocks_ca_rotation: bool,
+}
+
+impl SilentMember {
+    #[doc(hidden)]
+    pub fn new(name: String, silent_ms: u64) -> Self {
+        Self { name, silent_ms, ..Self::default() }
+    }
 }

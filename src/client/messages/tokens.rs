@@ -53,13 +53,20 @@ pub struct TokenView {
     /// The name of the host that joined with this token. Absent if none has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_by: Option<String>,
-    /// The time at which the token expires, in milliseconds since 1970.
+    /// The time at which the token expires, in milliseconds since 1970. 2^53 - 1 means never.
     pub expires_ms: u64,
     /// Time until the token expires, in milliseconds. 0 if it has expired.
     pub remaining_ms: u64,
     /// How many hosts have yet to use the token. 0 if it is used up or revoked.
     #[serde(default)]
     pub hosts_left: u64,
+}
+
+impl TokenView {
+    /// Returns true if the token admits ephemeral learners until it is revoked.
+    pub fn never_expires(&self) -> bool {
+        self.expires_ms == quorumd_base::limits::EXACT_NUMBER_MAX
+    }
 }
 
 /// The state of a join token.

@@ -1,7 +1,7 @@
 //! `quorumctl ca`: shows the certificate authority of the cluster, and rotates it.
 
 use clap::Subcommand;
-use quorumd_client::{CaAnswer, CaMemberView, CaPhase};
+use quorumd_client::{CaAnswer, CaMemberView, CaPhase, TokenPhase};
 use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
@@ -55,10 +55,17 @@ impl CaCommand {
 }
 
 async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
-    // The list only serves the notes, so its failure must not prevent a rotation.
+    // The lists only serve the notes, so their failure must not prevent a rotation.
     let joins = pending_joins(session).await.unwrap_or_default();
+    let tokens = session.client.tokens().await.map(|it| it.tokens).unwrap_or_default();
     let response = session.client.rotate_ca().await?;
 
+    for token in tokens.iter().filter(|token| token.state == TokenPhase::Open) {
+        let id = escaped(token.id.as_bytes());
+        print_note(&format!(
+            "the rotation revokes the join token {id}: create a new one when it has ended"
+        ));
+    }
     for join in joins {
         let name = escaped(join.name.as_bytes());
         print_note(&format!("the rotation cancels the pending join of {name}"));

@@ -22,8 +22,9 @@ pub(crate) enum TokenCommand {
 Examples:
   quorumctl token create --role voter
   quorumctl token create --role voter --replace web2
+  quorumctl token create --ephemeral 1h
 
-Run `quorumd join` with the token on the new host")]
+Run `quorumd join` or `quorumd run --token-file FILE` with the token on the new host")]
     Create {
         /// Highest role that the host may get
         #[arg(long, value_enum, default_value_t)]
@@ -40,6 +41,11 @@ Run `quorumd join` with the token on the new host")]
         /// How many hosts may join with the token, as learners
         #[arg(long, value_name = "N", default_value_t = 1)]
         hosts: u32,
+        /// Admit any number of learners until the token is revoked, and remove each one that has
+        /// not responded for this long
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(conflicts_with_all = ["role", "ttl", "name", "replace", "hosts"])]
+        ephemeral: Option<Duration>,
     },
     /// List the join tokens and the pending joins
     #[command(after_help = "Examples:\n  quorumctl token list")]
@@ -65,7 +71,7 @@ pub(crate) enum HostRole {
 impl TokenCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         match self {
-            Self::Create { role, ttl, name, replace, hosts } => {
+            Self::Create { role, ttl, name, replace, hosts, ephemeral } => {
                 let request = TokenRequest {
                     role: Some(match role {
                         HostRole::Learner => MemberRole::Learner,
@@ -75,7 +81,10 @@ impl TokenCommand {
                     replace: replace.is_some(),
                     name: name.or(replace),
                 };
-                let response = session.client.create_token_for(hosts, &request).await?;
+                let response = match ephemeral {
+                    Some(silence) => session.client.create_ephemeral_token(silence).await?,
+                    None => session.client.create_token_for(hosts, &request).await?,
+                };
                 // Only the token is printed, so that the output can be piped to the other host.
                 session.output.print(&response, &response.token)?;
                 Ok(SUCCESS)
@@ -130,6 +139,7 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             (TokenPhase::Used, Some(by)) => format!("used by {}", escaped(by.as_bytes())),
             (TokenPhase::Used, None) => "used".to_owned(),
             (TokenPhase::Expired, _) => "expired".to_owned(),
+            (TokenPhase::Open, _) if token.never_expires() => "open for ephemeral hosts".to_owned(),
             (TokenPhase::Open, _) if token.hosts_left > 1 => {
                 format!("open for {} hosts", token.hosts_left)
             }
@@ -138,6 +148,7 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             (TokenPhase::Unknown, _) => "unknown".to_owned(),
         };
         let left = match token.state {
+            TokenPhase::Open if token.never_expires() => "never".to_owned(),
             TokenPhase::Open => format!("{}s", token.remaining_ms / 1_000),
             _ => String::new(),
         };

@@ -1,17 +1,18 @@
 //! Handles `/v1/cluster`: requests the status of all members. Also prepares the status of this node
 //! for other members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::limits;
+use quorumd_base::{Span, limits};
 use quorumd_client::messages::{
-    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
+    ClusterAnswer, ClusterMemberView, FullClusterAnswer, Incarnation, MemberView, StatusAnswer,
 };
 use quorumd_support::os::millis_since_1970;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -26,9 +27,25 @@ use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::status_of;
 use crate::enroll::Enrolment;
+use crate::node::NodeStatus;
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
+
+/// A leader names so many silent members, which keeps its status short enough.
+const SILENT_MAX: usize = 100;
+
+/// What a leader adds to its status for other members. Older versions ignore it.
+#[derive(Default, Serialize, Deserialize)]
+struct Silences {
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    silent_ms: BTreeMap<String, u64>,
+}
+
+fn silences(status: &NodeStatus) -> Silences {
+    let silent = status.silences().map(|(member, time)| (member.name.clone(), time.as_millis()));
+    Silences { silent_ms: silent.take(SILENT_MAX).collect() }
+}
 
 /// `GET /v1/cluster`. The members are queried at the same time. If the caller disconnects, the
 /// remaining ones are not queried.
@@ -42,7 +59,8 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
             let own = shorten(status_of(&context.services));
-            requests.spawn(async { view(member, Ok((own, 0))) });
+            let silences = silences(&status);
+            requests.spawn(async { (view(member, Ok((own, 0))), silences) });
             continue;
         }
 
@@ -62,22 +80,33 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
             let late = || "it did not answer in time".to_owned();
             let response = timeout(time_limit, request).await;
             let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
-            view(member, response)
+            match response {
+                Ok((status, difference, silences)) => {
+                    (view(member, Ok((status, difference))), silences)
+                }
+                Err(error) => (view(member, Err(error)), Silences::default()),
+            }
         });
     }
 
     // The responses are in the order in which they arrived.
-    let mut members = requests.join_all().await;
+    let (mut members, silences): (Vec<_>, Vec<_>) = requests.join_all().await.into_iter().unzip();
     members.sort_by(|one, other| one.name.cmp(&other.name));
-    let response = ClusterAnswer { node: status.name.clone(), members };
+
+    let silent = status.replica.members.iter().filter_map(|member| {
+        let silent_ms = silences.iter().find_map(|it| it.silent_ms.get(&member.name))?;
+        Some(enrolment.describe_silent(member, Span::from_millis(*silent_ms)))
+    });
+    let cluster = ClusterAnswer { node: status.name.clone(), members };
+    let response = FullClusterAnswer::new(cluster, silent.collect());
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
-/// Returns the status of a member, and how far its clock is ahead in milliseconds.
+/// Returns the status of a member, how far its clock is ahead in milliseconds, and whom it misses.
 async fn request_status(
     enrolment: &Enrolment,
     member: &MemberView,
-) -> Result<(StatusAnswer, i64), String> {
+) -> Result<(StatusAnswer, i64, Silences), String> {
     let before = millis_since_1970(SystemTime::now());
     let text = enrolment.member_status(&member.name, &member.address).await?;
     let after = millis_since_1970(SystemTime::now());
@@ -88,7 +117,7 @@ async fn request_status(
         return Err("the node there has another data directory than the member".to_owned());
     }
     let difference = clock_difference(status.time_ms, before, after);
-    Ok((status, difference))
+    Ok((status, difference, serde_json::from_slice(&text).unwrap_or_default()))
 }
 
 /// Returns how far a clock is ahead of this node's clock. It showed `time` at some moment between
@@ -126,10 +155,13 @@ pub fn status_for_member(services: &Services) -> Bytes {
         status: StatusAnswer,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         handovers: Vec<Handover>,
+        #[serde(flatten)]
+        silences: Silences,
     }
 
     let handovers = behind::handovers(services.host.node());
-    let mut response = Response { status: shorten(status_of(services)), handovers };
+    let silences = silences(&services.host.node().status());
+    let mut response = Response { status: shorten(status_of(services)), handovers, silences };
     loop {
         let json = serde_json::to_vec(&response).expect("the types of the API can be serialized");
         if json.len() <= STATUS_BYTES_MAX || response.handovers.is_empty() {

@@ -37,7 +37,7 @@ pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     if status.replica.disk_hangs {
         return Err(RequestError::Unavailable(UnavailableReason::OwnDiskHangs).into());
     }
-    if !status.replica.ready {
+    if !status.replica.ready || status.replaces_voter() {
         return Err(RequestError::NotReady.into());
     }
     super::shared::split::check_not_split(context).await?;

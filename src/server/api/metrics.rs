@@ -8,8 +8,8 @@ use super::http::request::ApiRequest;
 use super::http::response::text;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
-use super::shared::split::split_block;
 use super::{headroom, services};
+use crate::enroll::split_block;
 use crate::node::NodeStatus;
 use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 

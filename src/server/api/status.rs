@@ -23,9 +23,9 @@ use super::shared::context::Context;
 use super::shared::permit::read_prefix;
 use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
-use super::shared::split::split_block;
 use super::shared::views::{member_views, node_name};
 use super::{headroom, holder_notes};
+use crate::enroll::split_block;
 use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
@@ -122,7 +122,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         compact_revision: status.compact_revision.get(),
         epoch: status.epoch.get(),
         format: replica.format,
-        ready: replica.ready && !status.draining,
+        ready: replica.ready && !status.draining && !status.replaces_voter(),
         uptime_ms: status.uptime.as_millis(),
         leases: status.leases,
         bound_processes: 0,
@@ -197,6 +197,8 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
     let (state, code) = match starting.phase {
         StartPhase::AddressMissing { .. }
         | StartPhase::DataLost { .. }
+        | StartPhase::EmptyVoter(_)
+        | StartPhase::Joining { .. }
         | StartPhase::WaitingToBeAdded { .. } => {
             (NodeState::WaitingToBeAdded, "waiting_to_be_added")
         }
@@ -253,6 +255,8 @@ fn why_not_ready(status: &NodeStatus) -> Option<String> {
         Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
     } else if !status.replica.ready && status.replica.why_behind().is_none() {
         Some("this node has not caught up with the leader".to_owned())
+    } else if status.replaces_voter() {
+        Some("this node does not vote in place of its predecessor yet".to_owned())
     } else {
         None
     }

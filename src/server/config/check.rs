@@ -13,6 +13,7 @@ use quorumd_engine::raft;
 use quorumd_support::yaml::values::duration_text;
 use quorumd_support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
 
+use super::declared::{self, Declared};
 use super::file::{self, File, HttpAuth};
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 use crate::enroll::AuthorityOptions;
@@ -20,6 +21,17 @@ use crate::telemetry::LogOptions;
 
 /// Maximum length of a socket's path in bytes: `sun_path` also needs a zero at the end (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+/// The fields of a [`Config`] that differ between the two forms of the file.
+pub(super) struct NodeIdentity {
+    pub cluster: String,
+    pub name: String,
+    pub members: BTreeMap<String, Seed>,
+    pub listen: SocketAddr,
+    pub tls: TlsFiles,
+    pub authority: Option<AuthorityOptions>,
+    pub declared: Option<Declared>,
+}
 
 /// Reads and checks the file at `path`. Returns the configuration and the warnings, in the order of
 /// the file. Relative paths start at the directory of the file.
@@ -46,41 +58,24 @@ fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Config> {
 /// invalid; the report then contains the error.
 fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config> {
     // All checks run before the first `?`, so that one run reports all errors.
-    check_required(&file, report);
-    check_members(&file, report);
+    let data_dir = directory.join(file.data_dir.clone().or(options::DATA_DIR.into()));
+    let identity = match &file.declared {
+        Some(settings) => declared::identity(&file, settings, directory, &data_dir, report),
+        None => identity(&file, directory, report),
+    };
     let (election_timeout, heartbeat_interval) = check_raft(&file, report);
     let socket = check_socket(&file, directory, report);
-    check_name(&file, report);
     let http = check_http(&file, directory, report);
     let limits = check_limits(&file, report);
-    let authority = check_authority(&file, directory, report);
 
-    let cluster = file.cluster.given()?.1.clone();
-    let name = file.name.given()?.1.clone();
-    let mut members = BTreeMap::new();
-    for member in &file.members.list {
-        let address = member.address.given()?.1.clone();
-        members.insert(member.name.clone(), Seed { address, role: member.role });
-    }
-    let own = &members.get(&name)?.address;
-    let listen = match file.listen {
-        Setting::Given(_, listen) => listen,
-        Setting::Absent | Setting::Bad => default_listen(own)?,
-    };
-
-    let path = |setting: Setting<String>, default: &str| directory.join(setting.or(default.into()));
-    let data_dir = path(file.data_dir, options::DATA_DIR);
+    let NodeIdentity { cluster, name, members, listen, tls, authority, declared } = identity?;
     Some(Config {
         cluster,
         listen,
         members,
-        tls: TlsFiles {
-            cert: path(file.tls_cert, options::TLS_CERT),
-            key: path(file.tls_key, options::TLS_KEY),
-            ca: path(file.tls_ca, options::TLS_CA),
-            renew: file.tls_renew.or(false),
-        },
+        tls,
         authority,
+        declared,
         name,
         data_dir,
         socket,
@@ -109,6 +104,38 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         access: file.access,
         shutdown_grace: file.shutdown_grace.or(options::SHUTDOWN_GRACE),
     })
+}
+
+/// Returns who the node is, by a file that spells it out.
+fn identity(file: &File, directory: &Path, report: &mut Report) -> Option<NodeIdentity> {
+    check_required(file, report);
+    check_members(file, report);
+    check_name(file, report);
+    let authority = check_authority(file, directory, report);
+
+    let cluster = file.cluster.given()?.1.clone();
+    let name = file.name.given()?.1.clone();
+    let mut members = BTreeMap::new();
+    for member in &file.members.list {
+        let address = member.address.given()?.1.clone();
+        members.insert(member.name.clone(), Seed { address, role: member.role });
+    }
+    let own = &members.get(&name)?.address;
+    let listen = match file.listen {
+        Setting::Given(_, listen) => listen,
+        Setting::Absent | Setting::Bad => default_listen(own)?,
+    };
+
+    let path = |setting: &Setting<String>, default: &str| {
+        directory.join(setting.clone().or(default.into()))
+    };
+    let tls = TlsFiles {
+        cert: path(&file.tls_cert, options::TLS_CERT),
+        key: path(&file.tls_key, options::TLS_KEY),
+        ca: path(&file.tls_ca, options::TLS_CA),
+        renew: file.tls_renew.clone().or(false),
+    };
+    Some(NodeIdentity { cluster, name, members, listen, tls, authority, declared: None })
 }
 
 fn check_required(file: &File, report: &mut Report) {
@@ -157,16 +184,20 @@ fn check_members(file: &File, report: &mut Report) {
                 limits::VOTERS_MAX
             ),
         ));
-    } else if voters.is_multiple_of(2) && !file.tls_renew.clone().or(false) {
+    } else if !file.tls_renew.clone().or(false) {
         // Not in a file of `quorumd join`, which lists the voters before this node was added.
-        report.warnings.push((
-            at,
-            format!(
-                "{voters} voters tolerate no more failures than {}: use an odd number of voters",
-                voters - 1
-            ),
-        ));
+        report.warnings.extend(even_voters(voters).map(|warning| (at, warning)));
     }
+}
+
+/// Returns a warning if this positive number is even.
+pub(super) fn even_voters(voters: usize) -> Option<String> {
+    let fewer = voters - 1;
+    voters.is_multiple_of(2).then(|| {
+        format!(
+            "{voters} voters tolerate no more failures than {fewer}: use an odd number of voters"
+        )
+    })
 }
 
 fn check_name(file: &File, report: &mut Report) {
@@ -312,7 +343,7 @@ fn check_limits(file: &File, report: &mut Report) -> Limits {
 
 /// Returns the address `own` if it is an IP address. If it is a host name, returns its port on all
 /// interfaces.
-fn default_listen(own: &str) -> Option<SocketAddr> {
+pub(super) fn default_listen(own: &str) -> Option<SocketAddr> {
     own.parse().ok().or_else(|| {
         let (_, port) = own.rsplit_once(':')?;
         Some(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port.parse().ok()?))

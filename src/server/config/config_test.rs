@@ -395,7 +395,8 @@ fn a_section_that_moved_to_another_file_is_refused_with_the_new_place() {
 fn the_example_and_the_manual_have_every_key() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let manual = std::fs::read_to_string(path).expect("the manual is part of the repository");
-    let example = uncommented(true);
+    let declared = include_str!("../../../examples/cluster/quorumd.yaml").replace("##", "");
+    let example = uncommented(true) + &declared;
     for key in known_keys() {
         let last = key.rsplit('.').next().expect("a key has a name");
         assert!(

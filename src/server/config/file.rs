@@ -9,8 +9,8 @@ use quorumd_support::yaml::{
     Node, NodeIndex, Report, Section, Setting, Value, found, path, read_text, read_texts, values,
 };
 
-use super::access;
 use super::options::MemberRole;
+use super::{access, declared};
 use crate::host::AccessRuleOptions;
 use crate::telemetry::{LogFormat, LogLevel};
 
@@ -22,6 +22,9 @@ pub(super) struct File {
     pub name: Setting<String>,
     pub listen: Setting<SocketAddr>,
     pub members: Members,
+    pub declared: Option<declared::Settings>,
+    /// The position of the section, if there is one.
+    pub tls: Option<NodeIndex>,
     pub tls_cert: Setting<String>,
     pub tls_key: Setting<String>,
     pub tls_ca: Setting<String>,
@@ -126,6 +129,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         top.refuse(key, MOVED_TO_FILES, report);
     }
 
+    let tls_at = tls.map(|node| node.at);
     let mut tls = Section::open("tls", tls, report);
     let mut ca_section = Section::open("ca", ca, report);
     let mut socket = Section::open("socket", socket, report);
@@ -142,6 +146,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         name: top.text("name", report, values::name),
         listen: top.text("listen", report, values::listen),
         members: read_members(members, report),
+        tls: tls_at,
         tls_cert: tls.text("cert", report, path),
         tls_key: tls.text("key", report, path),
         tls_ca: tls.text("ca", report, path),
@@ -175,6 +180,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         log_format: log.text("format", report, log_format),
         access: access::read(access, report),
         shutdown_grace: top.duration("shutdown_grace", report, (0, 600_000)),
+        declared: declared::Settings::read(&mut top, report),
     };
 
     // Closing reports every key that was not read as unknown, so it must come last.

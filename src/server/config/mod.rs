@@ -5,6 +5,7 @@
 //! 1. `yaml/` turns the text into a tree. The line and column of each node can be found again.
 //! 2. `file` compares the tree with the schema: known keys, kinds of values, ranges.
 //! 3. `check` compares the settings with each other, and adds the defaults from `options`.
+//!    `declared` completes a file that is the same on all hosts.
 //!
 //! Step 3 ignores a setting that is invalid by itself, so that each error is reported only once.
 //!
@@ -14,6 +15,7 @@
 
 mod access;
 mod check;
+mod declared;
 mod file;
 #[cfg(test)]
 mod hostile_test;
@@ -24,5 +26,7 @@ mod config_test;
 
 pub use access::empty_access;
 pub use check::{load, parse};
+pub use declared::Declared;
+pub(crate) use declared::{has_data, is_local};
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 pub use quorumd_support::yaml::{ConfigError, Finding};

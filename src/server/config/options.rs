@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use quorumd_base::{Span, limits};
 use quorumd_engine::{raft, replica};
 
+use super::Declared;
 use crate::api;
 use crate::enroll::AuthorityOptions;
 use crate::host::AccessRuleOptions;
@@ -29,6 +30,8 @@ pub struct Config {
     pub tls: TlsFiles,
     /// The CA, if its key is on this host.
     pub authority: Option<AuthorityOptions>,
+    /// Set if the node sets itself up, with `voters` or `token_file`.
+    pub declared: Option<Declared>,
     /// The directory of the log and the state; absolute.
     pub data_dir: PathBuf,
     /// The unix socket for local callers.
@@ -157,6 +160,14 @@ pub(super) const CERTIFICATE_LIFE: Span = Span::from_secs(90 * 24 * 60 * 60);
 pub(super) const SHUTDOWN_GRACE: Span = Span::from_secs(10);
 
 impl Config {
+    /// Returns the file of the cluster secret, if the node is one of `voters`.
+    pub fn secret_file(&self) -> Option<&Path> {
+        match &self.declared {
+            Some(Declared::Voter { secret_file }) => Some(secret_file),
+            _ => None,
+        }
+    }
+
     /// Returns the token file of the loopback port, if there is a port that requires a token.
     pub fn token_file(&self) -> Option<&Path> {
         self.http.as_ref()?.token_file.as_deref()

@@ -10,16 +10,17 @@ use anyhow::anyhow;
 use quorumd_engine::replica;
 
 use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::{daemon_user, sockets};
-use crate::config::{self, Config, Finding, MemberRole, Seed};
-use crate::enroll::{EnrollOptions, MemberFile};
+use super::run_options::or_generated;
+use super::{daemon_user, sockets, volume};
+use crate::config::{self, Config, Finding, MemberRole, Seed, has_data};
+use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
 use crate::node::free_bytes;
 use crate::pki::{Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle};
 
 /// Prints every error that can be found without starting the node. Root reads the files as `user`,
 /// or else as the user that runs the daemon.
 pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
-    report_result(print_findings(path, user))
+    report_result(print_findings(&or_generated(path), user))
 }
 
 /// The contents of all files that a running daemon can reload, after successful checks.
@@ -43,6 +44,10 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     }
 
     let user = daemon_user::assume(&config, path, user)?;
+    if config.declared.is_some() && !has_data(&config.data_dir) {
+        return check_before_first_start(path);
+    }
+
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
     let errors = authority.into_iter().chain(config::empty_access(&warnings)).collect();
@@ -81,13 +86,30 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
         }
     }
 
-    print_line(&format!(
-        "{}: node {} of cluster {} can start",
-        path.display(),
-        config.name,
-        config.cluster
-    ));
+    print_success(path, &config);
     Ok(())
+}
+
+/// Checks a node that has yet to set itself up. Reading the file again shows whether this user can
+/// read the secret or the join token.
+fn check_before_first_start(path: &Path) -> Result<(), Failure> {
+    let usage = |error| Failure::new(ExitCode::Usage, error);
+    let (config, warnings) = read(path)?;
+    config.token_file().map(sockets::read_token).transpose().map_err(usage)?;
+    if let Some(error) = config::empty_access(&warnings) {
+        return Err(usage(anyhow!(error)));
+    }
+
+    let exposure = config.secret_file().and_then(volume::exposure);
+    for warning in warnings.iter().map(Finding::to_string).chain(exposure) {
+        print_line(&format!("{warning} (warning)"));
+    }
+    print_success(path, &config);
+    Ok(())
+}
+
+fn print_success(path: &Path, Config { name, cluster, .. }: &Config) {
+    print_line(&format!("{}: node {name} of cluster {cluster} can start", path.display()));
 }
 
 /// Reads and checks all files that a running daemon can reload. The error lists every problem.
@@ -121,7 +143,8 @@ fn read_named_files(
 
 /// Returns the configuration at `path` and its warnings.
 pub(super) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
-    config::load(path).map_err(|error| Failure::new(ExitCode::Usage, anyhow!("{error}")))
+    config::load(&or_generated(path))
+        .map_err(|error| Failure::new(ExitCode::Usage, anyhow!("{error}")))
 }
 
 /// Returns the options for issuing and renewing certificates. `file` is the path of the
@@ -139,6 +162,7 @@ pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
         renewed: config.tls.renew.then(|| config.tls.cert.clone()),
         listed: config.members.iter().map(seed).collect(),
         member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
+        secret_file: config.secret_file().map(Path::to_owned),
     }
 }
 
@@ -152,6 +176,10 @@ fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
         keys.extend(["ca.key", "next/ca.key"].map(|name| authority.directory.join(name)));
         others.push(authority.directory.join("ca.pem"));
     }
+    // The mode of a volume is up to the container engine. The daemon closes its own files in it.
+    if config.declared.is_some() {
+        others.retain(|file| file.parent() != Some(&config.data_dir));
+    }
     GuardedFiles { keys, others }
 }
 
@@ -159,6 +187,9 @@ fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
 pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> Vec<String> {
     let mut warnings = guarded_files(config, file).exposures();
     warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
+    if let Some(secret) = config.secret_file() {
+        warnings.extend(volume::exposure(secret).into_iter().chain(secret_warning(secret, own)));
+    }
     warnings
 }
 
@@ -191,7 +222,7 @@ pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
 
 /// Returns true if the daemon can request its next certificate, which only members get.
 fn can_renew(config: &Config) -> bool {
-    config.tls.renew && config.data_dir.join("state.redb").exists()
+    config.tls.renew && has_data(&config.data_dir)
 }
 
 /// Describes an error, with the next step where that depends on the configuration.

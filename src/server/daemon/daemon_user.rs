@@ -10,10 +10,8 @@ use nix::unistd::{Uid, User, geteuid, initgroups, setgid, setuid};
 
 use super::exit::{ExitCode, Failure};
 use super::node_files::USER;
+use super::run_options::CONFIG;
 use crate::config::Config;
-
-/// The configuration of the packaged unit.
-const PACKAGED_CONFIG: &str = "/etc/quorumd/quorumd.yaml";
 
 /// Continues this process as the `named` user, or else as the one that runs the daemon with the
 /// configuration in `file`. Returns the name of the user if the user has changed.
@@ -43,9 +41,9 @@ pub(super) fn assume(
         .with_context(|| format!("cannot become the user {name}; see --user"))?;
 
     // Any other file may be a draft that only root can read.
-    if file == Path::new(PACKAGED_CONFIG) {
+    if file == Path::new(CONFIG) {
         let opened = File::open(file);
-        opened.with_context(|| format!("{name} cannot read {PACKAGED_CONFIG}")).map_err(usage)?;
+        opened.with_context(|| format!("{name} cannot read {CONFIG}")).map_err(usage)?;
     }
     Ok(Some(name))
 }
@@ -54,8 +52,7 @@ pub(super) fn assume(
 /// the one to whom `quorumd init` or `quorumd join` gave the certificates.
 fn usual_user(config: &Config, file: &Path) -> Option<User> {
     let owner = |path: &Path| User::from_uid(Uid::from_raw(path.metadata().ok()?.uid())).ok()?;
-    let packaged =
-        || (file == Path::new(PACKAGED_CONFIG)).then(|| User::from_name(USER).ok()?)?;
+    let packaged = || (file == Path::new(CONFIG)).then(|| User::from_name(USER).ok()?)?;
     owner(&config.data_dir.join("raft.log"))
         .or_else(packaged)
         .or_else(|| if config.tls.renew { owner(config.tls.cert.parent()?) } else { None })

@@ -10,6 +10,7 @@ use quorumd_engine::storage::StorageError;
 use quorumd_engine::wire::HelloRefusal;
 
 use crate::node::{Ended, StartError};
+use crate::pki::PkiError;
 
 /// The exit codes of `quorumd`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +62,13 @@ impl Failure {
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         Self { code: ExitCode::Other, error }
+    }
+}
+
+impl From<PkiError> for Failure {
+    fn from(error: PkiError) -> Self {
+        // The message already contains its source.
+        anyhow!("{error}").into()
     }
 }
 

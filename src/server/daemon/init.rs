@@ -34,8 +34,7 @@ pub fn init(options: &InitOptions) -> ExitCode {
 
 fn create_node(options: &InitOptions) -> Result<(), Failure> {
     if let Some(config) = options.place.existing() {
-        NodeOptions::report_existing(&config);
-        return Ok(());
+        return options.place.keep_existing(&config);
     }
 
     let files = NodeFiles::plan(&options.place)?;
@@ -56,28 +55,23 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
     let text = files.config_text(&options.cluster, &[own], Some(&section))?;
     let life = config_life(&files, &text)?;
 
-    let authority = Authority::create(&options.cluster).map_err(failure_from)?;
-    let issued =
-        authority.issue(&files.name, Validity::for_node_certificate(life)).map_err(failure_from)?;
+    let authority = Authority::create(&options.cluster)?;
+    let issued = authority.issue(&files.name, Validity::for_node_certificate(life))?;
 
     files.make_directory(&files.authority)?;
-    authority.save(&files.authority).map_err(failure_from)?;
+    authority.save(&files.authority)?;
     for file in ["ca.key", "ca.pem"] {
         files.change_owner(&files.authority.join(file))?;
     }
 
     files.make_directory(&files.tls)?;
-    let pair = issued.certificate_pem.clone() + &issued.key_pem;
-    replace_file(&files.certificate(), 0o600, &pair).map_err(failure_from)?;
-    files.change_owner(&files.certificate())?;
-    replace_file(&files.roots(), 0o644, authority.certificate_pem()).map_err(failure_from)?;
-    files.change_owner(&files.roots())?;
+    files.write_certificates(&issued, authority.certificate_pem())?;
 
     let member_file = check::enroll_options(&files.parse_config(&text)?, &files.config).member_file;
-    files.change_owner(member_file.write_as_new().map_err(failure_from)?)?;
+    files.change_owner(member_file.write_as_new()?)?;
 
     // The configuration is written last, because `--if-missing` takes it for a complete node.
-    replace_file(&files.config, 0o644, &text).map_err(failure_from)?;
+    replace_file(&files.config, 0o644, &text)?;
     let (config, _) = check::read(&files.config)?;
     check::credentials(&config)?;
 
@@ -102,8 +96,4 @@ fn config_life(files: &NodeFiles, text: &str) -> Result<Duration, Failure> {
     let authority = files.parse_config(text)?.authority;
     let authority = authority.ok_or_else(|| anyhow!("the configuration has no section `ca`"))?;
     Ok(authority.life.as_duration())
-}
-
-fn failure_from(error: crate::pki::PkiError) -> Failure {
-    Failure::new(ExitCode::Other, anyhow!("{error}"))
 }

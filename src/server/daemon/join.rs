@@ -1,38 +1,28 @@
 //! `quorumd join`: creates a node on this host, with a certificate that it gets for a join token.
-//!
-//! A member with the CA key decides on the request (`enroll/`). The secret of the token never
-//! leaves this host. The request contains only a proof, which is valid for one connection, to a
-//! member whose CA the token names.
-//!
-//! The node's key is written to disk before the request is sent. So a lost response does no harm:
-//! the same command sends a request for the same key again.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::{ErrorKind, IsTerminal as _, Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use bytes::Bytes;
 use clap::Args;
 use quorumd_client::messages::DurationText;
-use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+use quorumd_engine::wire::Admission;
 use quorumd_support::os::decode_text;
 
+use super::admission::{Applicant, OwnAddress, Round, load_or_create_key};
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
 use super::prompt::ask_secret;
 use crate::node::Member;
-use crate::peer::{JoinCall, PeerError, PeerFault};
-use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
+use crate::pki::{Issued, JoinToken, Pin, replace_file};
 
 /// Maximum size of the token's file or of the standard input, in bytes.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Time between two rounds of requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of members to contact in one round, including those that other members named.
-const MEMBERS_TRIED_MAX: usize = 32;
 
 /// The command line options of `quorumd join`.
 #[derive(Args, Debug)]
@@ -77,8 +67,7 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
             return Err(Failure::new(ExitCode::DataDirectory, error));
         }
 
-        NodeOptions::report_existing(&config);
-        return Ok(());
+        return options.place.keep_existing(&config);
     }
 
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
@@ -93,28 +82,27 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
 
     files.make_directory(&files.tls)?;
     let key_path = files.tls.join("join.key");
-    let key = load_or_create_key(&files, &key_path)?;
+    let key = load_or_create_key(&key_path)?;
+    files.change_owner(&key_path)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let attempt = JoinAttempt {
+    let applicant = Applicant {
         token: &token,
-        order: JoinWithToken {
-            token: token.id.clone(),
-            name: files.name.clone(),
-            address: files.advertise.clone(),
-            voter: options.voter,
-            request: Bytes::copy_from_slice(key.der()),
-            proof: Bytes::new(),
-        },
-        patience: options.patience.0,
+        key: &key,
+        name: &files.name,
+        address: OwnAddress::Given(&files.advertise),
+        voter: options.voter,
     };
-    let admission = runtime.block_on(attempt.run())?;
+    let admission = runtime.block_on(apply(&applicant, options.patience.0))?;
 
-    check(&token, &files, &key, &admission)?;
-    write_files(&token, &files, &key, &admission)?;
+    // The configuration is written last, because `--if-missing` takes it for a complete node.
+    let text = files.config_text(&token.cluster, &admission.voters, None)?;
+    let issued = Issued { certificate_pem: admission.certificate, key_pem: key.key_pem() };
+    files.write_certificates(&issued, &admission.roots)?;
+    replace_file(&files.config, 0o644, &text)?;
     // The key is in the certificate's file now.
     fs::remove_file(&key_path).with_context(|| format!("cannot remove {}", key_path.display()))?;
 
@@ -155,174 +143,43 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<String> {
     Ok(decode_text(&text).context("cannot read the join token")?.to_owned())
 }
 
-/// Returns the key of an earlier attempt, or creates one and writes it to disk.
-fn load_or_create_key(files: &NodeFiles, path: &Path) -> anyhow::Result<KeyRequest> {
-    match fs::read_to_string(path) {
-        Ok(pem) => Ok(KeyRequest::of_pem(&pem)
-            .with_context(|| format!("{} cannot be used: remove it", path.display()))?),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let key = KeyRequest::create()?;
-            replace_file(path, 0o600, &key.key_pem())?;
-            files.change_owner(path)?;
-            Ok(key)
-        }
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
-    }
-}
-
 /// Contacts members until one of them issues a certificate or refuses to.
-struct JoinAttempt<'a> {
-    token: &'a JoinToken,
-    order: JoinWithToken,
-    patience: Duration,
-}
+async fn apply(applicant: &Applicant<'_>, patience: Duration) -> anyhow::Result<Admission> {
+    let give_up = Instant::now() + patience;
+    let mut shown = BTreeSet::new();
+    let mut show_once = |line: String| {
+        if shown.insert(line.clone()) {
+            // If standard error is closed, nobody needs the progress.
+            let _ = writeln!(std::io::stderr(), "{line}");
+        }
+    };
 
-/// The result of a request to one member.
-enum MemberReply {
-    Admitted(Admission),
-    /// This member does not have the CA key, but named members that may have it.
-    Others(Vec<String>),
-    /// This member cannot decide now. Contains the reason.
-    Later(String),
-}
-
-impl JoinAttempt<'_> {
-    async fn run(&self) -> anyhow::Result<Admission> {
-        let give_up = Instant::now() + self.patience;
-        let mut shown = BTreeSet::new();
-        let mut show_once = |line: String| {
-            if shown.insert(line.clone()) {
-                // If standard error is closed, nobody needs the progress.
-                let _ = writeln!(std::io::stderr(), "{line}");
-            }
+    loop {
+        let asking = |address: &str| show_once(format!("Asking {address} for a certificate"));
+        let (reasons, signers) = match applicant.round(asking).await? {
+            Round::Admitted(admission) => return Ok(admission),
+            Round::Refused { by, refusal } => bail!("{by} refused the request: {refusal}"),
+            Round::Undecided { reasons, signers } => (reasons, signers),
         };
 
-        loop {
-            let mut reasons = Vec::new();
-            let mut signers = BTreeSet::new();
-            let mut tried: Vec<String> = Vec::new();
-            let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
-            while let Some(address) = queue.pop_front() {
-                if tried.contains(&address) || tried.len() >= MEMBERS_TRIED_MAX {
-                    continue;
-                }
-                tried.push(address.clone());
-                show_once(format!("Asking {address} for a certificate"));
-                match self.request_certificate(&address).await? {
-                    MemberReply::Admitted(admission) => return Ok(admission),
-                    // These members probably have the CA key, so contact them first.
-                    MemberReply::Others(others) => {
-                        signers.extend(others.clone());
-                        others.into_iter().rev().for_each(|other| queue.push_front(other));
-                    }
-                    MemberReply::Later(reason) => reasons.push(format!("{address}: {reason}")),
-                }
-            }
-
-            if Instant::now() >= give_up {
-                let advice = match Vec::from_iter(signers).join(" and ") {
-                    signers if signers.is_empty() => "run the same command again".to_owned(),
-                    signers => format!(
-                        "repeat the command when {signers} is reachable: no other voter has the CA \
-                         key. If that host is lost, give a voter your copy of the key, or run \
-                         `quorumd new-authority` there (docs/recovery.md)"
-                    ),
-                };
-                bail!(
-                    "no member could issue a certificate; the token may still be valid, so \
-                     {advice}:\n  {}",
-                    reasons.join("\n  ")
-                );
-            }
-
-            reasons.into_iter().for_each(&mut show_once);
-            show_once(format!("Trying again for up to {}", DurationText(self.patience)));
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    async fn request_certificate(&self, address: &str) -> anyhow::Result<MemberReply> {
-        let client = pinned_client(self.token.pin)?;
-        let call = match JoinCall::dial(client, address).await {
-            Ok(call) => call,
-            Err(PeerError::Fault(PeerFault::CertificateIssuer)) => {
-                return Ok(MemberReply::Later(
-                    "the server there has no certificate of the authority that the token names: it \
-                     belongs to another cluster, or it intercepts the connection; nothing was sent \
-                     to it"
-                        .to_owned(),
-                ));
-            }
-            Err(error) => return Ok(MemberReply::Later(error.to_string())),
-        };
-
-        if call.identity().cluster() != self.token.cluster {
-            return Ok(MemberReply::Later(format!(
-                "the node there belongs to cluster {}, but the token is for {}",
-                call.identity().cluster(),
-                self.token.cluster
-            )));
+        if Instant::now() >= give_up {
+            let advice = match Vec::from_iter(signers).join(" and ") {
+                signers if signers.is_empty() => "run the same command again".to_owned(),
+                signers => format!(
+                    "repeat the command when {signers} is reachable: no other voter has the CA \
+                     key. If that host is lost, give a voter your copy of the key, or run \
+                     `quorumd new-authority` there (docs/recovery.md)"
+                ),
+            };
+            bail!(
+                "no member could issue a certificate; the token may still be valid, so \
+                 {advice}:\n  {}",
+                reasons.join("\n  ")
+            );
         }
 
-        // The proof covers this TLS session, so it cannot be replayed on another connection.
-        let proof = self.token.prove(&self.order.signed_bytes(call.exporter()));
-        let order = JoinWithToken { proof: Bytes::from(proof), ..self.order.clone() };
-        let by = call.identity().name().to_owned();
-        match call.ask(&JoinRequest::Join(order)).await {
-            Ok(JoinAnswer::Issued(admission)) => Ok(MemberReply::Admitted(admission)),
-            Ok(JoinAnswer::Ask { addresses }) => Ok(MemberReply::Others(addresses)),
-            Ok(JoinAnswer::Status { .. }) => bail!("{by} sent a response to a different request"),
-            Ok(JoinAnswer::Refused(refusal)) => match refusal {
-                refusal if refusal.is_transient() => Ok(MemberReply::Later(refusal.to_string())),
-                refusal @ JoinRefusal::NoAuthority => Ok(MemberReply::Later(refusal.to_string())),
-                refusal => bail!("{by} refused the request: {refusal}"),
-            },
-            Err(error) => Ok(MemberReply::Later(error.to_string())),
-        }
+        reasons.into_iter().for_each(&mut show_once);
+        show_once(format!("Trying again for up to {}", DurationText(patience)));
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-}
-
-/// Checks that the response matches the request. It comes from a member, because nobody else can
-/// write to this connection.
-fn check(
-    token: &JoinToken,
-    files: &NodeFiles,
-    key: &KeyRequest,
-    admission: &Admission,
-) -> anyhow::Result<()> {
-    let roots = &admission.roots;
-    let certificate = &admission.certificate;
-    let key = key.key_pem();
-    let credentials = Credentials::from_pem(certificate, &key, roots, SystemTime::now())
-        .context("the member sent a certificate that cannot be used")?;
-    let identity = credentials.identity();
-    if identity.cluster() != token.cluster || identity.name() != files.name {
-        bail!("the member sent a certificate for another node: {identity}");
-    }
-    if !Pin::of_pem(roots).contains(&token.pin) {
-        bail!("the member does not trust the CA that the token names");
-    }
-    Ok(())
-}
-
-/// Writes all files, the configuration last.
-fn write_files(
-    token: &JoinToken,
-    files: &NodeFiles,
-    key: &KeyRequest,
-    admission: &Admission,
-) -> Result<(), Failure> {
-    let text = files.config_text(&token.cluster, &admission.voters, None)?;
-    let pair = admission.certificate.clone() + &key.key_pem();
-    for (path, mode, content) in [
-        (files.certificate(), 0o600, &pair),
-        (files.roots(), 0o644, &admission.roots),
-        (files.config.clone(), 0o644, &text),
-    ] {
-        replace_file(&path, mode, content).map_err(|error| anyhow!("{error}"))?;
-        if path != files.config {
-            files.change_owner(&path)?;
-        }
-    }
-    Ok(())
 }

@@ -4,6 +4,8 @@
 //! - `run` is `quorumd run`. The order of its steps is: configuration, logging, certificates, data
 //!   directory, sockets, node. It checks everything that it can before it changes anything. A stop
 //!   goes through the steps in reverse.
+//! - A node with `voters` or `token_file` sets itself up at its start (`volume`, `learner`), from
+//!   the file of `secret` or from a join token.
 //! - `check` does the checks of a start, and starts nothing.
 //! - `reload` reads the files of a running daemon again, and applies the settings that may change.
 //! - `init` and `join` create the files of a node (`node_files`), and start nothing.
@@ -13,6 +15,7 @@
 //!   files from a plan that is written only once. Such a daemon differs from others only in that it
 //!   ends with its parent process (`parent`).
 
+mod admission;
 mod check;
 mod daemon_user;
 mod descriptors;
@@ -21,6 +24,7 @@ mod dev_files;
 mod exit;
 mod init;
 mod join;
+mod learner;
 mod new_authority;
 mod node_files;
 mod parent;
@@ -28,9 +32,12 @@ mod prompt;
 mod recover;
 mod reload;
 mod run;
+mod run_options;
+mod secret;
 mod services;
 mod signals;
 mod sockets;
+mod volume;
 mod watchdog;
 
 #[cfg(test)]
@@ -44,4 +51,6 @@ pub use init::{InitOptions, init};
 pub use join::{JoinOptions, join};
 pub use new_authority::new_authority;
 pub use recover::{RecoverOptions, recover};
-pub use run::run;
+pub use run::{run, run_with};
+pub use run_options::RunOptions;
+pub use secret::{SecretOptions, secret};

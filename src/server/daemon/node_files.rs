@@ -1,4 +1,4 @@
-//! The files that `quorumd init` and `quorumd join` create. Existing files are never overwritten.
+//! The files that `quorumd init` and `quorumd join` create. They never replace a node.
 //!
 //! ```text
 //! CONFIG_DIR/quorumd.yaml    written last, so the node is complete if this file exists
@@ -9,20 +9,23 @@
 //! CONFIG_DIR/ca/             the CA; only on the host of `quorumd init`
 //! ```
 
+use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use nix::unistd::User;
-use quorumd_support::os::create_directories;
+use quorumd_support::os::{create_directories, replace_file};
 use rustix::fs::Mode;
+use rustix::process::umask;
 
 use super::check;
 use super::exit::{ExitCode, Failure, print_line};
-use crate::config::{self, Config};
+use crate::config::{self, Config, is_local};
 use crate::node::Member;
+use crate::pki::Issued;
 
 /// The user that runs the daemon in the packaged units.
 pub(super) const USER: &str = "quorumd";
@@ -53,7 +56,7 @@ pub struct NodeOptions {
     /// command and that user exists, otherwise the current user]
     #[arg(long, value_name = "USER")]
     pub(super) user: Option<String>,
-    /// Succeed without changing anything if this host already has a node with this name
+    /// Succeed if this host already has a node with this name, and only follow a new IP address
     #[arg(long)]
     pub(super) if_missing: bool,
 }
@@ -66,13 +69,54 @@ impl NodeOptions {
         (config.name == self.name).then_some(config)
     }
 
-    /// Says that `--if-missing` has found a node, and which.
-    pub(super) fn report_existing(Config { name, cluster, listen, .. }: &Config) {
+    /// Says that `--if-missing` has found a node, and corrects its address if the host has moved.
+    pub(super) fn keep_existing(&self, config: &Config) -> Result<(), Failure> {
+        let Config { name, cluster, listen, members, .. } = config;
+        let old = &members[name].address;
+        let new = advertise(self).unwrap_or_else(|_| old.clone());
+        let path = self.config_dir.join("quorumd.yaml");
+
+        // The command line may be older than a correction in the file, so the host must confirm it.
+        let is_own = |address: &str| address.parse().ok().map(|it: SocketAddr| is_local(it.ip()));
+        if config.declared.is_none() && (is_own(old), is_own(&new)) == (Some(false), Some(true)) {
+            change_address(&path, name, old, &new).with_context(|| {
+                format!("this host has moved: replace {old} with {new} in {}", path.display())
+            })?;
+            print_line(&format!("{name} already exists, and has moved from {old} to {new}"));
+            return Ok(());
+        }
+
         print_line(&format!(
             "{name} already exists, and nothing was changed: it is in the cluster {cluster}, and \
              listens on {listen}"
         ));
+        if *old != new {
+            let path = path.display();
+            print_line(&format!("{path} has the address {old}, not {new}: correct one (warning)"));
+        }
+        Ok(())
     }
+}
+
+/// Replaces the node's address in a configuration that `init` or `join` has written.
+fn change_address(path: &Path, name: &str, old: &str, new: &str) -> anyhow::Result<()> {
+    // The two change places, because the file may still list another member at the new address.
+    let [old_text, new_text] = [old, new].map(quoted);
+    let text = fs::read_to_string(path)?;
+    let parts = text.split(&old_text).map(|part| part.replace(&new_text, &old_text));
+    let text = Vec::from_iter(parts).join(&new_text);
+
+    let (changed, _) = config::parse(text.as_bytes(), path, Path::new("/"))?;
+    if changed.members[name].address != new {
+        bail!("the file was edited");
+    }
+    umask(Mode::empty());
+    Ok(replace_file(path, path.metadata()?.mode() & 0o777, text)?)
+}
+
+/// Returns text as a YAML string.
+pub(super) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
 }
 
 /// The settings and paths of a node whose files do not exist yet. All paths are absolute.
@@ -139,6 +183,13 @@ impl NodeFiles {
         self.tls.join("ca.pem")
     }
 
+    /// Writes the node's certificate and the trusted CAs, for the daemon's user.
+    pub(super) fn write_certificates(&self, issued: &Issued, roots: &str) -> Result<(), Failure> {
+        issued.install(&self.certificate(), &self.roots(), roots)?;
+        self.change_owner(&self.certificate())?;
+        Ok(self.change_owner(&self.roots())?)
+    }
+
     /// Returns the text of the configuration, after checking it as the daemon will.
     pub(super) fn config_text(
         &self,
@@ -146,7 +197,6 @@ impl NodeFiles {
         voters: &[Member],
         authority: Option<&str>,
     ) -> Result<String, Failure> {
-        let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let shown = |path: &Path| quoted(&path.display().to_string());
 
         let own = (quoted(&self.name), quoted(&self.advertise));
@@ -201,7 +251,7 @@ impl NodeFiles {
     pub(super) fn make_directory(&self, path: &Path) -> anyhow::Result<()> {
         // For this and all later files. With the umask of the caller, everybody might be able to
         // replace the configuration, or the daemon unable to read it.
-        rustix::process::umask(Mode::WGRP | Mode::WOTH);
+        umask(Mode::WGRP | Mode::WOTH);
         let making = || format!("cannot create the directory {}", path.display());
         if let Some(parent) = path.parent() {
             create_directories(parent, 0o777).with_context(making)?;
@@ -214,7 +264,7 @@ impl NodeFiles {
     pub(super) fn change_owner(&self, path: &Path) -> anyhow::Result<()> {
         let Some((uid, gid)) = self.owner else { return Ok(()) };
         chown(path, Some(uid), Some(gid))
-            .and_then(|()| std::fs::File::open(path)?.sync_all())
+            .and_then(|()| fs::File::open(path)?.sync_all())
             .with_context(|| format!("cannot change the owner of {}", path.display()))
     }
 }

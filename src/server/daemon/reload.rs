@@ -375,6 +375,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("cluster", old.cluster != new.cluster),
         ("name", old.name != new.name),
         ("listen", old.listen != new.listen),
+        ("secret_file", old.secret_file() != new.secret_file()),
         ("data_dir", old.data_dir != new.data_dir),
         ("socket.path", old.socket.path != new.socket.path),
         ("socket.mode", old.socket.mode != new.socket.mode),

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -22,10 +23,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::descriptors::Descriptors;
 use super::exit::{ExitCode, Failure, report_result};
+use super::learner::{self, Learner, keep_joined};
 use super::reload::Reloader;
+use super::run_options::RunOptions;
 use super::signals::StopSignals;
 use super::watchdog::Watchdog;
-use super::{check, dev_files, parent, services, sockets};
+use super::{check, dev_files, parent, services, sockets, volume};
 use crate::api::{self, ReloadRequest, Services};
 use crate::config::Config;
 use crate::enroll::{self, EnrollOptions};
@@ -44,18 +47,25 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 /// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
 /// also ends when the process with this id ends.
 pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
-    let result = start(config, parent);
+    let config = Some(config.to_owned());
+    run_with(&RunOptions { config, exit_with_parent: parent, ..RunOptions::default() })
+}
+
+/// Like [`run`], for a whole command line.
+pub fn run_with(options: &RunOptions) -> ExitCode {
+    let result = start(options);
     telemetry::flush_log();
     report_result(result)
 }
 
-fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
-    if let Some(parent) = parent {
+fn start(options: &RunOptions) -> Result<(), Failure> {
+    if let Some(parent) = options.exit_with_parent {
         parent::exit_with_parent(parent)?;
     }
 
     let usage = |error| Failure::new(ExitCode::Usage, error);
-    let (config, warnings) = check::read(path)?;
+    let source = options.source().map_err(usage)?;
+    let (mut config, warnings) = source.read().map_err(usage)?;
     let log = telemetry::init_logging(config.log).map_err(|error| usage(anyhow!("{error}")))?;
     for warning in warnings {
         log::warn!("{warning}");
@@ -66,10 +76,14 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
     umask(Mode::RWXG | Mode::RWXO);
     raise_descriptor_limit(&config);
 
-    let credentials = check::credentials(&config)?;
+    // A node that sets itself up has its certificate only later.
+    let credentials = config.declared.is_none().then(|| check::credentials(&config)).transpose()?;
     let token = config.token_file().map(sockets::read_token);
     let token = token.transpose().map_err(usage)?;
     let _lock = lock_data_dir(&config.data_dir)?;
+    if config.declared.is_some() {
+        volume::prepare(&config, &source)?;
+    }
 
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -78,10 +92,20 @@ fn start(path: &Path, parent: Option<u32>) -> Result<(), Failure> {
         .build()
         .context("cannot start the runtime")?;
     let result = runtime.block_on(async {
+        let mut signals = StopSignals::new().context("cannot listen for signals")?;
+        if let Some(learner) = Learner::of(&config).filter(Learner::must_join) {
+            tokio::select! {
+                joined = join_first(&learner, &config, &descriptors) => joined?,
+                _ = signals.next() => return Ok(()),
+            }
+            (config, _) = source.read().map_err(usage)?;
+        }
+
+        let credentials = credentials.map_or_else(|| check::credentials(&config), Ok)?;
         let tls = LiveTls::new(&credentials).map_err(|error| usage(anyhow!("{error}")))?;
-        let reloader = Reloader::new(path.to_owned(), config.clone(), token, tls.clone(), log);
+        let reloader = Reloader::new(source.path, config.clone(), token, tls.clone(), log);
         let reloader = reloader.context("cannot listen for signals")?;
-        serve(&config, tls, reloader, descriptors).await
+        serve(&config, tls, reloader, descriptors, signals).await
     });
 
     // Nothing waits for the tasks that are still running.
@@ -141,14 +165,46 @@ pub(super) fn lock_data_dir(data_dir: &Path) -> Result<File, Failure> {
     }
 }
 
+/// Gets a learner's first certificate. Callers, probes and systemd learn meanwhile why it waits.
+async fn join_first(
+    learner: &Learner<'_>,
+    config: &Config,
+    descriptors: &Descriptors,
+) -> Result<(), Failure> {
+    let given = descriptors.local.as_ref().map(UnixListener::try_clone).transpose();
+    let given = given.context("cannot use the socket from systemd")?;
+    let local = sockets::LocalSocket::new(&config.socket, given)?;
+    let metrics = listen("metrics.listen", config.metrics)?;
+    notify(&[NotifyState::Ready]);
+    let _watchdog = Watchdog::start().context("cannot start the thread of the watchdog")?;
+
+    let starting = Starting::new(&config.name, &config.cluster);
+    tokio::select! {
+        joined = learner.join(&starting) => joined,
+        never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
+    }
+}
+
+/// Responds to callers and informs systemd while the node starts. Runs until it is dropped.
+async fn explain_start(
+    starting: &Starting,
+    local: &sockets::LocalSocket,
+    metrics: Option<&TcpListener>,
+) -> Infallible {
+    tokio::select! {
+        never = api::answer_not_ready(&local.listener, starting) => never,
+        never = api::fail_health_checks(metrics, starting) => never,
+        never = report_start(starting) => never,
+    }
+}
+
 async fn serve(
     config: &Config,
     tls: LiveTls,
     mut reloader: Reloader,
     descriptors: Descriptors,
+    mut signals: StopSignals,
 ) -> Result<(), Failure> {
-    let mut signals = StopSignals::new().context("cannot listen for signals")?;
-
     let peers = peer::listen(config.listen)
         .and_then(TcpListener::into_std)
         .with_context(|| format!("cannot listen on {} for other members", config.listen))?;
@@ -173,12 +229,12 @@ async fn serve(
     let enroll = reloader.enroll_options().borrow().clone();
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
     let (joins, mut join_requests) = peer::join_queue();
+    let options = node_options(config, &enroll);
     let node = tokio::select! {
-        node = Node::start(node_options(config, &enroll), peers, tls, joins, &starting) => node,
+        node = Node::start(options, peers, tls.clone(), joins, &starting) => node,
         never = join_requests.refuse() => match never {},
-        never = api::answer_not_ready(&local.listener, &starting) => match never {},
-        never = api::fail_health_checks(metrics.as_ref(), &starting) => match never {},
-        never = report_start(&starting) => match never {},
+        never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
+        never = keep_joined(config, &tls, || learner::is_unknown(&starting)) => match never {},
         signal = signals.next() => {
             log::info!(signal, "stopped before the node had started");
             cleanup.remove();
@@ -244,12 +300,14 @@ async fn serve_until_stopped(
     let mut server =
         tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
 
+    let config = reloader.config().clone();
     let signal = tokio::select! {
         signal = signals.next() => signal,
         ended = node.ended() => return Err(Failure::from(ended.as_ref())),
         ended = &mut server => {
             return Err(anyhow!("the local API server ended unexpectedly: {ended:?}").into());
         }
+        never = keep_joined(&config, node.tls(), || learner::is_removed(node)) => match never {},
         never = report_status(node) => match never {},
         never = reloader.run(&services.host, reloads) => match never {},
     };

@@ -6,10 +6,10 @@
 //! host that was removed after it had been added is not added again, and neither is the
 //! replacement of a member that was removed meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorumd_base::{NodeId, Revision, Span, log};
+use quorumd_base::{NodeId, Revision, log};
 use quorumd_engine::raft;
 use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 use quorumd_support::os::Backoff;
@@ -18,13 +18,10 @@ use tokio::time::sleep;
 
 use super::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
 use super::store::{
-    Change, RECORDS_PER_CHANGE, find, has_expired, list, now_ms, wait_until_current,
+    Change, RECORDS_PER_CHANGE, Stored, find, has_expired, list, now_ms, wait_until_current,
 };
-use super::{joins, ownership};
-use crate::node::{
-    Member, MembersAction, MembersRefusal, MembersReply, Membership, Node, Topic, WantedMembers,
-    sleep_at_most,
-};
+use super::{ephemeral, joins, membership, ownership};
+use crate::node::{Member, Node, Topic, sleep_at_most};
 
 /// Wait between two checks of the joining hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -32,10 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Each change lists all members, and every host writes it to its disk and keeps it in its log.
 const POLL_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(4);
 /// The pauses before a host that did not respond is dialed again.
-const DIAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(300), PAUSE_LONGEST);
-const PAUSE_LONGEST: Duration = Duration::from_secs(5);
-/// Timeout of one change of the membership.
-const ORDER_TIMEOUT: Span = Span::from_secs(10);
+const DIAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(5));
 /// Number of hosts that are dialed at the same time.
 const DIALS_MAX: usize = 16;
 /// How long the record of an expired token is kept, so that a host that still uses the token
@@ -147,8 +141,8 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
             }
             Step::Dial | Step::Wait => {}
             Step::Note(member, role) => {
-                let record = JoinRecord { added: Some(member.get()), role, ..found.record };
-                added.push((key, found.revision, record));
+                let record = JoinRecord { role, ..found.record };
+                added.push((name, Stored { record, revision: found.revision }, member));
             }
             Step::Promote(member) => promote(node, &name, member).await,
         }
@@ -174,7 +168,9 @@ fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
     let Some(member) = join.member(name, membership) else {
         let was_removed = join.added.is_some()
             || join.replaces.is_some_and(|old| !membership.members().contains_key(&NodeId(old)));
-        if was_removed || joins::is_cancelled(node, join) {
+        let is_name_in_use = join.ephemeral_ms.is_some()
+            && join.replaces.is_some_and(|old| !ephemeral::is_replaceable(node, NodeId(old)));
+        if was_removed || is_name_in_use || joins::is_cancelled(node, join) {
             return Step::Delete;
         }
         return if is_settled { Step::Dial } else { Step::Wait };
@@ -190,7 +186,8 @@ fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
     let awaited_role = if votes { Role::Learner } else { join.role };
 
     // Until the member has reported its key, only this record says which certificate it owns.
-    if awaited_role == Role::Learner && !ownership::is_unreported(node, name, member) {
+    let is_needed = ownership::is_unreported(node, name, member) || join.awaits_registration();
+    if awaited_role == Role::Learner && !is_needed {
         return Step::Delete;
     }
     if join.added.is_none() || join.role != awaited_role {
@@ -214,13 +211,13 @@ async fn submit(node: &Node, change: Change) {
     }
 }
 
-/// Replaces records unless they have changed since the given revisions. Uses few transactions,
-/// because each one is written to the disks of all hosts.
-async fn update_records(node: &Node, records: &[(String, Revision, JoinRecord)]) {
-    for records in records.chunks(RECORDS_PER_CHANGE) {
+/// Records which members the hosts have become, unless their records have changed meanwhile. Uses
+/// few transactions, because each one is written to the disks of all hosts.
+async fn update_records(node: &Node, added: &[(String, Stored<JoinRecord>, NodeId)]) {
+    for added in added.chunks(RECORDS_PER_CHANGE) {
         let mut change = Change::default();
-        for (key, revision, record) in records {
-            change = change.only_if(key, *revision).put(key, record);
+        for (name, join, member) in added {
+            change = joins::note_added(change, name, join.clone(), *member);
         }
         submit(node, change).await;
     }
@@ -266,9 +263,9 @@ async fn dial(
                 );
                 schedule.failed(name, Instant::now());
             }
-            Ok((incarnation, _)) => {
+            Ok((claim, _)) => {
                 schedule.next.remove(&name);
-                responding.push((name, join, incarnation));
+                responding.push((name, join, claim.node));
             }
             Err(error) => {
                 log::debug!(name, address = %join.address, %error, "joining host unreachable");
@@ -288,87 +285,37 @@ async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRec
 
     // Dialing can take seconds, in which a join may have been cancelled.
     let mut found = BTreeMap::new();
-    let mut leave = BTreeSet::new();
     for (name, join, incarnation) in responding {
         let current = find::<JoinRecord>(node, &format!("{JOINS}{name}"));
         let is_unchanged = current.is_some_and(|current| current.record == join);
         if is_unchanged && step(node, &name, &join) == Step::Dial {
-            leave.extend(join.replaces.map(NodeId));
-            found.insert(incarnation, Member { name, address: join.address });
+            let member = Member { name, address: join.address };
+            found.insert(incarnation, (member, join.replaces.map(NodeId)));
         }
     }
     if found.is_empty() {
         return;
     }
-    let names: Vec<String> = found.values().map(|member| member.name.clone()).collect();
-    let edit = |membership: &Membership, wanted: &mut WantedMembers| {
-        for (&id, member) in &found {
-            let old = membership
-                .members()
-                .iter()
-                .find(|(other, old)| leave.contains(other) && old.name == member.name);
-            let votes = old.is_some_and(|(other, _)| membership.voters().contains(other));
-            if let Some((other, _)) = old {
-                wanted.voters.remove(other);
-                wanted.learners.remove(other);
-            }
-            // A host that replaces a voter becomes a voter itself, so that the number of voters
-            // does not change.
-            let half = if votes { &mut wanted.voters } else { &mut wanted.learners };
-            half.insert(id, member.clone());
-        }
-    };
-    if order(node, edit).await {
+    let names: Vec<String> = found.values().map(|(member, _)| member.name.clone()).collect();
+    let mut wanted = membership::unchanged(&node.status());
+    for (id, (member, replaces)) in found {
+        // A host that replaces a voter becomes a voter itself, so that the number of voters does
+        // not change.
+        let votes = replaces.is_some_and(|old| wanted.voters.contains_key(&old));
+        let half = if votes { &mut wanted.voters } else { &mut wanted.learners };
+        half.retain(|other, _| Some(*other) != replaces);
+        half.insert(id, member);
+    }
+    if membership::request(node, wanted, "add joining hosts").await {
         log::info!(names = names.join(","), "joining hosts added to the cluster");
     }
 }
 
 async fn promote(node: &Node, name: &str, member: NodeId) {
-    let edit = |_: &Membership, wanted: &mut WantedMembers| {
-        if let Some(record) = wanted.learners.remove(&member) {
-            wanted.voters.insert(member, record);
-        }
-    };
-    if order(node, edit).await {
+    let mut wanted = membership::unchanged(&node.status());
+    wanted.voters.extend(wanted.learners.remove_entry(&member));
+    if membership::request(node, wanted, "add joining hosts").await {
         log::info!(name, "a joining host becomes a voter when it has caught up");
-    }
-}
-
-/// Requests a change of the current membership. Returns true if the change was accepted.
-async fn order(node: &Node, edit: impl Fn(&Membership, &mut WantedMembers)) -> bool {
-    let status = node.status();
-    let membership = &status.replica.membership;
-    let record = |id: &NodeId| Some((*id, membership.members().get(id)?.clone()));
-    let mut wanted = WantedMembers {
-        base: status.replica.membership_index,
-        voters: membership.voters().iter().filter_map(record).collect(),
-        learners: membership.learners().iter().filter_map(record).collect(),
-        ..WantedMembers::default()
-    };
-    edit(membership, &mut wanted);
-
-    match node.order(MembersAction::Change(wanted), ORDER_TIMEOUT).await {
-        Ok(MembersReply::Report(_)) => true,
-        Ok(MembersReply::Refused(
-            refusal @ (MembersRefusal::Busy
-            | MembersRefusal::ChangedMeanwhile
-            | MembersRefusal::NotLeader
-            | MembersRefusal::UnderWay),
-        )) => {
-            log::debug!(%refusal, "cannot add joining hosts now; retrying");
-            false
-        }
-        Ok(MembersReply::Refused(refusal)) => {
-            log::warn!(%refusal, "cannot add joining hosts");
-            // The reason for the refusal will last for a while. The wait avoids several log lines a
-            // second.
-            sleep(PAUSE_LONGEST).await;
-            false
-        }
-        Err(error) => {
-            log::debug!(%error, "cannot add joining hosts now; retrying");
-            false
-        }
     }
 }
 
@@ -380,14 +327,22 @@ async fn delete_expired(node: &Node) {
     for (id, found) in list::<TokenRecord>(node, TOKENS) {
         // A token must stay revocable while one of its joins is pending.
         let is_in_use = || pending.iter().any(|(_, join)| join.record.token == id);
-        if is_forgotten(found.record.expires_ms, now) && !is_in_use() {
+        if !found.record.is_permanent()
+            && is_forgotten(found.record.expires_ms, now)
+            && !is_in_use()
+        {
             expired.push((format!("{TOKENS}{id}"), found.revision));
         }
     }
     for (name, found) in list::<JoinRecord>(node, JOINS) {
         // A member that has not reported its key yet needs the record for a renewal.
         let is_needed = |added| ownership::is_unreported(node, &name, NodeId(added));
-        if has_expired(found.record.expires_ms, now) && !found.record.added.is_some_and(is_needed) {
+        let is_new_member =
+            found.record.awaits_registration() && pending.iter().all(|(other, _)| *other != name);
+        if has_expired(found.record.expires_ms, now)
+            && !found.record.added.is_some_and(is_needed)
+            && !is_new_member
+        {
             log::info!(name, "a host got a certificate but never started; giving up on it");
             expired.push((format!("{JOINS}{name}"), found.revision));
         }

@@ -3,23 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use quorumd_base::{Span, log};
-use quorumd_engine::replica::Seed;
-use quorumd_engine::wire::{JoinAnswer, JoinRequest};
+use quorumd_client::messages::SilentMember;
+use quorumd_engine::replica::{MemberStatus, Seed};
+use quorumd_engine::wire::{FORMAT, JoinAnswer, JoinRequest};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, block_in_place};
 
 use super::issuer::Issuer;
 use super::keyring::Keyring;
 use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
 use super::store::{Change, Stored, find, list};
 use super::{
-    EnrollError, MemberFile, add_members, listed, member_file, member_status, renew, rotation,
+    EnrollError, MemberFile, add_members, ephemeral, listed, member_file, member_status, renew,
+    replace_voters, rotation, secret,
 };
-use crate::node::{Node, Topic, sleep_at_most};
+use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 use crate::peer::JoinRequester;
 use crate::pki::GuardedFiles;
 
@@ -41,6 +44,8 @@ pub struct EnrollOptions {
     pub listed: BTreeMap<String, Seed>,
     /// The file in which this host remembers its cluster.
     pub member_file: MemberFile,
+    /// The cluster secret, if the configuration has a list of `voters`.
+    pub secret_file: Option<PathBuf>,
 }
 
 /// The options in force, which a reload replaces.
@@ -94,6 +99,8 @@ pub struct Enrolment {
     rotation_failure: watch::Receiver<Option<String>>,
     /// Closed when it is known whether this node has started a second cluster.
     split_undecided: watch::Receiver<()>,
+    /// True if it was blocked for that at its start, or at any time since.
+    was_split: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -119,35 +126,57 @@ impl Enrolment {
         let (undecided, split_undecided) = watch::channel(());
         // Only `quorumd init` makes a new CA by itself.
         let undecided = options.borrow().renewed.is_some().then_some(undecided);
-        let tasks = vec![
+        let was_split = Arc::new(AtomicBool::new(super::split_block(node).is_some()));
+        let mut tasks = vec![
+            tokio::spawn(ephemeral::run(node.clone())),
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
-            tokio::spawn(super::split::watch(node.clone(), undecided)),
+            tokio::spawn(super::split::watch(node.clone(), undecided, was_split.clone())),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
+        if options.borrow().secret_file.is_some() {
+            tasks.push(tokio::spawn(replace_voters::run(node.clone(), options.clone())));
+            if let Some(note) = members_differ(&options.borrow(), &node.status()) {
+                log::warn!("{note}");
+            }
+        }
 
         let node = node.clone();
-        Arc::new(Self { node, keyring, options, issuer, rotation_failure, split_undecided, tasks })
+        Arc::new(Self {
+            node,
+            keyring,
+            options,
+            issuer,
+            rotation_failure,
+            split_undecided,
+            was_split,
+            tasks,
+        })
     }
 
     /// Waits until the members of another cluster would have dialed a node that is new and alone.
     pub async fn until_split_is_decided(&self) {
         // Nothing is ever sent.
-        let _ = self.split_undecided.clone().changed().await;
+        if self.split_undecided.has_changed().is_ok() {
+            let _ = self.split_undecided.clone().changed().await;
+        }
+    }
+
+    /// Returns false if this node is certainly not blocked as a second cluster. Takes no lock.
+    pub(crate) fn may_be_split(&self) -> bool {
+        self.was_split.load(Ordering::SeqCst)
     }
 
     /// Returns what is worth knowing but no problem, each with a code and a message.
     pub fn notes(&self) -> impl Iterator<Item = (&'static str, String)> {
         let options = self.options.borrow().clone();
         let status = self.node.status();
-        // Nobody maintains the list that `quorumd init` or `join` has written.
-        let differ = listed::members_differ(&options.listed, &status.replica);
         let notes = [
             ("foreign_peer", super::split::dialed_note(&status)),
             ("join_waits", add_members::awaited(&self.node)),
-            ("members_differ", if options.renewed.is_none() { differ } else { None }),
+            ("members_differ", members_differ(&options, &status)),
         ];
         notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
     }
@@ -193,6 +222,16 @@ impl Enrolment {
         }
     }
 
+    /// Describes a member that does not respond. The leader has not heard from it for `silence`.
+    pub(crate) fn describe_silent(&self, member: &MemberStatus, silence: Span) -> SilentMember {
+        let node = &self.node;
+        let mut silent = SilentMember::new(member.name.clone(), silence.as_millis());
+        silent.removed_after_ms = ephemeral::removed_after(node, member.node).map(Span::as_millis);
+        silent.blocks_format = node.status().replica.format < FORMAT;
+        silent.blocks_ca_rotation = find::<RotationRecord>(node, ROTATION).is_some();
+        silent
+    }
+
     /// Returns the voters that have the CA key.
     fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
         let mut signers = list(&self.node, SIGNERS);
@@ -234,6 +273,11 @@ impl Enrolment {
         let status = self.node.status();
         notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
 
+        if let Some(file) = &options.secret_file {
+            let warning = block_in_place(|| secret::warning(file, &self.node.tls().credentials()));
+            notes.extend(warning.map(|it| ("secret_outdated", it)));
+        }
+
         if let Ok(early) =
             self.node.tls().credentials().not_before().duration_since(SystemTime::now())
         {
@@ -274,7 +318,7 @@ impl Enrolment {
             notes.push(("ca_on_learner", sentence.to_owned()));
         }
 
-        if signer.is_outdated(&self.node) {
+        if options.secret_file.is_none() && signer.is_outdated(&self.node) {
             let sentence = "the authority was rotated, but this host has the old key (`ca`): copy \
                             the new one from a holder that `quorumctl ca status` lists";
             notes.push(("ca_outdated", sentence.to_owned()));
@@ -291,6 +335,17 @@ impl Drop for Enrolment {
     }
 }
 
+/// Describes how the members differ from a list that an operator maintains. Nobody maintains the
+/// one that `quorumd init` or `join` has written.
+fn members_differ(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
+    let members = status.replica.members.iter();
+    match (&options.secret_file, &options.renewed) {
+        (Some(_), _) => listed::voters_differ(&options.listed, members.filter(|it| it.voter)),
+        (None, None) => listed::members_differ(&options.listed, &status.replica),
+        (None, Some(_)) => None,
+    }
+}
+
 /// Keeps the record `_ca/signers/<name>` up to date for this node.
 async fn announce(node: Node, keyring: Arc<Keyring>) {
     let mut warned = false;
@@ -299,6 +354,11 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
         let status = node.status();
         let key = format!("{SIGNERS}{}", status.name);
         let able = keyring.signer(&node, &status);
+        if able.is_none()
+            && let Err(error) = keyring.adopt_secret(&node.tls().credentials())
+        {
+            log::debug!(%error, "cannot take the key from the secret file; retrying");
+        }
         if able.is_none() && status.replica.ready && !warned && keyring.has_key() {
             warned = true;
             log::warn!(

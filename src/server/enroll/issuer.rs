@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::enrolment::LiveOptions;
+use super::ephemeral;
 use super::keyring::{Keyring, Signer};
 use super::ownership::{self, Owner};
 use super::records::{
@@ -126,8 +127,12 @@ impl Issuer {
         let _turn = self.admitting.lock().await;
         for _ in 0..ADMIT_ATTEMPTS {
             let found = self.token(&key, requester, order)?;
+            let ephemeral = found.record.ephemeral_ms.is_some();
             match self.admit(&key, found, order, &request).await {
-                Ok(Some(role)) => return self.issue(signer, &request, &order.name, role).await,
+                Ok(Some(role)) => {
+                    let admission = self.issue(signer, &request, &order.name, role)?;
+                    return Ok(JoinAnswer::Issued(Admission { ephemeral, ..admission }));
+                }
                 // Another signer has changed the records, or an earlier attempt succeeded and its
                 // response was lost. Read the records again.
                 Ok(None) | Err(JoinRefusal::NotReady) => self.wait_until_current().await?,
@@ -174,6 +179,9 @@ impl Issuer {
             token.state = TokenState::Used { name: order.name.clone(), key: own_key.clone() };
         }
         let role = check_token(&token, order, &own_key, now)?;
+        if ephemeral::was_removed_by_operator(&self.node, &own_key) {
+            return Err(JoinRefusal::Removed);
+        }
 
         if token.state != TokenState::Open {
             // The same host retries, perhaps with a corrected command line. It gets nothing once
@@ -190,15 +198,9 @@ impl Issuer {
             return Ok(made.then_some(role));
         }
 
-        let is_pending = |it: &JoinRecord| it.added.is_none() && !has_expired(it.expires_ms, now);
-        if !token.replace && current.as_ref().is_some_and(|it| is_pending(&it.record)) {
-            return Err(JoinRefusal::NameJoining);
-        }
-        let status = self.node.status();
-        let member = status.replica.members.iter().find(|member| member.name == order.name);
-        if member.is_some() && !token.replace {
-            return Err(JoinRefusal::NameTaken);
-        }
+        let is_pending = |it: &&JoinRecord| it.added.is_none() && !has_expired(it.expires_ms, now);
+        let pending = current.as_ref().map(|it| &it.record).filter(is_pending);
+        let replaces = self.predecessor(&token, &order.name, pending)?;
 
         let names_key = token.more_hosts > 0 || ownership::is_recorded(&self.node);
         let join = JoinRecord {
@@ -206,11 +208,14 @@ impl Issuer {
             role,
             token: order.token.clone(),
             key: names_key.then(|| own_key.clone()),
-            replaces: member.map(|member| member.node.get()),
+            replaces,
             added: None,
-            expires_ms: now.saturating_add(PENDING_MS),
+            expires_ms: now
+                .saturating_add(token.ephemeral_ms.unwrap_or(PENDING_MS).min(PENDING_MS)),
+            ephemeral_ms: token.ephemeral_ms,
         };
         match token.more_hosts.checked_sub(1) {
+            _ if token.is_permanent() => {}
             Some(fewer) => token.more_hosts = fewer,
             None => token.state = TokenState::Used { name: order.name.clone(), key: own_key },
         }
@@ -225,6 +230,28 @@ impl Issuer {
             log::info!(name = %order.name, token = %order.token, ?role, "join token accepted");
         }
         Ok(made.then_some(role))
+    }
+
+    /// Checks that the token may take this name. Returns the member that the host then replaces.
+    fn predecessor(
+        &self,
+        token: &TokenRecord,
+        name: &str,
+        pending: Option<&JoinRecord>,
+    ) -> Result<Option<u64>, JoinRefusal> {
+        // An ephemeral host may vanish before it is added, and the next one get its name.
+        let gives_way = |join: &JoinRecord| token.is_permanent() && join.ephemeral_ms.is_some();
+        if !token.replace && !pending.is_none_or(gives_way) {
+            return Err(JoinRefusal::NameJoining);
+        }
+
+        let status = self.node.status();
+        let Some(member) = status.replica.members.iter().find(|member| member.name == name) else {
+            return Ok(None);
+        };
+        let may_replace = token.replace
+            || (token.is_permanent() && ephemeral::is_replaceable(&self.node, member.node));
+        may_replace.then_some(Some(member.node.get())).ok_or(JoinRefusal::NameTaken)
     }
 
     async fn renew(
@@ -266,7 +293,8 @@ impl Issuer {
 
         let role = if member.voter { Role::Voter } else { Role::Learner };
         log::info!(name = %member.name, "renewing the certificate of a member");
-        self.issue(signer, &request.renewing(requester.first_key), &member.name, role).await
+        self.issue(signer, &request.renewing(requester.first_key), &member.name, role)
+            .map(JoinAnswer::Issued)
     }
 
     /// Returns the member that the certificate of the requester names, unless the certificate is
@@ -306,13 +334,13 @@ impl Issuer {
         begun.is_some_and(|it| it.record.not_after_ms > millis_since_1970(end))
     }
 
-    async fn issue(
+    fn issue(
         &self,
         signer: &Signer,
         request: &CheckedRequest,
         name: &str,
         role: Role,
-    ) -> Result<JoinAnswer, JoinRefusal> {
+    ) -> Result<Admission, JoinRefusal> {
         let certificate = signer.sign(request, name).map_err(|error| {
             log::error!(%error, name, "cannot sign a certificate");
             JoinRefusal::NoAuthority
@@ -329,13 +357,13 @@ impl Issuer {
         let voters = voters
             .filter(|member| member.name != name)
             .map(|member| Member { name: member.name.clone(), address: member.address.clone() });
-        Ok(JoinAnswer::Issued(Admission {
-            ephemeral: false,
+        Ok(Admission {
             certificate,
             roots,
             voters: voters.take(limits::VOTERS_MAX).collect(),
             voter: role == Role::Voter || replaces_voter,
-        }))
+            ephemeral: false,
+        })
     }
 
     async fn wait_until_current(&self) -> Result<(), JoinRefusal> {
@@ -358,7 +386,7 @@ fn check_token(
         TokenState::Open | TokenState::Used { .. } => {}
     }
 
-    if has_expired(token.expires_ms, now) {
+    if !token.is_permanent() && has_expired(token.expires_ms, now) {
         return Err(JoinRefusal::Expired);
     }
     if token.name.as_ref().is_some_and(|name| *name != order.name) {
@@ -391,6 +419,7 @@ mod tests {
             made_by: 0,
             state: TokenState::Open,
             more_hosts: 0,
+            ephemeral_ms: None,
         }
     }
 

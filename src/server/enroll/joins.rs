@@ -6,12 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-use quorumd_base::log;
+use quorumd_base::{NodeId, log};
 use tokio::time::sleep;
 
-use super::EnrollError;
 use super::records::{JOINS, JoinRecord, TOKENS, TokenRecord, TokenState};
 use super::store::{Change, RECORDS_PER_CHANGE, Stored, find, list, wait_until_current};
+use super::{EnrollError, ephemeral};
 use crate::node::Node;
 
 /// How long a cancellation waits for the leader to delete the record. A leader that takes longer
@@ -103,14 +103,25 @@ pub(crate) async fn record_added_hosts(node: &Node) {
     for (name, Stored { record, revision }) in list::<JoinRecord>(node, JOINS) {
         let member = record.member(&name, &status.replica.membership);
         let (Some(member), None) = (member, record.added) else { continue };
-        let key = format!("{JOINS}{name}");
-        let record = JoinRecord { added: Some(member.get()), ..record };
-        let change = Change::default().only_if(&key, revision).put(&key, &record);
+        let change = note_added(Change::default(), &name, Stored { record, revision }, member);
         if let Err(error) = change.submit_to(node).await {
             log::debug!(%error, name, "cannot record that a joining host was added");
             return;
         }
     }
+}
+
+/// Adds to a change that the host of an unchanged join has become this member.
+pub(super) fn note_added(
+    change: Change,
+    name: &str,
+    join: Stored<JoinRecord>,
+    member: NodeId,
+) -> Change {
+    let key = format!("{JOINS}{name}");
+    let record = JoinRecord { added: Some(member.get()), ..join.record };
+    let change = change.only_if(&key, join.revision).put(&key, &record);
+    ephemeral::register(change, name, &record, member)
 }
 
 /// Returns true if the host must not be added. The token counts too, because a revocation can be

@@ -19,7 +19,7 @@ use super::clock_steps::ClockSteps;
 use super::enrolment::{AuthorityOptions, LiveOptions};
 use super::rotation::pin_in_force;
 use crate::node::{Node, NodeStatus};
-use crate::pki::{Authority, CheckedRequest, Pin, PkiError, Validity, replace_file};
+use crate::pki::{Authority, CheckedRequest, Credentials, Pin, PkiError, Validity, replace_file};
 
 /// The key of a CA, loaded into memory.
 pub(super) struct Signer {
@@ -56,7 +56,7 @@ impl Signer {
 /// an operator adds, replaces or loses counts at once.
 pub(super) struct Keyring {
     options: LiveOptions,
-    /// Keeps readers out of `next` while it is removed.
+    /// Keeps readers out while `next` is removed, or the key replaced.
     files: Mutex<()>,
     /// The steps of the clock by which certificates are dated.
     pub(super) clock_steps: ClockSteps,
@@ -76,6 +76,18 @@ impl Keyring {
             let _reading = self.files.lock().unwrap_or_else(PoisonError::into_inner);
             let is_active = next.join("active").exists();
             signer(&options, if is_active { &next } else { &options.directory }).map(Some)
+        })
+    }
+
+    /// Takes the key from the secret file, if that has the current one and this host does not.
+    pub(super) fn adopt_secret(&self, own: &Credentials) -> Result<(), PkiError> {
+        let options = self.options.borrow().clone();
+        let (Some(file), Some(authority)) = (&options.secret_file, &options.authority) else {
+            return Ok(());
+        };
+        tokio::task::block_in_place(|| {
+            let _writing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+            super::secret::adopt(file, &authority.directory, own)
         })
     }
 
@@ -176,6 +188,7 @@ mod tests {
             guarded: Default::default(),
             renewed: None,
             listed: [].into(),
+            secret_file: None,
             member_file: MemberFile::new("blue", "n1", &path, &path),
         }));
         let load = || Keyring::new(options.clone());

@@ -1,8 +1,8 @@
 //! Compares the members that the configuration file lists with those of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_engine::replica::{ReplicaStatus, Seed};
+use quorumd_engine::replica::{MemberStatus, ReplicaStatus, Seed};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
 /// differences are only reported: after the first boot, the file only has addresses to dial.
@@ -43,6 +43,23 @@ pub(super) fn members_differ(
             "the members of the cluster differ from those in the configuration file, which only \
              supplies addresses after the first boot: {}",
             differences.join("; ")
+        )
+    })
+}
+
+/// Says so if the list of `voters` does not name the voters of the cluster.
+pub(super) fn voters_differ<'a>(
+    seeds: &BTreeMap<String, Seed>,
+    voters: impl Iterator<Item = &'a MemberStatus>,
+) -> Option<String> {
+    let actual = Vec::from_iter(voters.map(|voter| voter.name.as_str()).collect::<BTreeSet<_>>());
+    let listed = Vec::from_iter(seeds.iter().filter(|(_, it)| it.voter).map(|(name, _)| &**name));
+    (actual != listed).then(|| {
+        format!(
+            "the voters of the cluster are {}, but `voters` lists {}; the list adds and removes \
+             nobody: correct it, or use `quorumctl members`",
+            actual.join(", "),
+            listed.join(", ")
         )
     })
 }

@@ -2,9 +2,9 @@
 //!
 //! A host that has lost its data looks like a new one, and the first host of a cluster lists only
 //! itself in its configuration. This file keeps it from bootstrapping a second cluster, and tells
-//! it which members to contact to rejoin the first (`node/bootstrap.rs`). It is not used for
-//! anything else, and a running daemon writes it again whenever it differs from the members in the
-//! log.
+//! it which members to contact to rejoin the first (`node/bootstrap.rs`). A learner with a
+//! `token_file` has no other list of voters. A running daemon writes the file again whenever it
+//! differs from the members in the log.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::enrolment::{EnrollOptions, LiveOptions};
 use super::records::decode;
-use crate::node::{Node, NodeStatus, Past, Topic, sleep_at_most};
+use crate::node::{Member, Node, NodeStatus, Past, Topic, sleep_at_most};
 use crate::pki::{PkiError, replace_file};
 
 /// Longest time between two comparisons of the file with the members.
@@ -63,6 +63,18 @@ impl MemberFile {
     /// Records that the host is about to found a new cluster. Returns the path of the file.
     pub fn write_as_new(&self) -> Result<&Path, PkiError> {
         self.write(&Content { cluster: self.cluster.clone(), ..Content::default() })
+    }
+
+    /// Records the voters that a host is about to join.
+    pub(crate) fn write_as_joining(&self, voters: &[Member]) -> Result<&Path, PkiError> {
+        let voters = voters.iter().map(|it| (it.name.clone(), it.address.clone())).collect();
+        self.write(&Content { cluster: self.cluster.clone(), voters, ..Content::default() })
+    }
+
+    /// Returns the addresses of the voters and of the learners that the host knew last, by name.
+    pub(crate) fn addresses(&self) -> [BTreeMap<String, String>; 2] {
+        let content = read(&self.beside_certificate).unwrap_or_default();
+        [content.voters, content.learners]
     }
 
     /// Records the cluster and the members of a running node.
@@ -125,9 +137,15 @@ fn says_new(path: &Path) -> bool {
 
 /// Returns what this host knows about earlier clusters.
 pub fn past(options: &EnrollOptions) -> Past {
+    if options.secret_file.is_some() {
+        return Past::Declared;
+    }
     let file = &options.member_file;
     if let Some(membership) = file.membership() {
         return membership;
+    }
+    if file.writable().is_some_and(|path| says_new(path)) {
+        return Past::Lost;
     }
     if options.listed.len() > 1 {
         // The others know, and no cluster is founded without them.

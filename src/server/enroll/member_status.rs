@@ -31,10 +31,14 @@ pub(super) async fn request(node: &Node, name: &str, address: &str) -> Result<By
         Ok(JoinAnswer::Ask { .. } | JoinAnswer::Issued(_)) => {
             Err("the node there sent a response to a different request".to_owned())
         }
-        Err(error @ PeerError::Unreachable(_)) if is_connected(node, name) => Err(format!(
-            "{error}; {name} is connected, but not reachable at {address}: if it has moved, \
+        Err(error @ (PeerError::Unreachable(_) | PeerError::Unresolved))
+            if is_connected(node, name) =>
+        {
+            Err(format!(
+                "{error}; {name} is connected, but not reachable at {address}: if it has moved, \
              correct its own entry under `members` in its quorumd.yaml"
-        )),
+            ))
+        }
         Err(error) => Err(format!("{error} (dialed {address})")),
     }
 }

@@ -46,6 +46,8 @@
 //! [`Enrolment::start`] starts all tasks, and they end with the [`Enrolment`]:
 //!
 //! - *add_members* adds hosts while this node leads.
+//! - *replace_voters* replaces voters that have lost their data, while this node leads.
+//! - *ephemeral* removes silent ephemeral learners, while this node leads.
 //! - *member_file* records this node's cluster outside of its data directory.
 //! - *signer* announces in the store whether this node can sign.
 //! - *rotation* does this node's part when the CA is replaced (`rotation.rs`).
@@ -60,17 +62,22 @@
 mod add_members;
 mod clock_steps;
 mod enrolment;
+mod ephemeral;
 mod error;
 mod issuer;
 mod joins;
 mod keyring;
+mod leftovers;
 mod listed;
 mod member_file;
 mod member_status;
+mod membership;
 mod ownership;
 mod records;
 mod renew;
+mod replace_voters;
 mod rotation;
+mod secret;
 mod split;
 mod store;
 mod tokens;
@@ -80,4 +87,6 @@ pub use error::EnrollError;
 pub(crate) use joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
 pub use member_file::{MemberFile, past};
 pub use records::{Phase, Role, TokenState};
+pub(crate) use secret::warning as secret_warning;
+pub(crate) use split::split_block;
 pub use tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};

@@ -14,6 +14,8 @@ use crate::node::Membership;
 pub(super) const TOKENS: &str = "_tokens/";
 /// Prefix of the records of hosts that have a certificate but are not members yet, by name.
 pub(super) const JOINS: &str = "_joins/";
+/// Prefix of the records of ephemeral learners, by incarnation.
+pub(super) const EPHEMERAL: &str = "_ephemeral/";
 /// Prefix of the records of members that hold the CA key, by name.
 pub(super) const SIGNERS: &str = "_ca/signers/";
 
@@ -58,6 +60,16 @@ pub(super) struct TokenRecord {
     /// the earlier hosts would be sent to every member again with each further host.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_hosts: usize,
+    /// After how long a silence its hosts are removed. Such a token is never used up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral_ms: Option<u64>,
+}
+
+impl TokenRecord {
+    /// Returns true if `expires_ms` does not apply.
+    pub(super) fn is_permanent(&self) -> bool {
+        self.ephemeral_ms.is_some() && self.state != TokenState::Revoked
+    }
 }
 
 fn is_zero(number: &usize) -> bool {
@@ -103,17 +115,37 @@ pub(super) struct JoinRecord {
     pub added: Option<u64>,
     /// When the host is no longer waited for, in milliseconds since 1970.
     pub expires_ms: u64,
+    /// As in the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral_ms: Option<u64>,
 }
 
 impl JoinRecord {
     /// Marks a cancelled join in `added`. Older versions take the host for removed, and give up.
     pub(super) const NOBODY: u64 = 0;
 
+    /// Returns true if only this record says that the host is ephemeral.
+    pub(super) fn awaits_registration(&self) -> bool {
+        self.ephemeral_ms.is_some() && self.added.is_none()
+    }
+
     /// Returns the member that the host `name` has become, if any.
     pub(super) fn member(&self, name: &str, membership: &Membership) -> Option<NodeId> {
         let named = membership.members().iter().filter(|(_, member)| member.name == name);
         named.map(|(node, _)| *node).find(|node| Some(node.get()) != self.replaces)
     }
+}
+
+/// The record of an ephemeral learner, `_ephemeral/<incarnation>`: see `ephemeral.rs`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EphemeralRecord {
+    pub name: String,
+    /// The pin of the key with which the host joins, each time.
+    pub key: String,
+    /// After how long a silence it is removed.
+    pub ephemeral_ms: u64,
+    /// True if it is removed for its silence, and not by an operator.
+    pub expired: bool,
 }
 
 /// The record of a member that can sign, `_ca/signers/<name>`.
@@ -212,6 +244,7 @@ mod tests {
             made_by: 0,
             state: TokenState::Open,
             more_hosts: 0,
+            ephemeral_ms: None,
         };
         let text = concat!(
             r#"{"verifier":"v","role":"voter","replace":false,"expires_ms":7,"#,
@@ -230,6 +263,7 @@ mod tests {
             replaces: None,
             added: Some(5),
             expires_ms: 9,
+            ephemeral_ms: None,
         };
         let text = r#"{"address":"a:1","role":"learner","token":"t","added":5,"expires_ms":9}"#;
         assert_eq!(encode(&join), text);

@@ -270,6 +270,7 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
         .map_err(|error| EnrollError::Unmet(format!("cannot sign the new authority: {error}")))?;
 
     // A pending host would stall the rotation, and then get a certificate of the new CA.
+    tokens::revoke_permanent(node).await?;
     joins::cancel(node, joins::not_added(node)).await?;
 
     let rotation = RotationRecord {

@@ -5,14 +5,17 @@
 //! that is minutes old and has always been alone is therefore blocked. All others just report them.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorumd_base::{DRAINED_KEY, Index, Revision, log};
+use quorumd_client::messages::Drained;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::store::{Change, now_ms};
+use super::store::{Change, find, now_ms};
 use crate::node::{Node, NodeStatus};
 
 /// How long after its first start a node can be blocked.
@@ -24,7 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drains this node if it is dialed while it is young and alone. Returns when it no longer is.
 /// Drops `undecided` when the other cluster would have dialed.
-pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) {
+pub(super) async fn watch(
+    node: Node,
+    mut undecided: Option<watch::Sender<()>>,
+    was_split: Arc<AtomicBool>,
+) {
     loop {
         let status = node.status();
         let was_alone =
@@ -34,9 +41,10 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
         }
 
         if let Some(note) = dialed_note(&status) {
+            was_split.store(true, Ordering::SeqCst);
             let name = &status.name;
             let split = format!(
-                "{note}. So it runs no services or jobs, and grants no locks. To make it that \
+                "{note}. So it serves no keys, locks, services or jobs. To make it that \
                  member again, remove its configuration and data, and join with a token from \
                  `quorumctl token create --replace {name}`. If the other cluster is gone for good, \
                  restore a backup or run `quorumctl undrain {name}`"
@@ -56,6 +64,11 @@ pub(super) async fn watch(node: Node, mut undecided: Option<watch::Sender<()>>) 
 
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns why this node serves no keys and grants no locks, if it is blocked.
+pub(crate) fn split_block(node: &Node) -> Option<String> {
+    find::<Drained>(node, DRAINED_KEY)?.record.split
 }
 
 /// Says that a member of another cluster dials this node, if one does.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorumd_base::{Revision, Span};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
-    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation,
+    Compare, CompareField, CompareOp, Operation, Outcome, Record, Selection, Txn, TxnOperation,
 };
 use quorumd_support::os::millis_since_1970;
 use serde::Serialize;
@@ -45,17 +45,21 @@ pub(super) fn find<T: DeserializeOwned>(node: &Node, key: &str) -> Option<Stored
 /// Returns all readable records under a prefix, as this node has them. The names are the keys
 /// without the prefix.
 pub(super) fn list<T: DeserializeOwned>(node: &Node, prefix: &str) -> Vec<(String, Stored<T>)> {
-    let view = node.view();
-    let selection = Selection::Prefix(bytes(prefix));
-    let Ok(records) = view.machine.records(&selection, None, view.machine.revision()) else {
-        return Vec::new();
-    };
-    let found = records.filter_map(|record| {
-        let name = std::str::from_utf8(record.key.strip_prefix(prefix.as_bytes())?).ok()?;
-        let found = Stored { record: decode(&record.value)?, revision: record.mod_revision };
-        Some((name.to_owned(), found))
+    let found = under(node, prefix).into_iter().filter_map(|(name, record)| {
+        Some((name, Stored { record: decode(&record.value)?, revision: record.mod_revision }))
     });
     found.collect()
+}
+
+/// Like [`list`], but leaves the values as they are stored.
+pub(super) fn under(node: &Node, prefix: &str) -> Vec<(String, Record)> {
+    let view = node.view();
+    let selection = Selection::Prefix(bytes(prefix));
+    let records = view.machine.records(&selection, None, view.machine.revision());
+    let named = records.into_iter().flatten().filter_map(|record| {
+        Some((str::from_utf8(&record.key[prefix.len()..]).ok()?.to_owned(), record))
+    });
+    named.collect()
 }
 
 /// A change of several keys in one transaction.

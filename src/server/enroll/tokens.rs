@@ -2,6 +2,7 @@
 //!
 //! `issuer.rs` marks tokens as used.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -24,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shortest life of a token.
 const LIFE_MIN: Span = Span::from_secs(1);
 
+/// The silences after which ephemeral learners can be removed. A restart must fit into each.
+const EPHEMERAL: RangeInclusive<Span> = Span::from_secs(5)..=Span::from_secs(30 * 24 * 60 * 60);
+
 /// A request for a new token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewToken {
@@ -39,6 +43,8 @@ pub struct NewToken {
     pub hosts: usize,
     /// The user id of the caller.
     pub uid: u32,
+    /// After how long a silence the hosts are removed. The token then has no `life`.
+    pub ephemeral: Option<Span>,
 }
 
 /// A token as administrators see it, without its secret. Only the user who created the token has
@@ -63,11 +69,7 @@ pub struct TokenInfo {
     pub hosts_left: usize,
 }
 
-/// Creates a token. Returns its whole text, which cannot be read again later.
-pub async fn create_token(
-    node: &Node,
-    order: &NewToken,
-) -> Result<(String, TokenInfo), EnrollError> {
+fn check_request(order: &NewToken) -> Result<(), EnrollError> {
     let lives = LIFE_MIN..=limits::JOIN_TOKEN_LIFE_MAX;
     if !lives.contains(&order.life) {
         return Err(EnrollError::Invalid(
@@ -89,6 +91,24 @@ pub async fn create_token(
         return Err(EnrollError::Invalid(sentence.to_owned()));
     }
 
+    if order.ephemeral.is_some_and(|silence| !EPHEMERAL.contains(&silence)) {
+        return Err(EnrollError::Invalid("\"ephemeral\" must be from 5s to 30d".to_owned()));
+    }
+    if order.ephemeral.is_some()
+        && (order.role == Role::Voter || order.name.is_some() || order.hosts > 1)
+    {
+        let sentence = "an ephemeral token admits any number of learners, under any name";
+        return Err(EnrollError::Invalid(sentence.to_owned()));
+    }
+    Ok(())
+}
+
+/// Creates a token. Returns its whole text, which cannot be read again later.
+pub async fn create_token(
+    node: &Node,
+    order: &NewToken,
+) -> Result<(String, TokenInfo), EnrollError> {
+    check_request(order)?;
     wait_until_current(node).await?;
     let give_up = Instant::now() + SIGNER_TIMEOUT;
     let (status, (pin, addresses)) = loop {
@@ -119,6 +139,7 @@ pub async fn create_token(
         made_by: order.uid,
         state: TokenState::Open,
         more_hosts: order.hosts - 1,
+        ephemeral_ms: order.ephemeral.map(Span::as_millis),
     };
 
     let key = format!("{TOKENS}{}", token.id);
@@ -163,7 +184,7 @@ fn signers(
     if is_leaving || able.clone().any(|(_, other)| other != pin) {
         return Err(EnrollError::Unmet(
             "the authority is being rotated: create the token when `quorumctl ca status` shows \
-             that the rotation has ended"
+             that the rotation has ended; `quorumctl doctor` names a dead member that delays it"
                 .to_owned(),
         ));
     }
@@ -211,6 +232,9 @@ pub async fn revoke_token(node: &Node, id: &str) -> Result<TokenInfo, EnrollErro
         if !is_revocable {
             break (record, pending);
         }
+        if record.is_permanent() {
+            record.expires_ms = now_ms(node);
+        }
         record.state = TokenState::Revoked;
         if Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await? {
             log::info!(token = %id, "join token revoked");
@@ -232,10 +256,26 @@ pub(super) async fn revoke_before(node: &Node, revision: Revision) -> Result<(),
     Ok(())
 }
 
+/// Revokes the ephemeral tokens, whose hosts would keep a rotation from ever ending.
+pub(super) async fn revoke_permanent(node: &Node) -> Result<(), EnrollError> {
+    for (id, found) in list::<TokenRecord>(node, TOKENS) {
+        if found.record.is_permanent() {
+            revoke_token(node, &id).await?;
+        }
+    }
+    Ok(())
+}
+
 fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {
     let hosts_left =
         if record.state == TokenState::Open { record.more_hosts.saturating_add(1) } else { 0 };
-    let TokenRecord { role, name, replace, expires_ms, state, .. } = record;
-    let remaining_ms = if has_expired(expires_ms, now) { 0 } else { expires_ms - now };
+    let (expires_ms, remaining_ms, hosts_left) = match record.expires_ms {
+        _ if record.is_permanent() => {
+            (limits::EXACT_NUMBER_MAX, limits::EXACT_NUMBER_MAX - now, limits::MEMBERS_MAX)
+        }
+        expires_ms if has_expired(expires_ms, now) => (expires_ms, 0, hosts_left),
+        expires_ms => (expires_ms, expires_ms - now, hosts_left),
+    };
+    let TokenRecord { role, name, replace, state, .. } = record;
     TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left }
 }

@@ -10,25 +10,29 @@ use std::time::Duration;
 
 use quorumd_base::{Rng, Span};
 use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
-use quorumd_engine::wire::{Genesis, Hello, HelloRefusal, LinkClass};
+use quorumd_engine::wire::{Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 
 use super::error::StartError;
 use super::peer_auth::NodePeerAuth;
 use super::{Clock, StartPhase, Starting};
-use crate::peer::{PeerAuth, introduce};
+use crate::peer::{PeerAuth, PeerError, introduce};
 use crate::pki::LiveTls;
 
 /// The pauses between two rounds. They grow while nothing changes.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a node with an unknown past listens before it bootstraps a cluster alone. Members dial
 /// a lost peer at least once a second, and give up an attempt after two.
-const LISTEN: Span = Span::from_secs(4);
+pub(super) const LISTEN: Span = Span::from_secs(4);
 
 /// What a host knows about earlier clusters without its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Past {
+    /// It is one of `voters`, and keeps nothing outside of its data directory (`empty_voter.rs`).
+    Declared,
+    /// An operator has said that its cluster is lost, and that it may bootstrap another one.
+    Lost,
     /// It has been a member, and takes no part in the bootstrap of another cluster.
     Member {
         /// The file that says so.
@@ -88,7 +92,8 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
                 bootstrap.forbid_founding();
             }
         }
-        Past::New => {}
+        Past::Lost => bootstrap.date_revisions(),
+        Past::Declared | Past::New => {}
     }
 
     let mut pauses = PAUSES;
@@ -114,19 +119,13 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Queries all nodes at the same time, so that hosts that are gone do not delay the others.
+/// Queries all nodes once. Returns the identity of the cluster as soon as it is known.
 async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,
     round: &mut Round,
 ) -> Option<Genesis> {
-    let mut introductions = JoinSet::new();
-    for (name, address) in newcomer.contacts(&bootstrap.waiting_for()) {
-        let tls = newcomer.tls.current();
-        let hello = newcomer.hello(&name);
-        introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
-    }
-
+    let mut introductions = newcomer.greet(&bootstrap.waiting_for());
     while let Some(introduced) = introductions.join_next().await {
         let Ok((name, Ok(response))) = introduced else { continue };
         match bootstrap.answered(&name, &response) {
@@ -143,11 +142,26 @@ async fn greet_all(
 }
 
 impl BlankNode<'_> {
+    /// Queries the voters and the `wanted` nodes at the same time, so that hosts that are gone do
+    /// not delay the others.
+    pub(super) fn greet(
+        &self,
+        wanted: &[String],
+    ) -> JoinSet<(String, Result<HelloAnswer, PeerError>)> {
+        let mut introductions = JoinSet::new();
+        for (name, address) in self.contacts(wanted) {
+            let tls = self.tls.current();
+            let hello = self.hello(&name);
+            introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
+        }
+        introductions
+    }
+
     /// Returns the members that this host knew before it lost its data.
     fn remembered(&self) -> impl Iterator<Item = (&String, &Seed)> {
         match &self.starting.past {
             Past::Member { members, .. } => members.iter(),
-            Past::New | Past::Unknown | Past::Unrecorded { .. } => Default::default(),
+            _ => Default::default(),
         }
     }
 

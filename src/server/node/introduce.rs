@@ -73,16 +73,17 @@ impl Node {
         name: &str,
         address: &str,
     ) -> Result<Introduced, IntroductionError> {
-        let (node, _) = self.identify(name, address).await?;
-        Ok(Introduced { node })
+        let (claim, _) = self.identify(name, address).await?;
+        Ok(Introduced { node: claim.node })
     }
 
-    /// Like [`introduce`](Self::introduce), but also returns the first key of the certificate.
+    /// Like [`introduce`](Self::introduce), but returns the whole claim, and the first key of the
+    /// certificate.
     pub(crate) async fn identify(
         &self,
         name: &str,
         address: &str,
-    ) -> Result<(NodeId, Option<Pin>), IntroductionError> {
+    ) -> Result<(Claim, Option<Pin>), IntroductionError> {
         let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
         let hello = Hello {
             class: LinkClass::Bootstrap,
@@ -101,8 +102,9 @@ impl Node {
             {
                 Err(IntroductionError::Refused(HelloRefusal::Format))
             }
-            HelloAnswer::Accepted { claim: Claim { node, .. } }
-            | HelloAnswer::Blank { claim: Claim { node, .. } } => Ok((node, first_key)),
+            HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim } => {
+                Ok((claim, first_key))
+            }
             HelloAnswer::Genesis(_) => Err(IntroductionError::Odd),
             HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),
         }

@@ -33,6 +33,7 @@ mod defragment;
 mod disk;
 mod disk_wait;
 mod diverged_file;
+mod empty_voter;
 mod error;
 #[cfg(test)]
 mod failed_disk_test;
@@ -63,6 +64,7 @@ pub use bootstrap::Past;
 pub use clock::Clock;
 pub use disk::free_bytes;
 pub use diverged_file::refuse_diverged;
+pub use empty_voter::Obstacle;
 pub use error::{Ended, StartError};
 pub use handle::{Consistency, Node};
 pub use heap::Allocator;

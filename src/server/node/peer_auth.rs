@@ -11,6 +11,7 @@ use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal
 use tokio::sync::{Notify, mpsc};
 
 use super::Past;
+use super::empty_voter::{Obstacle, Signs};
 use super::error::Ended;
 use super::original::SelfProbe;
 use crate::peer::PeerAuth;
@@ -26,6 +27,7 @@ pub(super) struct NodePeerAuth {
     pub(super) hellos_changed: Notify,
     pub(super) self_probe: SelfProbe,
     past: Past,
+    signs: Mutex<Signs>,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
@@ -61,6 +63,7 @@ impl NodePeerAuth {
             hellos_changed: Notify::new(),
             self_probe: SelfProbe::new(),
             past: past.clone(),
+            signs: Mutex::new(Signs::new()),
             refusals: Mutex::default(),
             voters_before,
             reports,
@@ -80,13 +83,24 @@ impl NodePeerAuth {
         lock(&self.hellos).clone()
     }
 
+    /// Returns the signs of a cluster that this blank node has seen.
+    pub(super) fn signs(&self) -> MutexGuard<'_, Signs> {
+        lock(&self.signs)
+    }
+
     /// Returns the response of this node while it is blank, and notes who sent the hello.
     fn respond_as_blank(&self, hello: &Hello, response: HelloAnswer) -> HelloAnswer {
         let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
         let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
         let (counts, response) = match self.past {
-            _ if from_member => (true, response),
-            Past::New => (matches!(response, HelloAnswer::Blank { .. }), response),
+            _ if from_member => {
+                self.signs().dialed(Obstacle::Member(hello.name.clone()));
+                (true, response)
+            }
+            Past::Declared if !self.signs().is_quiet() => (false, not_ready),
+            Past::Declared | Past::Lost | Past::New => {
+                (matches!(response, HelloAnswer::Blank { .. }), response)
+            }
             Past::Member { .. } | Past::Unknown => (false, not_ready),
             Past::Unrecorded { .. } => (true, not_ready),
         };

@@ -24,7 +24,7 @@ use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
-use super::{Clock, Node, Past, StartPhase, Starting, addresses};
+use super::{Clock, Node, Past, StartPhase, Starting, addresses, empty_voter};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
 
@@ -95,7 +95,11 @@ impl Node {
                 peer_auth: &peer_auth,
                 starting,
             };
-            let genesis = bootstrap::run(&newcomer, Rng::new(random_u64())).await;
+            let rng = Rng::new(random_u64());
+            let genesis = match starting.past {
+                Past::Declared => Ok(empty_voter::run(&newcomer, &links, rng).await),
+                _ => bootstrap::run(&newcomer, rng).await,
+            };
             if genesis.is_err() {
                 // Closes the peer port, so that another start can use it.
                 links.shutdown().await;
@@ -194,9 +198,7 @@ fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> Know
         // No configuration has an empty list, so no bootstrapping node counts this node as one of
         // its own.
         Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
-        Past::New | Past::Unknown | Past::Unrecorded { .. } => {
-            Bootstrap::members_digest(&options.seeds)
-        }
+        _ => Bootstrap::members_digest(&options.seeds),
     };
 
     let claim = |state| Claim {

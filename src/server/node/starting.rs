@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use quorumd_base::{NodeId, log};
 use tokio::sync::watch;
 
-use super::Past;
+use super::{Obstacle, Past};
 
 /// A starting node. All clones share its status.
 #[derive(Clone, Debug)]
@@ -43,10 +43,17 @@ pub enum StartPhase {
         /// The file in which the host remembers its cluster.
         file: PathBuf,
     },
+    /// The node is one of `voters`, and can neither enter a cluster nor bootstrap one.
+    EmptyVoter(Obstacle),
     /// The first boot of a cluster waits for members that have not responded yet.
     FirstBoot {
         /// The names of the missing members.
         waiting_for: Vec<String>,
+    },
+    /// The node requests its first certificate with a join token.
+    Joining {
+        /// Why the last attempt has failed.
+        reason: String,
     },
     /// The node listens for members of an earlier cluster before it bootstraps one.
     Listening,
@@ -85,6 +92,8 @@ impl StartPhase {
                  members replace {name}",
                 file.display()
             ),
+            Self::EmptyVoter(obstacle) => obstacle.to_string(),
+            Self::Joining { reason } => format!("cannot join yet: {reason}"),
             Self::FirstBoot { waiting_for } => format!(
                 "first boot: all members must be up together; waiting for {}",
                 waiting_for.join(", ")
@@ -137,11 +146,16 @@ impl Starting {
     }
 
     /// Publishes what the node waits for. Logs it if it has changed.
-    pub(super) fn waits(&self, phase: StartPhase) {
+    pub(crate) fn waits(&self, phase: StartPhase) {
         self.status.send_if_modified(|status| {
             let is_news = status.phase != phase;
             if is_news {
-                log::info!("{}", phase.sentence());
+                match &phase {
+                    StartPhase::EmptyVoter(error @ Obstacle::OtherSecret(_)) => {
+                        log::error!("{error}")
+                    }
+                    _ => log::info!("{}", phase.sentence()),
+                }
                 status.phase = phase;
             }
             is_news

@@ -1,7 +1,7 @@
 //! The status of a node: a copy that is refreshed regularly.
 
 use quorumd_base::{Epoch, Revision, Span};
-use quorumd_engine::replica::ReplicaStatus;
+use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
 
 use crate::peer::PeerStatus;
 use crate::pki::Expiry;
@@ -53,6 +53,24 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Returns the members that do not respond, and for how long. Only a leader knows of any.
+    pub(crate) fn silences(&self) -> impl Iterator<Item = (&MemberStatus, Span)> {
+        let others = self.replica.members.iter().filter(|member| member.node != self.replica.node);
+        others.filter_map(|member| {
+            Some((member, member.progress.filter(|it| !it.recent_active)?.silent_for))
+        })
+    }
+
+    /// Returns true if this node has yet to take over the vote of an earlier node of its name. A
+    /// rollout must not take the next voter down before that.
+    pub(crate) fn replaces_voter(&self) -> bool {
+        let ReplicaStatus { node, membership, .. } = &self.replica;
+        let stays =
+            membership.goal().map_or(membership.voters(), |goal| &goal.voters).contains(node);
+        let mut others = membership.members().iter().filter(|(other, _)| *other != node);
+        stays && others.any(|(other, it)| it.name == self.name && membership.is_voter(*other))
+    }
+
     /// Returns true if this node is connected neither to a leader nor to a majority of the voters,
     /// so that none of its requests can complete.
     pub(crate) fn is_isolated(&self) -> bool {

@@ -39,6 +39,9 @@ pub enum PeerError {
          correct"
     )]
     Unreachable(io::ErrorKind),
+    /// The host name in the peer's address has no IP address.
+    #[error("the peer's host name cannot be resolved; check its spelling and its DNS record")]
+    Unresolved,
 }
 
 /// The fault for which this node refuses a peer.
@@ -136,6 +139,7 @@ impl PeerError {
                 | PeerError::Refused(HelloRefusal::NotReady)
                 | PeerError::TimedOut
                 | PeerError::Unreachable(_)
+                | PeerError::Unresolved
         )
     }
 }

@@ -58,6 +58,11 @@ impl JoinCall {
         &self.identity
     }
 
+    /// Returns the IP address from which this host reaches the member.
+    pub(crate) fn local_ip(&self) -> std::io::Result<std::net::IpAddr> {
+        Ok(self.stream.get_ref().0.local_addr()?.ip().to_canonical())
+    }
+
     /// A value that only the two ends of this connection can derive.
     pub fn exporter(&self) -> &[u8; 32] {
         &self.exporter

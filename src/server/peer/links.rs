@@ -235,7 +235,11 @@ impl Links {
     /// Returns a host of another cluster that has lately dialed this node as one of its members.
     /// Nothing of that can be verified.
     pub fn foreign_dialer(&self) -> Option<IpAddr> {
-        let lately = std::time::Duration::from_secs(60);
+        self.foreign_dialer_within(Duration::from_secs(60))
+    }
+
+    /// Like [`foreign_dialer`](Self::foreign_dialer), for this much of the past.
+    pub(crate) fn foreign_dialer_within(&self, lately: Duration) -> Option<IpAddr> {
         lock(&self.shared.foreign_dialer).filter(|(_, at)| at.elapsed() < lately).map(|(ip, _)| ip)
     }
 

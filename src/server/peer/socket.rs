@@ -72,7 +72,9 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Resolves `address` ("host:port") and connects to the first IP address that responds.
 pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
-    let addresses = reach(RESOLVE_TIMEOUT, lookup_host(address)).await?;
+    let Ok(Ok(addresses)) = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await else {
+        return Err(PeerError::Unresolved);
+    };
     let socket = connect_to_any(addresses.collect()).await?;
     prepare(&socket)?;
     Ok(socket)
@@ -164,6 +166,12 @@ mod tests {
         let socket = connect_to_any(addresses.to_vec()).await.unwrap();
         assert_eq!(socket.peer_addr().unwrap(), addresses[2]);
         assert!(connect_to_any(vec![addresses[1]; 2]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_name_that_does_not_resolve_has_its_own_error() {
+        // The resolver refuses an empty name without asking a server.
+        assert_eq!(connect(":7400").await.unwrap_err(), super::PeerError::Unresolved);
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@
 //! The CA keeps no list of issued certificates, and cannot revoke them. The cluster's membership
 //! decides who is a member.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -21,7 +21,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::identity::single_uri;
-use super::{CheckedRequest, Identity, Pin, PkiError, files};
+use super::{CheckedRequest, Identity, Pin, PkiError, files, pem};
 
 /// File name of the CA's certificate, which is public and copied to every node.
 const CERTIFICATE_FILE: &str = "ca.pem";
@@ -96,12 +96,29 @@ impl Authority {
 
     /// Reads a CA that [`Authority::save`] wrote.
     pub fn load(directory: &Path) -> Result<Authority, PkiError> {
-        let certificate_path = directory.join(CERTIFICATE_FILE);
-        let key_path = directory.join(KEY_FILE);
+        Self::read(directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE))
+    }
+
+    /// Reads a CA from a cluster secret: see [`Authority::secret`].
+    pub(crate) fn load_secret(path: &Path) -> Result<Authority, PkiError> {
+        let mut authority = Self::read(path.to_owned(), path.to_owned())?;
+        // The certificate is given to all members, so the key must not stay in its text.
+        authority.certificate_pem =
+            pem::block(&authority.certificate_pem, "CERTIFICATE").to_owned();
+        Ok(authority)
+    }
+
+    /// Returns the text of a cluster secret: the key and the certificate.
+    pub(crate) fn secret(&self) -> String {
+        self.issuer.key().serialize_pem() + &self.certificate_pem
+    }
+
+    fn read(certificate_path: PathBuf, key_path: PathBuf) -> Result<Authority, PkiError> {
         let unusable = |path: &Path, expected| PkiError::Pem { path: path.to_owned(), expected };
         let certificate_pem = files::read_pem(&certificate_path)?;
         let key_pem = files::read_pem(&key_path)?;
-        let key = KeyPair::from_pem(&key_pem).map_err(|_| unusable(&key_path, "private key"))?;
+        let key = KeyPair::from_pem(pem::block(&key_pem, "PRIVATE KEY"))
+            .map_err(|_| unusable(&key_path, "private key"))?;
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable(&certificate_path, "certificate"))?;
         let cluster = single_uri(&certificate)
@@ -124,6 +141,17 @@ impl Authority {
         let key_pem = self.issuer.key().serialize_pem();
         files::write_new(&directory.join(KEY_FILE), 0o600, &key_pem)?;
         files::write_new(&directory.join(CERTIFICATE_FILE), 0o644, &self.certificate_pem)
+    }
+
+    /// Like [`save`](Self::save), but overwrites the files. After a crash, they may not match.
+    pub(crate) fn replace(&self, directory: &Path) -> Result<(), PkiError> {
+        files::replace_file(&directory.join(KEY_FILE), 0o600, &self.issuer.key().serialize_pem())?;
+        files::replace_file(&directory.join(CERTIFICATE_FILE), 0o644, &self.certificate_pem)
+    }
+
+    /// Writes a cluster secret with mode 0600. An existing file is never overwritten.
+    pub(crate) fn save_secret(&self, path: &Path) -> Result<(), PkiError> {
+        files::write_new(path, 0o600, &self.secret())
     }
 
     /// The cluster for whose nodes this CA signs certificates.
@@ -191,6 +219,17 @@ impl Authority {
 }
 
 impl Issued {
+    /// Replaces the file of a node's certificate and key, and that of the CAs that it trusts.
+    pub(crate) fn install(
+        &self,
+        pair: &Path,
+        roots: &Path,
+        trusted_pem: &str,
+    ) -> Result<(), PkiError> {
+        files::replace_file(roots, 0o644, trusted_pem)?;
+        files::replace_file(pair, 0o600, &(self.certificate_pem.clone() + &self.key_pem))
+    }
+
     /// Writes the certificate and the key (mode 0600) to two files. Existing files are never
     /// overwritten.
     pub fn save(&self, certificate: &Path, key: &Path) -> Result<(), PkiError> {

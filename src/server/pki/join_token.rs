@@ -16,15 +16,17 @@
 //! `enroll/` decides how often and how long a token can be used.
 
 use std::fmt;
+use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorumd_base::limits;
-use quorumd_support::os::{is_invisible, random_bytes, random_u64};
+use quorumd_support::os::{decode_text, is_invisible, random_bytes, random_u64};
 use ring::hmac;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
-use super::{Pin, TokenFault};
+use super::files::read_bounded;
+use super::{Pin, PkiError, TokenFault};
 
 /// Prefix of every token in this format.
 const PREFIX: &str = "qd1.";
@@ -108,6 +110,15 @@ impl JoinToken {
             id: id.to_owned(),
             secret: decode(secret)?.try_into().map_err(|_| TokenFault::Form)?,
         })
+    }
+
+    /// Reads a token from a file.
+    pub(crate) fn load(path: &Path) -> Result<Self, PkiError> {
+        let invalid = |why: String| PkiError::Form { path: path.to_owned(), why };
+        let bytes = read_bounded(path)
+            .map_err(|source| PkiError::File { path: path.to_owned(), source })?;
+        let text = decode_text(&bytes).map_err(|error| invalid(error.to_string()))?;
+        Self::parse(text).map_err(|fault| invalid(fault.to_string()))
     }
 
     /// Returns the whole text of the token, including the secret. Only for the user who creates the

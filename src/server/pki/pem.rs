@@ -53,6 +53,16 @@ pub(super) fn strict(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
+/// Returns the first block of a [`strict`] text whose label ends with `label`, or an empty text.
+pub(super) fn block<'a>(text: &'a str, label: &str) -> &'a str {
+    let last = format!("{label}{DASHES}\n");
+    let mut blocks = text.match_indices(BEGIN).map(|(begin, _)| {
+        let rest = &text[begin..];
+        &rest[..rest[1..].find(BEGIN).map_or(rest.len(), |at| at + 1)]
+    });
+    blocks.find(|block| block.ends_with(&last)).unwrap_or_default()
+}
+
 /// Returns the text with empty lines for comments, and with plain spaces for no-break spaces.
 fn without_comments(bytes: &[u8]) -> Result<String, String> {
     let text = String::from_utf8_lossy(bytes).replace(['\u{a0}', '\u{feff}'], " ");

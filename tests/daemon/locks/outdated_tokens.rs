@@ -14,6 +14,7 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     request(step).expect(200);
     let timed = request("/v1/locks/timed?for=1h").expect(200).json()["token"].clone();
     let bound = post(&node.socket, "/v1/locks/bound", r#"{"bind": "process"}"#).json();
+    post(&node.socket, "/v1/locks/read", r#"{"bind": "process", "mode": "shared"}"#).expect(200);
 
     let file = node.home.join("token");
     let work = ["lock", "bound", "--", "sh", "-c", "printf $QUORUMD_TOKEN >$0"];
@@ -31,6 +32,7 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     let notes = quorumctl(&node.socket).arg("doctor").output().unwrap().stderr;
     let notes = String::from_utf8(notes).unwrap();
     assert!(notes.contains(r#"lock "bound""#) && !notes.contains(r#""timed""#), "{notes}");
+    assert!(notes.contains(r#"lock "read""#), "{notes}");
 
     let release = format!("DELETE /v1/locks/bound?token={}", bound["token"]);
     ask(&node.socket, &release, &[], b"").expect(200);

@@ -2,6 +2,7 @@
 
 pub mod certs;
 pub mod data_dir;
+pub mod declared;
 pub mod dev;
 pub mod join;
 pub mod peer_port;

@@ -481,12 +481,15 @@ impl Node {
 
     /// Like [`run`](Self::run), with a command that ends with the daemon's program.
     pub fn run_as(&mut self, mut command: Command) -> u32 {
+        command.arg("run").arg("--config").arg(&self.config);
+        self.spawn(command)
+    }
+
+    /// Like [`run`](Self::run), with a whole command line of `quorumd run`.
+    pub fn spawn(&mut self, mut command: Command) -> u32 {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = File::options().create(true).append(true).open(self.log_path()).unwrap();
         let child = command
-            .arg("run")
-            .arg("--config")
-            .arg(&self.config)
             .args(["--exit-with-parent", &std::process::id().to_string()])
             .env("QUORUMD_FORMAT", self.format.to_string())
             .stdout(log.try_clone().unwrap())

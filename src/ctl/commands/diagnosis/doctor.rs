@@ -93,14 +93,18 @@ pub fn page(findings: &[Finding]) -> String {
 /// Queries the daemon about all members. If the daemon does not respond, checks its configuration
 /// instead. Fails if this user is not an administrator.
 pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Failure> {
+    let mut silent = Vec::new();
     // This request has a short time limit, because a hung daemon would never respond.
     let response = match client.status().await {
         // The node is not a member, so the members would not respond to it either.
         Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
-        Ok(status) => match client.cluster().await {
+        Ok(status) => match client.full_cluster().await {
             // While it starts, the daemon knows only itself.
             Err(error) if error.code() == Some(Code::NotReady) => Ok(alone(status)),
-            response => response,
+            response => response.map(|full| {
+                silent = full.silent;
+                full.cluster
+            }),
         },
         Err(error) => Err(error),
     };
@@ -122,7 +126,12 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
         Ok(_) => client.services(&ReadOptions::local()).await.ok(),
         Err(_) => None,
     };
-    Ok(Facts { cluster, check, services: services.map(|all| all.services).unwrap_or_default() })
+    Ok(Facts {
+        cluster,
+        silent,
+        check,
+        services: services.map(|all| all.services).unwrap_or_default(),
+    })
 }
 
 /// Returns the response of a cluster of which only one member is known.

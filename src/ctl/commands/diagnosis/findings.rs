@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumd_client::messages::SilentMember;
 use quorumd_client::{
     ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceProblemCode, ServiceView,
     StatusAnswer,
@@ -29,6 +30,8 @@ const NAMES_MAX: usize = 5;
 pub(crate) struct Facts {
     /// The status of all members, or the reason why the daemon of this host does not respond.
     pub(crate) cluster: Result<ClusterAnswer, String>,
+    /// What the leader knows about members that are down.
+    pub(crate) silent: Vec<SilentMember>,
     /// The result of `quorumd check`, which runs only while the daemon does not respond.
     pub(crate) check: Option<Check>,
     /// Everything that should run, as far as the daemon of this host knows.
@@ -158,6 +161,8 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
         RunOn::There, "systemctl disable --now quorumd.socket quorumd.service"),
     ("reports_nearly_full", "at the limit, that user's new services and jobs cannot be listed",
         RunOn::Any, "quorumctl services remove NAME"),
+    ("secret_outdated", "if that voter loses its data, it cannot return",
+        RunOn::Any, "quorumctl ca status"),
     ("snapshot_refused", "a member cannot catch up with the others",
         RunOn::There, "journalctl -u quorumd -n 50"),
     ("split_cluster", "two clusters would run each service twice",
@@ -254,6 +259,10 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
             _ if alive == majority => "if one more voter fails, nobody can write".into(),
             _ => format!("only {} more voters may fail", alive - majority),
         };
+        let why = match facts.silent.iter().find(|silent| silent.name == member.name) {
+            Some(silent) => format!("{why}; {}", consequences(silent)),
+            None => why,
+        };
         let error = escaped(error.as_bytes());
         Some(Finding {
             what: format!("{} does not answer {}: {error}", member.name, cluster.node),
@@ -264,6 +273,28 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
     };
 
     cluster.members.iter().filter_map(finding).collect()
+}
+
+/// Says since when a member is down, what waits for it, and how it is removed.
+fn consequences(silent: &SilentMember) -> String {
+    // Whole seconds, minutes, hours or days, whichever leaves two digits.
+    let units = [86_400_000, 3_600_000, 60_000];
+    let unit = units.into_iter().find(|unit| silent.silent_ms >= 10 * unit).unwrap_or(1_000);
+    let time = |millis| DurationText(Duration::from_millis(millis));
+    let silence = time(silent.silent_ms / unit * unit);
+
+    let blocks = match (silent.blocks_format, silent.blocks_ca_rotation) {
+        (false, false) => "would block the next upgrade of the format, and a rotation of the CA",
+        (true, false) => "blocks the upgrade of the format",
+        (false, true) => "blocks the rotation of the CA, and so all joins",
+        (true, true) => "blocks the upgrade of the format, the rotation of the CA, and all joins",
+    };
+    let command = format!("`quorumctl members remove {}`", silent.name);
+    let removal = match silent.removed_after_ms.map(time) {
+        Some(limit) => format!("it is removed after {limit} of silence, or at once by {command}"),
+        None => format!("if it is gone for good, run {command}"),
+    };
+    format!("it has been silent for at least {silence}, and {blocks}; {removal}")
 }
 
 fn services(facts: &Facts) -> Vec<Finding> {
@@ -447,7 +478,12 @@ mod tests {
     fn after(change: impl FnOnce(&mut [ClusterMemberView])) -> Vec<Finding> {
         let mut cluster = healthy();
         change(&mut cluster.members);
-        findings(&Facts { cluster: Ok(cluster), check: None, services: Vec::new() })
+        findings(&Facts {
+            cluster: Ok(cluster),
+            check: None,
+            services: Vec::new(),
+            silent: Vec::new(),
+        })
     }
 
     fn status(member: &mut ClusterMemberView) -> &mut StatusAnswer {
@@ -579,6 +615,7 @@ mod tests {
                 cluster: Err("refused".to_owned()),
                 check: Some(check),
                 services: Vec::new(),
+                silent: Vec::new(),
             })
         };
         only(

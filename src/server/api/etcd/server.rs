@@ -219,6 +219,7 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
         return refuse(&call, request, fault);
     };
 
+    call.context.services.enrolment.until_split_is_decided().await;
     let metrics = Arc::clone(&call.context.metrics);
     let start = Instant::now();
     let response = match call.check_leader().await {

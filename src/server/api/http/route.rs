@@ -223,8 +223,12 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     if !takes_body && !request.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
     }
-    if route.access == Access::Administrator {
-        context.permit(&request.subject, vec![RequiredRight::Admin])?;
+    match route.access {
+        Access::Administrator => {
+            drop(context.permit(&request.subject, vec![RequiredRight::Admin])?)
+        }
+        Access::Anyone => {}
+        Access::Rules => context.services.enrolment.until_split_is_decided().await,
     }
 
     (route.handler)(context, request).await

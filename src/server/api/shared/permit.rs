@@ -103,7 +103,9 @@ impl Context {
         wanted: Vec<RequiredRight>,
     ) -> Result<AccessPermit, ApiError> {
         let permit = AccessPermit { subject: subject.clone(), wanted };
-        self.check(&permit).map(|()| permit)
+        self.check(&permit)?;
+        super::split::check_keys(self, &permit.wanted)?;
+        Ok(permit)
     }
 
     /// Fails if the rules no longer allow what the permit contains.

@@ -1,17 +1,27 @@
 //! Reads and ends the block of a node that has started a second cluster (`enroll/split.rs`).
 
-use quorumd_base::{DRAINED_KEY, Span};
+use quorumd_base::{DRAINED_KEY, KeyRange, Span, is_activity_record};
 use quorumd_client::messages::Drained;
 use quorumd_engine::state::{Condition, Operation};
 
 use super::context::Context;
 use crate::api::http::problem::ApiError;
+use crate::enroll::split_block;
+use crate::host::RequiredRight;
 use crate::node::Node;
 
-/// Returns why this node grants no locks, if it is blocked.
-pub(crate) fn split_block(node: &Node) -> Option<String> {
-    let record = node.view().machine.get(DRAINED_KEY.as_bytes(), None).ok()??;
-    serde_json::from_slice::<Drained>(&record.value).ok()?.split
+/// Refuses access to the keys of applications while this node is blocked, because the other cluster
+/// has the real ones. The daemon's own records stay open, so that an operator can end the block.
+pub(super) fn check_keys(context: &Context, wanted: &[RequiredRight]) -> Result<(), ApiError> {
+    let is_of_application = |right: &RequiredRight| match right {
+        RequiredRight::Read(KeyRange::Key(key)) if is_activity_record(key) => false,
+        RequiredRight::Read(range) | RequiredRight::Write(range) => !range.has_reserved(),
+        _ => false,
+    };
+    if !context.services.enrolment.may_be_split() || !wanted.iter().any(is_of_application) {
+        return Ok(());
+    }
+    split_block(&context.node).map_or(Ok(()), |reason| Err(ApiError::unavailable(reason)))
 }
 
 /// Fails if this node is blocked. Waits for that decision if the node has just started.

@@ -174,6 +174,7 @@ fn add_others(hosts: &mut Hosts, first: usize) {
 fn backup_is_restored_after_all_hosts_lost_their_data() {
     let mut hosts = three_voters();
     run(&hosts.nodes[0], "quorumctl backup save today.backup");
+    let last_revision = hosts.nodes[0].status().unwrap()["revision"].as_u64();
     hosts.nodes.iter_mut().for_each(lose_data);
     hosts.nodes[0].run();
     let file = member_file(&hosts.nodes[0]);
@@ -181,6 +182,8 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
     hosts.nodes[0].stop();
     fs::write(file, "new\n").unwrap();
     add_others(&mut hosts, 0);
+    let first_revision = hosts.nodes[0].status().unwrap()["compact_revision"].as_u64();
+    assert!(first_revision > last_revision, "tokens must rise even before the restore");
     run(&hosts.nodes[0], &format!("{} --yes", documented("quorumctl backup restore today.backup")));
     until_whole(&mut hosts);
 }

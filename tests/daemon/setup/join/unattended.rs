@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Output;
 
-use super::hosts::{Hosts, problem, said, until_problem};
+use super::hosts::{Hosts, configure, problem, said, until_problem};
 use crate::support::harness::{Node, Process, quorumctl, wait_until};
 
 fn run(node: &Node, line: &str) -> Output {
@@ -63,6 +63,10 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         wait_until("it answers", || run(first, "status").status.success().then_some(()));
         assert!(expect(5, &run(first, "status --wait 3s")).contains("another CA"));
         expect(5, &run(first, "token create"));
+        first.put("color", "red").expect(503);
+        for read in ["/v1/kv/color", "/v1/kv?prefix=", "/v1/watch?prefix=&initial=true"] {
+            first.get(read).expect(503);
+        }
         until_problem(first, "split_cluster", "token create --replace web1");
         let metrics = crate::support::http::get(&first.socket, "/metrics").body;
         assert!(String::from_utf8(metrics).unwrap().contains("\nquorumd_ready 0\n"));
@@ -75,9 +79,27 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
 
         expect(0, &run(first, &remedy));
         expect(0, &run(first, "elect e -- true"));
+        first.put("color", "red").expect(201);
         assert!(expect(0, &run(first, "status")).contains("note: 127.0.0.1 has another CA"));
         assert_eq!(problem(first, "split_cluster"), None);
     }
+}
+
+#[test]
+fn a_repeated_set_up_follows_a_new_address_but_not_an_outdated_one() {
+    const ELSEWHERE: &str = "192.0.2.1:7400";
+    let mut hosts = Hosts::init(&[]);
+    hosts.nodes[0].stop();
+    let node = &hosts.nodes[0];
+    let current = fs::read_to_string(&node.config).unwrap();
+
+    let outdated = expect(0, &hosts.init_again(&["--if-missing", "--advertise", ELSEWHERE]));
+    assert!(outdated.contains("(warning)"), "{outdated}");
+    assert_eq!(fs::read_to_string(&node.config).unwrap(), current);
+
+    configure(node, &node.port.address.to_string(), ELSEWHERE);
+    assert!(expect(0, &hosts.init_again(&["--if-missing"])).contains("has moved"));
+    assert_eq!(fs::read_to_string(&node.config).unwrap(), current);
 }
 
 #[test]

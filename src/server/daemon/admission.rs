@@ -1,0 +1,159 @@
+//! Gets a certificate for a join token, for `quorumd join` and for a daemon with `token_file`.
+//!
+//! A member with the CA key decides on the request (`enroll/`). The secret of the token never
+//! leaves this host. The request contains only a proof, which is valid for one connection, to a
+//! member whose CA the token names.
+//!
+//! The node's key is written to disk before the request is sent. So a lost response does no harm:
+//! the next request is for the same key.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+
+use crate::peer::{JoinCall, PeerError, PeerFault};
+use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
+
+/// Maximum number of members to contact in one round, including those that other members named.
+const MEMBERS_TRIED_MAX: usize = 32;
+
+/// Returns the key of an earlier attempt, or creates one and writes it to disk.
+pub(super) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
+    match fs::read_to_string(path) {
+        Ok(pem) => Ok(KeyRequest::of_pem(&pem)
+            .with_context(|| format!("{} cannot be used: remove it", path.display()))?),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let key = KeyRequest::create()?;
+            replace_file(path, 0o600, &key.key_pem())?;
+            Ok(key)
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// A host that wants to join.
+pub(super) struct Applicant<'a> {
+    pub token: &'a JoinToken,
+    pub key: &'a KeyRequest,
+    pub name: &'a str,
+    pub address: OwnAddress<'a>,
+    pub voter: bool,
+}
+
+/// Where the members will reach the host.
+pub(super) enum OwnAddress<'a> {
+    Given(&'a str),
+    /// At this port, on the IP address from which the host sends its request.
+    Port(u16),
+}
+
+/// The result of one request to each member.
+pub(super) enum Round {
+    Admitted(Admission),
+    Refused {
+        by: String,
+        refusal: JoinRefusal,
+    },
+    /// No member could decide. `signers` are the addresses of those that have the CA key.
+    Undecided {
+        reasons: Vec<String>,
+        signers: BTreeSet<String>,
+    },
+}
+
+impl Applicant<'_> {
+    /// Contacts the members until one of them decides. Calls `asking` with each address.
+    pub(super) async fn round(&self, mut asking: impl FnMut(&str)) -> anyhow::Result<Round> {
+        let mut reasons = Vec::new();
+        let mut signers = BTreeSet::new();
+        let mut tried = BTreeSet::new();
+        let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
+
+        while let Some(address) = queue.pop_front() {
+            if tried.len() >= MEMBERS_TRIED_MAX || !tried.insert(address.clone()) {
+                continue;
+            }
+            asking(&address);
+            match self.request(&address).await {
+                Ok((_, JoinAnswer::Issued(admission))) => {
+                    self.check(&admission)?;
+                    return Ok(Round::Admitted(admission));
+                }
+                // These members probably have the CA key, so contact them first.
+                Ok((_, JoinAnswer::Ask { addresses })) => {
+                    signers.extend(addresses.clone());
+                    addresses.into_iter().rev().for_each(|other| queue.push_front(other));
+                }
+                Ok((by, JoinAnswer::Status { .. })) => {
+                    bail!("{by} sent a response to a different request")
+                }
+                Ok((by, JoinAnswer::Refused(refusal))) => {
+                    if !refusal.is_transient() && refusal != JoinRefusal::NoAuthority {
+                        return Ok(Round::Refused { by, refusal });
+                    }
+                    reasons.push(format!("{address}: {refusal}"));
+                }
+                Err(reason) => reasons.push(format!("{address}: {reason}")),
+            }
+        }
+        Ok(Round::Undecided { reasons, signers })
+    }
+
+    /// Returns the name of the member at `address`, and its response.
+    async fn request(&self, address: &str) -> anyhow::Result<(String, JoinAnswer)> {
+        let call = match JoinCall::dial(pinned_client(self.token.pin)?, address).await {
+            Err(PeerError::Fault(PeerFault::CertificateIssuer)) => bail!(
+                "the server there has no certificate of the authority that the token names: it \
+                 belongs to another cluster, or it intercepts the connection; nothing was sent to \
+                 it (a token from before `quorumctl ca rotate` must be replaced)"
+            ),
+            call => call?,
+        };
+        if call.identity().cluster() != self.token.cluster {
+            bail!(
+                "the node there belongs to cluster {}, but the token is for {}",
+                call.identity().cluster(),
+                self.token.cluster
+            );
+        }
+
+        let mut order = JoinWithToken {
+            token: self.token.id.clone(),
+            name: self.name.to_owned(),
+            address: match self.address {
+                OwnAddress::Given(address) => address.to_owned(),
+                OwnAddress::Port(port) => SocketAddr::new(call.local_ip()?, port).to_string(),
+            },
+            voter: self.voter,
+            request: Bytes::copy_from_slice(self.key.der()),
+            proof: Bytes::new(),
+        };
+        // The proof covers this TLS session, so it cannot be replayed on another connection.
+        order.proof = self.token.prove(&order.signed_bytes(call.exporter())).into();
+        let by = call.identity().name().to_owned();
+        Ok((by, call.ask(&JoinRequest::Join(order)).await?))
+    }
+
+    /// Checks that the response matches the request. It comes from a member, because nobody else
+    /// can write to this connection.
+    fn check(&self, Admission { certificate, roots, .. }: &Admission) -> anyhow::Result<()> {
+        let credentials =
+            Credentials::from_pem(certificate, &self.key.key_pem(), roots, SystemTime::now())
+                .context("the member sent a certificate that cannot be used")?;
+        let identity = credentials.identity();
+        if identity.cluster() != self.token.cluster || identity.name() != self.name {
+            bail!("the member sent a certificate for another node: {identity}");
+        }
+        if !Pin::of_pem(roots).contains(&self.token.pin) {
+            bail!("the member does not trust the CA that the token names");
+        }
+        Ok(())
+    }
+}

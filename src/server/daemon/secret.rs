@@ -1,0 +1,71 @@
+//! `quorumd secret`: writes the secret with which voters form a cluster. It is the cluster's CA.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use clap::Args;
+
+use super::check;
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::run_options::CONFIG;
+use crate::pki::Authority;
+
+/// The name of a cluster with a new secret, as the default of `quorumd init`.
+const CLUSTER: &str = "main";
+
+/// The command line options of `quorumd secret`.
+#[derive(Args, Debug)]
+pub struct SecretOptions {
+    /// File to create, with mode 0600; "-" prints the secret
+    file: PathBuf,
+    /// Write the secret that this voter's cluster has now, as after `quorumctl ca rotate`
+    #[arg(long)]
+    current: bool,
+    /// Configuration file of that voter
+    #[arg(long, requires = "current", default_value = CONFIG)]
+    config: PathBuf,
+}
+
+/// Writes a new secret, or the current one.
+pub fn secret(options: &SecretOptions) -> ExitCode {
+    report_result(write(options))
+}
+
+fn write(options: &SecretOptions) -> Result<(), Failure> {
+    let authority =
+        if options.current { current(&options.config)? } else { Authority::create(CLUSTER)? };
+    if options.file == Path::new("-") {
+        let written = std::io::stdout().write_all(authority.secret().as_bytes());
+        return Ok(written.context("cannot print the secret")?);
+    }
+
+    authority.save_secret(&options.file)?;
+    let file = options.file.display();
+    print_line(&format!("Wrote {file}. Give it to each voter, and to nobody else."));
+    if !options.current {
+        print_line(&format!(
+            "\nNext, on each voter:\n  quorumd run --voters HOST1,HOST2,HOST3 --secret-file {file}"
+        ));
+    }
+    Ok(())
+}
+
+fn current(path: &Path) -> Result<Authority, Failure> {
+    let (config, _) = check::read(path)?;
+    let own = check::credentials(&config)?;
+    let directory = config.authority.map(|authority| authority.directory);
+    if own.trusted().len() > 1 || directory.as_ref().is_some_and(|it| it.join("next").exists()) {
+        return Err(anyhow!(
+            "the CA is being rotated: wait until `quorumctl ca status` shows no rotation"
+        )
+        .into());
+    }
+
+    let authority = directory.map(|directory| Authority::load(&directory)).transpose()?;
+    authority.filter(|authority| own.issuer() == Some(authority.pin())).ok_or_else(|| {
+        let message = "this node does not have the current secret: run the command on a voter that \
+                       `quorumctl ca status` lists as holding the key";
+        anyhow!(message).into()
+    })
+}

@@ -1,0 +1,184 @@
+//! Finds or bootstraps the cluster of an empty node that is one of `voters`.
+//!
+//! Such a node cannot know whether it is new or has lost its data, so only the present counts. It
+//! calls itself blank while no member of a cluster dials it. The first voter bootstraps when all
+//! others have said so in one round. In a cluster that still runs, the leader takes the node in
+//! (`enroll/replace_voters.rs`).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use quorumd_base::Rng;
+use quorumd_engine::replica::{Bootstrap, BootstrapStep};
+use quorumd_engine::wire::{Genesis, HelloAnswer, HelloRefusal};
+
+use super::bootstrap::{BlankNode, LISTEN, PAUSES};
+use super::{Clock, NO_MAJORITY, StartPhase};
+use crate::peer::{Links, PeerAuth, PeerError, PeerFault};
+
+/// A member that has dialed this node does so again within this time, even if DNS is slow.
+const DIALS_AGAIN_WITHIN: Duration = Duration::from_secs(10);
+
+/// The response of each other voter in one round.
+type Responses = BTreeMap<String, Result<HelloAnswer, PeerError>>;
+
+/// The last sign that a cluster exists.
+#[derive(Debug)]
+pub(super) struct Signs {
+    quiet_from: Instant,
+    dialer: Option<Obstacle>,
+}
+
+impl Signs {
+    pub(super) fn new() -> Self {
+        Self { quiet_from: Instant::now() + LISTEN.as_duration(), dialer: None }
+    }
+
+    pub(super) fn dialed(&mut self, dialer: Obstacle) {
+        *self = Self { quiet_from: Instant::now() + DIALS_AGAIN_WITHIN, dialer: Some(dialer) };
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        Instant::now() >= self.quiet_from
+    }
+}
+
+/// What an empty voter waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// This member has the data of a cluster, and dials the node.
+    Member(String),
+    /// This host has another CA, and dials the node as its peer.
+    Stranger(IpAddr),
+    /// This voter has another CA.
+    OtherSecret(String),
+    /// The leader has yet to put the node in place of the member with this name.
+    NotReplaced(String),
+    /// The cluster has no member of this name. Contains `NAME=ADDRESS`.
+    NotMember(String),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(name) => write!(
+                f,
+                "no new cluster is bootstrapped, because {name} has the data of one: start its \
+                 voters; {NO_MAJORITY}; to begin without data, stop all members that have any"
+            ),
+            Self::Stranger(ip) => write!(
+                f,
+                "no new cluster is bootstrapped, because {ip} has another secret and dials this \
+                 node as its peer: use the secret of that cluster, or stop the daemon there"
+            ),
+            Self::OtherSecret(name) => write!(
+                f,
+                "wrong secret: {name} has another one than this node; give all voters the same \
+                 file and restart this daemon (after `quorumctl ca rotate`, `quorumd secret \
+                 --current -` prints it)"
+            ),
+            Self::NotReplaced(name) => write!(
+                f,
+                "this node is empty, and waits for the leader to put it in place of the old \
+                 {name}: that one must be stopped, this one reachable at its address in the \
+                 leader's `voters`, and a majority of the voters running with their data; \
+                 {NO_MAJORITY}"
+            ),
+            Self::NotMember(voter) => write!(
+                f,
+                "waiting to be added: the cluster exists, and has no member of this name; run on a \
+                 voter: quorumctl members add {voter} --voter"
+            ),
+        }
+    }
+}
+
+/// Returns the cluster's identity once it is known, and publishes meanwhile what is missing.
+pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Genesis {
+    let mut pauses = PAUSES;
+    loop {
+        let own = node.peer_auth.claim();
+        let mut bootstrap = Bootstrap::new(
+            node.name.clone(),
+            &own,
+            node.seeds.clone(),
+            Clock.now().wall,
+            rng.fork(),
+        );
+        bootstrap.date_revisions();
+
+        let mut responses = Responses::new();
+        let mut introductions = node.greet(&[]);
+        while let Some(Ok((name, response))) = introductions.join_next().await {
+            if let Ok(answer @ HelloAnswer::Genesis(_)) = &response
+                && let BootstrapStep::Adopt(genesis) = bootstrap.answered(&name, answer)
+            {
+                return genesis;
+            }
+            responses.insert(name, response);
+        }
+
+        // Decided after the round, because a member may have dialed during it.
+        if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
+            node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
+        }
+        if node.peer_auth.signs().is_quiet()
+            && let BootstrapStep::Adopt(genesis) = found(bootstrap, &responses)
+        {
+            return genesis;
+        }
+        node.starting.waits(phase(node, &responses));
+
+        tokio::select! {
+            () = tokio::time::sleep(pauses.pause()) => {}
+            () = node.peer_auth.hellos_changed.notified() => pauses = PAUSES,
+        }
+    }
+}
+
+/// Bootstraps a cluster if this node is the first voter, and all others are blank.
+fn found(mut bootstrap: Bootstrap, responses: &Responses) -> BootstrapStep {
+    for (name, response) in responses {
+        if let Ok(HelloAnswer::Blank { claim }) = response {
+            bootstrap.seen(name, claim);
+        }
+    }
+    bootstrap.begin()
+}
+
+/// Returns what the node waits for, the most telling reason first.
+fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
+    let own = &node.name;
+    let sender_of = |wanted| responses.iter().find(|(_, it)| **it == wanted).map(|(name, _)| name);
+    let is_refused = |refusal| sender_of(Ok(HelloAnswer::Refused(refusal))).is_some();
+
+    let signs = node.peer_auth.signs();
+    let obstacle = if is_refused(HelloRefusal::Incarnation) {
+        Some(Obstacle::NotReplaced(own.clone()))
+    } else if is_refused(HelloRefusal::Unknown) {
+        Some(Obstacle::NotMember(format!("{own}={}", node.seeds[own].address)))
+    } else if let Some(name) = sender_of(Err(PeerFault::CertificateIssuer.into())) {
+        Some(Obstacle::OtherSecret(name.clone()))
+    } else {
+        signs.dialer.clone().filter(|_| !signs.is_quiet() && !is_refused(HelloRefusal::Format))
+    };
+    if let Some(obstacle) = obstacle {
+        return StartPhase::EmptyVoter(obstacle);
+    }
+
+    let missing = responses.iter().filter_map(|(name, response)| match response {
+        Ok(HelloAnswer::Refused(HelloRefusal::NotReady)) => Some(format!("{name} (starting)")),
+        Ok(HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)) => {
+            Some(format!("{name} (its list of voters differs from this node's)"))
+        }
+        Ok(HelloAnswer::Refused(refusal)) => Some(format!("{name} ({refusal})")),
+        Ok(_) => None,
+        Err(error) => Some(format!("{name} ({error})")),
+    });
+    match Vec::from_iter(missing) {
+        waiting_for if waiting_for.is_empty() => StartPhase::Listening,
+        waiting_for => StartPhase::FirstBoot { waiting_for },
+    }
+}
