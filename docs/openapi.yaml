@@ -1777,6 +1777,12 @@ paths:
           in: query
           description: How many hosts may use the token. More than one can only be learners.
           schema: {type: integer, minimum: 1, maximum: 500, default: 1}
+        - name: ephemeral
+          in: query
+          description: >-
+            Makes a token that admits learners until it is revoked. Each of them is removed when it
+            has not responded for this time, from `5s` to `30d`.
+          schema: {type: string}
         - {$ref: "#/components/parameters/timeout"}
       requestBody:
         content:
