@@ -51,14 +51,15 @@ pub enum NodeState {
 pub struct HealthNote {
     /// The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`,
     /// `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`,
-    /// `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`,
-    /// `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`,
-    /// `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`,
-    /// `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`,
-    /// `reports_nearly_full`, `secret_outdated`, `snapshot_refused`, `split_cluster`, `starting`,
-    /// `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are
-    /// `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`,
-    /// `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.
+    /// `cannot_rejoin`, `certificate_expires`, `change_waits`, `clock_behind`,
+    /// `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`,
+    /// `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`,
+    /// `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`,
+    /// `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `secret_outdated`,
+    /// `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write`
+    /// or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`,
+    /// `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`,
+    /// `reboot_waits` and `shared_id`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,

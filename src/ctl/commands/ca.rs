@@ -70,6 +70,10 @@ async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
         let name = escaped(join.name.as_bytes());
         print_note(&format!("the rotation cancels the pending join of {name}"));
     }
+    print_note(
+        "only this host has the new key: when the rotation has ended, copy its directory `ca` to a \
+         safe place, or give all `voters` the file from `quorumd secret --current FILE`",
+    );
     Ok(response)
 }
 

@@ -25,7 +25,7 @@ use super::http::response::{StoreVersion, json};
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::views::{member_views, node_name};
-use crate::enroll::record_added_hosts;
+use crate::enroll::{record_added_hosts, record_removals};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
@@ -142,6 +142,7 @@ async fn request_change(
         })?;
     }
     record_added_hosts(&context.node).await;
+    record_removals(&context.node, &wanted).await;
     accepted_report(context, context.node.order(MembersAction::Change(wanted), timeout).await?)
 }
 

@@ -62,6 +62,7 @@ fn services(node: &Node, directory: &Path) -> Services {
         guarded: GuardedFiles::default(),
         renewed: None,
         listed: BTreeMap::new(),
+        secret_file: None,
         member_file: MemberFile::new("test", "n1", &certificate, &config),
     };
     Services {

@@ -120,8 +120,8 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let history = top.take("history");
     let quota = top.take("quota");
     let limits = top.take("limits");
-    let disk = top.take("disk");
-    let log = top.take("log");
+    let mut disk = Section::open("disk", top.take("disk"), report);
+    let mut log = Section::open("log", top.take("log"), report);
     let members = top.take("members");
     let access = top.take("access");
 
@@ -137,8 +137,6 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let mut raft = Section::open("raft", raft, report);
     let mut history = Section::open("history", history, report);
     let mut quota = Section::open("quota", quota, report);
-    let mut disk = Section::open("disk", disk, report);
-    let mut log = Section::open("log", log, report);
 
     let file = File {
         at: root.at,

@@ -7,12 +7,13 @@
 use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, anyhow};
 use quorumd_base::log;
 use quorumd_engine::wire::JoinRefusal;
 use quorumd_support::os::Backoff;
+use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
@@ -21,12 +22,15 @@ use super::check;
 use super::exit::Failure;
 use crate::config::{Config, Declared, has_data};
 use crate::node::{Node, StartPhase, Starting, sleep_at_most};
+use crate::peer::PeerFault;
 use crate::pki::{Issued, JoinToken, LiveTls};
 
 /// The pauses between the attempts of the first join.
 const FIRST_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// The pauses between the attempts to join again. The first leaves the leader time to add the node.
 const LATER_PAUSES: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
+/// Wait between two checks whether the node is a member.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node with `token_file`.
 pub(super) struct Learner<'a> {
@@ -140,31 +144,40 @@ pub(super) fn is_unknown(starting: &Starting) -> bool {
 
 /// Returns true if a node was removed, or could not learn of that.
 pub(super) fn is_removed(node: &Node) -> bool {
-    node.status().replica.removed.is_some()
-        || node.tls().credentials().not_after() < SystemTime::now()
+    let status = node.status();
+    let other_ca = Some(PeerFault::CertificateIssuer.into());
+    let has_missed_rotation =
+        status.replica.leader.is_none() && status.links.iter().any(|it| it.last_error == other_ca);
+    let has_expired = node.tls().credentials().not_after() < SystemTime::now();
+    status.replica.removed.is_some() || has_missed_rotation || has_expired
 }
 
-/// Joins again whenever `is_outside` says so, if the node is an ephemeral learner.
+/// Joins again whenever `is_outside` says so, if the node is an ephemeral learner. Keeps the reason
+/// why it cannot in `failure`.
 pub(super) async fn keep_joined(
     config: &Config,
     tls: &LiveTls,
     is_outside: impl Fn() -> bool,
+    failure: watch::Sender<Option<String>>,
 ) -> Infallible {
     let Some(learner) = Learner::of(config) else { return std::future::pending().await };
     let mut pauses = LATER_PAUSES;
-    let mut last_error = None;
+    let mut due = Instant::now();
     loop {
-        sleep_at_most(pauses.pause()).await;
+        sleep_at_most(CHECK_INTERVAL).await;
         if !is_outside() || !learner.key_file().exists() {
             pauses = LATER_PAUSES;
-            last_error = None;
-            continue;
+            failure.send_replace(None);
+        } else if Instant::now() >= due {
+            let reason = learner.rejoin(tls).await.err().map(|Failure { error, .. }| {
+                format!("cannot join again with {}: {error:#}", learner.token_file.display())
+            });
+            if failure.send_replace(reason.clone()) != reason
+                && let Some(reason) = reason
+            {
+                log::warn!("{reason}");
+            }
+            due = Instant::now() + pauses.pause();
         }
-
-        let error = learner.rejoin(tls).await.err().map(|it| format!("{:#}", it.error));
-        if let Some(reason) = error.as_ref().filter(|_| error != last_error) {
-            log::warn!("cannot join again: {reason}");
-        }
-        last_error = error;
     }
 }

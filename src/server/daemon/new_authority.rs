@@ -14,7 +14,7 @@ use quorumd_support::os::create_directories;
 use super::check;
 use super::exit::{ExitCode, print_line, report_result};
 use crate::config::{self, Config};
-use crate::pki::{Authority, read_pem, replace_file};
+use crate::pki::{Authority, Pin, read_pem, replace_file};
 
 /// What is added to a configuration that names no CA.
 const SECTION: &str = "\nca: {dir: ca}\n";
@@ -33,7 +33,10 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
     let directory = configured.unwrap_or_else(|| path.with_file_name("ca"));
     let key = directory.join("ca.key");
     let certificate = directory.join("ca.pem");
-    if key.exists() || directory.join("next").exists() {
+    let roots = read_pem(&config.tls.ca)?;
+    if (key.exists() && !is_spare_copy(config, &directory, &roots))
+        || directory.join("next").exists()
+    {
         bail!(
             "{} has a key, and nothing was changed: `quorumctl ca rotate` replaces a CA whose key \
              works; otherwise move the directory away",
@@ -41,7 +44,6 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
         );
     }
 
-    let roots = read_pem(&config.tls.ca)?;
     let owner = fs::metadata(&config.tls.cert).context("cannot read the owner of `tls.cert`")?;
     if config.authority.is_none() {
         add_section(path).with_context(|| {
@@ -51,13 +53,10 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
 
     let failed = || format!("cannot write in {}", directory.display());
     create_directories(&directory, 0o700).with_context(failed)?;
-    if certificate.exists() {
-        fs::remove_file(&certificate).with_context(failed)?;
-    }
 
     let authority = Authority::create(&config.cluster)?;
     replace_file(&config.tls.ca, 0o644, &(roots + authority.certificate_pem()))?;
-    authority.save(&directory)?;
+    authority.replace(&directory)?;
     for made in [&key, &certificate, &directory] {
         lchown(made, Some(owner.uid()), Some(owner.gid())).with_context(failed)?;
         File::open(made).and_then(|made| made.sync_all()).with_context(failed)?;
@@ -72,12 +71,20 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
          quorumctl reload\n  \
          quorumctl ca rotate\n\
          When `quorumctl ca status` shows that the rotation has finished, copy {directory} to a \
-         safe place.",
+         safe place. With `voters`, give them the output of `quorumd secret --current -` instead.",
         directory = directory.display(),
         roots = config.tls.ca.display(),
         certificate = certificate.display(),
     ));
     Ok(())
+}
+
+/// Returns true if the key in `directory` is that of the secret file, and a rotation has brought a
+/// newer CA.
+fn is_spare_copy(config: &Config, directory: &Path, roots: &str) -> bool {
+    let secret = config.secret_file().and_then(|file| Authority::load_secret(file).ok());
+    let (Some(secret), Ok(own)) = (secret, Authority::load(directory)) else { return false };
+    own.pin() == secret.pin() && Pin::of_pem(roots).last() != Some(&own.pin())
 }
 
 /// Appends [`SECTION`] to the configuration, if it stays valid with that.

@@ -80,6 +80,7 @@ fn inspect(path: &Path) -> Result<(), Failure> {
 
 fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
     let config = config(path)?;
+    check_listed(&config)?;
     let _lock = lock_data_dir(&config.data_dir)?;
     refuse_diverged(&config.data_dir)?;
 
@@ -127,6 +128,22 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
 
     print_line(&describe_result(&config, &last_member, cluster));
     Ok(())
+}
+
+/// Refuses a node that sets itself up, but not as one of `voters`. It would have no CA key, and the
+/// empty voters would bootstrap a second cluster instead of asking it.
+fn check_listed(Config { declared, members, name, .. }: &Config) -> Result<(), Failure> {
+    let own = &members[name];
+    if declared.is_none() || own.role == crate::config::MemberRole::Voter {
+        return Ok(());
+    }
+    let error = anyhow!(
+        "nothing was changed, because {name} is not one of `voters`: add {name}={} to that list \
+         on all voters, and start this node once with the same list and secret instead of a token; \
+         then stop it, and run this again",
+        own.address
+    );
+    Err(Failure::new(ExitCode::Usage, error))
 }
 
 /// Reads the configuration. Fails if the node has no data.

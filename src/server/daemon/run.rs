@@ -230,11 +230,12 @@ async fn serve(
     let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
     let (joins, mut join_requests) = peer::join_queue();
     let options = node_options(config, &enroll);
+    let joining = keep_joined(config, &tls, || learner::is_unknown(&starting), Default::default());
     let node = tokio::select! {
         node = Node::start(options, peers, tls.clone(), joins, &starting) => node,
         never = join_requests.refuse() => match never {},
         never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
-        never = keep_joined(config, &tls, || learner::is_unknown(&starting)) => match never {},
+        never = joining => match never {},
         signal = signals.next() => {
             log::info!(signal, "stopped before the node had started");
             cleanup.remove();
@@ -301,13 +302,15 @@ async fn serve_until_stopped(
         tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
 
     let config = reloader.config().clone();
+    let failure = services.enrolment.rejoin_failure.clone();
+    let rejoining = keep_joined(&config, node.tls(), || learner::is_removed(node), failure);
     let signal = tokio::select! {
         signal = signals.next() => signal,
         ended = node.ended() => return Err(Failure::from(ended.as_ref())),
         ended = &mut server => {
             return Err(anyhow!("the local API server ended unexpectedly: {ended:?}").into());
         }
-        never = keep_joined(&config, node.tls(), || learner::is_removed(node)) => match never {},
+        never = rejoining => match never {},
         never = report_status(node) => match never {},
         never = reloader.run(&services.host, reloads) => match never {},
     };

@@ -9,7 +9,8 @@ use clap::Args;
 use super::check;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run_options::CONFIG;
-use crate::pki::Authority;
+use crate::config::has_data;
+use crate::pki::{Authority, Pin, read_pem};
 
 /// The name of a cluster with a new secret, as the default of `quorumd init`.
 const CLUSTER: &str = "main";
@@ -54,18 +55,18 @@ fn write(options: &SecretOptions) -> Result<(), Failure> {
 fn current(path: &Path) -> Result<Authority, Failure> {
     let (config, _) = check::read(path)?;
     let own = check::credentials(&config)?;
-    let directory = config.authority.map(|authority| authority.directory);
-    if own.trusted().len() > 1 || directory.as_ref().is_some_and(|it| it.join("next").exists()) {
-        return Err(anyhow!(
-            "the CA is being rotated: wait until `quorumctl ca status` shows no rotation"
-        )
-        .into());
-    }
+    let newest = Pin::of_pem(&read_pem(&config.tls.ca)?).pop();
 
+    // A node without data has only made a certificate from the secret that it was given.
+    let directory = config.authority.filter(|_| has_data(&config.data_dir)).map(|it| it.directory);
+    // The next CA counts as soon as it signs, because the rotation may wait for an empty voter.
+    let directory = directory.map(|it| if it.join("next").exists() { it.join("next") } else { it });
     let authority = directory.map(|directory| Authority::load(&directory)).transpose()?;
-    authority.filter(|authority| own.issuer() == Some(authority.pin())).ok_or_else(|| {
+
+    let is_current = |it: &Authority| [own.issuer(), newest] == [Some(it.pin()); 2];
+    authority.filter(is_current).ok_or_else(|| {
         let message = "this node does not have the current secret: run the command on a voter that \
-                       `quorumctl ca status` lists as holding the key";
+                       `quorumctl ca status` lists as holding the key, once all members trust it";
         anyhow!(message).into()
     })
 }

@@ -97,6 +97,8 @@ pub struct Enrolment {
     issuer: Issuer,
     /// The reason why this node cannot do its part of a rotation.
     rotation_failure: watch::Receiver<Option<String>>,
+    /// The reason why this ephemeral learner cannot join again.
+    pub(crate) rejoin_failure: watch::Sender<Option<String>>,
     /// Closed when it is known whether this node has started a second cluster.
     split_undecided: watch::Receiver<()>,
     /// True if it was blocked for that at its start, or at any time since.
@@ -150,6 +152,7 @@ impl Enrolment {
             options,
             issuer,
             rotation_failure,
+            rejoin_failure: watch::Sender::default(),
             split_undecided,
             was_split,
             tasks,
@@ -259,7 +262,8 @@ impl Enrolment {
 
     /// Returns the problems that an operator should know about, each with a code and a message.
     pub fn health(&self) -> Vec<(&'static str, String)> {
-        let mut notes = Vec::new();
+        let rejoin = self.rejoin_failure.borrow().clone();
+        let mut notes = Vec::from_iter(rejoin.map(|reason| ("cannot_rejoin", reason)));
         let options = self.options.borrow().clone();
 
         let signer = self.keyring.load();
@@ -310,7 +314,7 @@ impl Enrolment {
 
         let replica = &status.replica;
         let learns = replica.members.iter().any(|it| it.node == replica.node && !it.voter);
-        if learns || replica.removed.is_some() {
+        if options.secret_file.is_none() && (learns || replica.removed.is_some()) {
             let sentence = "this node is not a voter and does not use the key of the authority \
                             (`ca`): once `quorumctl ca status` on a voter lists another holder, \
                             remove the key and the `ca` setting from this host, and run \

@@ -5,24 +5,25 @@
 //! its records (`leftovers.rs`). A learner that responds after the first step loses the mark.
 //!
 //! An unmarked record without a member means that an operator has removed the learner. It stays,
-//! and keeps that host from joining again by itself.
+//! and keeps that host from joining again by itself. The record of a drained host stays too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorumd_base::{NodeId, Span, limits, log};
+use quorumd_base::{DRAINED_KEY, NodeId, Revision, Span, limits, log};
+use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 
-use super::records::{EPHEMERAL, EphemeralRecord, JoinRecord};
+use super::records::{EPHEMERAL, EphemeralRecord, JOINS, JoinRecord};
 use super::store::{Change, Stored, find, list, wait_until_current};
 use super::{leftovers, membership};
-use crate::node::{Node, NodeStatus, sleep_at_most};
+use crate::node::{Node, NodeStatus, WantedMembers, sleep_at_most};
 
 /// Wait between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// While all members respond, the records are read only this often, and after membership changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
-/// So many removals by operators are remembered.
+/// So many records of former members are kept.
 const REMEMBERED_MAX: usize = limits::MEMBERS_MAX;
 
 type Records = BTreeMap<NodeId, Stored<EphemeralRecord>>;
@@ -40,7 +41,13 @@ fn records(node: &Node) -> Records {
 /// Adds the record of a new member to a change, if its token was ephemeral.
 pub(super) fn register(change: Change, name: &str, join: &JoinRecord, member: NodeId) -> Change {
     let Some((ephemeral_ms, key)) = join.ephemeral_ms.zip(join.key.clone()) else { return change };
-    let record = EphemeralRecord { name: name.to_owned(), key, ephemeral_ms, expired: false };
+    let record = EphemeralRecord {
+        name: name.to_owned(),
+        key,
+        ephemeral_ms,
+        expired: false,
+        drained_ms: None,
+    };
     let change = change.put(&key_of(member), &record);
     match join.replaces {
         Some(old) => change.delete(&key_of(NodeId(old))),
@@ -48,12 +55,47 @@ pub(super) fn register(change: Change, name: &str, join: &JoinRecord, member: No
     }
 }
 
+/// Returns the record that the host with this key has left, if it is no longer a member.
+fn former_record(node: &Node, key: &str) -> Option<EphemeralRecord> {
+    let all = records(node);
+    let membership = &node.status().replica.membership;
+    let former = all.into_iter().filter(|(id, _)| !membership.contains(*id));
+    former.map(|(_, found)| found.record).find(|record| record.key == key)
+}
+
 /// Returns true if the host with this key must not join again.
 pub(super) fn was_removed_by_operator(node: &Node, key: &str) -> bool {
+    former_record(node, key).is_some_and(|record| !record.expired)
+}
+
+/// Adds to the change that admits a host that it is drained again, if it was at its removal.
+pub(super) fn restore_drain(change: Change, node: &Node, key: &str) -> Change {
+    let Some(EphemeralRecord { name, drained_ms: Some(since), .. }) = former_record(node, key)
+    else {
+        return change;
+    };
+    let Stored { record: mut drained, revision } = drained(node);
+    drained.hosts.insert(name, since);
+    change.only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &drained)
+}
+
+fn drained(node: &Node) -> Stored<Drained> {
+    find(node, DRAINED_KEY).unwrap_or(Stored { record: Drained::default(), revision: Revision(0) })
+}
+
+/// Takes the mark from the learners that an operator is about to remove, so that they stay out.
+pub(crate) async fn record_removals(node: &Node, wanted: &WantedMembers) {
     let status = node.status();
-    records(node).iter().any(|(id, Stored { record, .. })| {
-        record.key == key && !record.expired && !status.replica.membership.contains(*id)
-    })
+    let leaves = |id| status.replica.membership.contains(id) && !wanted.learners.contains_key(&id);
+    for (id, Stored { record, .. }) in records(node) {
+        if record.expired && leaves(id) {
+            let change =
+                Change::default().put(&key_of(id), &EphemeralRecord { expired: false, ..record });
+            if let Err(error) = change.submit_to(node).await {
+                return log::debug!(%error, "cannot record that an operator removes a learner");
+            }
+        }
+    }
 }
 
 /// Returns the record of a member that is an ephemeral learner, and not about to vote.
@@ -155,12 +197,24 @@ async fn forget(node: &Node, departed: Records) -> Result<(), RequestError> {
     let mut newest_first = Vec::from_iter(departed);
     newest_first.sort_by_key(|(_, found)| std::cmp::Reverse(found.revision));
 
-    for (rank, (id, Stored { record, revision })) in newest_first.into_iter().enumerate() {
+    for (rank, (id, Stored { mut record, revision })) in newest_first.into_iter().enumerate() {
         // The record is the only trace that leads to the others, so it goes last.
         let is_clean = leftovers::delete(node, &record.name).await?;
-        if is_clean && (record.expired || rank >= REMEMBERED_MAX) {
-            let key = key_of(id);
-            Change::default().only_if(&key, revision).delete(&key).submit_to(node).await?;
+        let is_needed = (!record.expired || record.drained_ms.is_some()) && rank < REMEMBERED_MAX;
+        let key = key_of(id);
+        let change = Change::default().only_if(&key, revision);
+
+        // The drain moves into the record, so that no other host inherits it with the name.
+        let Stored { record: mut drained, revision: drained_at } = drained(node);
+        if let Some(since) = drained.hosts.remove(&record.name)
+            && !leftovers::is_member(node, &record.name)
+        {
+            record.drained_ms = Some(since);
+            let change = change.only_if(&format!("{JOINS}{}", record.name), Revision(0));
+            let change = change.only_if(DRAINED_KEY, drained_at).put(DRAINED_KEY, &drained);
+            change.put(&key, &record).submit_to(node).await?;
+        } else if is_clean && !is_needed {
+            change.delete(&key).submit_to(node).await?;
         }
     }
     Ok(())

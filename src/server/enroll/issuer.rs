@@ -220,11 +220,12 @@ impl Issuer {
             None => token.state = TokenState::Used { name: order.name.clone(), key: own_key },
         }
 
-        let change = Change::default()
-            .only_if(key, revision)
-            .only_if(&join_key, current.map_or(Revision(0), |found| found.revision))
-            .put(key, &token)
-            .put(&join_key, &join);
+        let change =
+            ephemeral::restore_drain(Change::default(), &self.node, &request.pin().to_string())
+                .only_if(key, revision)
+                .only_if(&join_key, current.map_or(Revision(0), |found| found.revision))
+                .put(key, &token)
+                .put(&join_key, &join);
         let made = change.submit_to(&self.node).await.map_err(|_| JoinRefusal::NotReady)?;
         if made {
             log::info!(name = %order.name, token = %order.token, ?role, "join token accepted");

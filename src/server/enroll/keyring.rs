@@ -87,7 +87,7 @@ impl Keyring {
         };
         tokio::task::block_in_place(|| {
             let _writing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-            super::secret::adopt(file, &authority.directory, own)
+            super::secret::adopt(file, &authority.directory, &options.roots, own)
         })
     }
 
@@ -124,6 +124,13 @@ impl Keyring {
         let made = Authority::create(cluster).map_err(|error| error.to_string())?;
         made.save(&next).map_err(|error| error.to_string())?;
         Ok((made.pin(), made.certificate_pem().to_owned()))
+    }
+
+    /// Returns true if this host has the key of the next CA with this pin.
+    pub(super) fn has_next(&self, pin: &str) -> bool {
+        let Ok((_, next)) = self.directories() else { return false };
+        let found = tokio::task::block_in_place(|| Authority::load(&next));
+        found.is_ok_and(|authority| authority.pin().to_string() == pin)
     }
 
     /// Signs with the next CA from now on.

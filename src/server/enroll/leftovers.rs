@@ -1,12 +1,12 @@
 //! Finds what the store says about a host that is silent, and deletes it when the host is removed.
 
-use quorumd_base::{DRAINED_KEY, NodeId, Revision, SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX};
-use quorumd_client::messages::{Drained, Reboots, ServiceId, ServiceKind};
+use quorumd_base::{NodeId, Revision, SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX};
+use quorumd_client::messages::{Reboots, ServiceId, ServiceKind};
 use quorumd_engine::replica::RequestError;
 use serde::de::IgnoredAny;
 
 use super::records::{NODES, SIGNERS};
-use super::store::{Change, RECORDS_PER_CHANGE, Stored, find, under};
+use super::store::{Change, RECORDS_PER_CHANGE, find, under};
 use crate::node::Node;
 
 /// Returns true if the host has a reboot slot, or may run a service that is unmanaged. Either needs
@@ -31,7 +31,6 @@ pub(super) async fn delete(node: &Node, name: &str) -> Result<bool, RequestError
     let mut obsolete: Vec<_> =
         certificates.into_iter().filter_map(|key| Some((revision_of(node, &key)?, key))).collect();
     let reports = under(node, &report_key(name, ""));
-    let drained = find::<Drained>(node, DRAINED_KEY);
     if is_member(node, name) {
         return Ok(true);
     }
@@ -50,12 +49,6 @@ pub(super) async fn delete(node: &Node, name: &str) -> Result<bool, RequestError
             change.only_if(key, *revision).delete(key)
         };
         is_clean &= records.iter().fold(Change::default(), delete).submit_to(node).await?;
-    }
-    if let Some(Stored { mut record, revision }) = drained
-        && record.hosts.remove(name).is_some()
-    {
-        let change = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
-        is_clean &= change.submit_to(node).await?;
     }
     Ok(is_clean)
 }
@@ -81,7 +74,7 @@ fn is_last_word(node: &Node, service: &str, revision: Revision) -> bool {
     })
 }
 
-fn is_member(node: &Node, name: &str) -> bool {
+pub(super) fn is_member(node: &Node, name: &str) -> bool {
     node.status().replica.members.iter().any(|member| member.name == name)
 }
 

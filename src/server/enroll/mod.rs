@@ -83,6 +83,7 @@ mod store;
 mod tokens;
 
 pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolment};
+pub(crate) use ephemeral::record_removals;
 pub use error::EnrollError;
 pub(crate) use joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
 pub use member_file::{MemberFile, past};

@@ -146,6 +146,9 @@ pub(super) struct EphemeralRecord {
     pub ephemeral_ms: u64,
     /// True if it is removed for its silence, and not by an operator.
     pub expired: bool,
+    /// Since when it had been drained when it was removed. It is drained again if it returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained_ms: Option<u64>,
 }
 
 /// The record of a member that can sign, `_ca/signers/<name>`.

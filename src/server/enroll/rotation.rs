@@ -186,6 +186,9 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
         return Ok(());
     }
 
+    if has_lost_key(&status, keyring, &rotation) {
+        return Err("it has lost the new key: run `quorumctl ca rotate` again there".to_owned());
+    }
     if rotation.phase == Phase::Issue {
         tokens::revoke_before(node, revision).await.map_err(|error| error.to_string())?;
     }
@@ -225,6 +228,16 @@ async fn start_next_phase(node: &Node, keyring: &Keyring) -> Result<(), String> 
     Ok(())
 }
 
+/// Returns true if the new key is gone before it has signed anything, so that the rotation can only
+/// begin again.
+fn has_lost_key(status: &NodeStatus, keyring: &Keyring, rotation: &RotationRecord) -> bool {
+    let is_lost = match rotation.by == status.name {
+        true => !keyring.has_next(&rotation.new_pin),
+        false => status.replica.members.iter().all(|member| member.name != rotation.by),
+    };
+    rotation.phase == Phase::Trust && is_lost
+}
+
 /// Returns the members and joining hosts that have not finished the current phase.
 pub(super) fn waiting(
     node: &Node,
@@ -252,7 +265,8 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
         let pin = signer.as_ref().map(|signer| signer.pin().to_string());
         pin.is_some_and(|pin| pin != rotation.old_pin && pin != rotation.new_pin)
     };
-    if current.as_ref().is_some_and(|current| !stands_in(&current.record)) {
+    let is_abandoned = |it: &RotationRecord| stands_in(it) || has_lost_key(&status, keyring, it);
+    if current.as_ref().is_some_and(|current| !is_abandoned(&current.record)) {
         let sentence = "a rotation is already in progress: see `quorumctl ca status`";
         return Err(EnrollError::Unmet(sentence.to_owned()));
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use quorumd_base::log;
 use quorumd_support::os::create_directories;
 
-use crate::pki::{Authority, Credentials, PkiError};
+use crate::pki::{Authority, Credentials, Pin, PkiError, read_pem};
 
 /// Returns the CA of the secret file if it has signed this node's certificate.
 fn current(file: &Path, own: &Credentials) -> Result<Option<Authority>, PkiError> {
@@ -22,7 +22,8 @@ pub(crate) fn warning(file: &Path, own: &Credentials) -> Option<String> {
         Ok(Some(_)) => None,
         Ok(None) => Some(format!(
             "{} is not the current secret of this cluster: replace it with the output of `quorumd \
-             secret --current -` on a voter that `quorumctl ca status` lists as holding the key",
+             secret --current -` on a voter that `quorumctl ca status` lists as holding the key; if \
+             no host has it any more, see \"The CA key is lost\" in docs/recovery.md",
             file.display()
         )),
         Err(error) => Some(format!("the secret file cannot be read: {error}")),
@@ -30,9 +31,16 @@ pub(crate) fn warning(file: &Path, own: &Credentials) -> Option<String> {
 }
 
 /// Copies the key of a current secret to the `directory` of the CA, unless it is there.
-pub(super) fn adopt(file: &Path, directory: &Path, own: &Credentials) -> Result<(), PkiError> {
+pub(super) fn adopt(
+    file: &Path,
+    directory: &Path,
+    roots: &Path,
+    own: &Credentials,
+) -> Result<(), PkiError> {
     // A trusted key may be the only copy of the next CA, so it is never overwritten.
-    let is_trusted = Authority::load(directory).is_ok_and(|it| own.trusted().contains(&it.pin()));
+    let key = Authority::load(directory);
+    let trusted = Pin::of_pem(&read_pem(roots)?);
+    let is_trusted = key.is_ok_and(|it| trusted.contains(&it.pin()));
     if is_trusted || directory.join("next").exists() {
         return Ok(());
     }

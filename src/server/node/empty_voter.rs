@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use quorumd_base::Rng;
 use quorumd_engine::replica::{Bootstrap, BootstrapStep};
-use quorumd_engine::wire::{Genesis, HelloAnswer, HelloRefusal};
+use quorumd_engine::wire::{ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 use super::bootstrap::{BlankNode, LISTEN, PAUSES};
 use super::{Clock, NO_MAJORITY, StartPhase};
@@ -29,19 +29,23 @@ type Responses = BTreeMap<String, Result<HelloAnswer, PeerError>>;
 pub(super) struct Signs {
     quiet_from: Instant,
     dialer: Option<Obstacle>,
+    /// A member outside of the list, which no round asks whether it still has its data. It counts
+    /// until this daemon restarts, because it falls silent while an operator recovers from it.
+    survivor: Option<String>,
 }
 
 impl Signs {
     pub(super) fn new() -> Self {
-        Self { quiet_from: Instant::now() + LISTEN.as_duration(), dialer: None }
+        Self { quiet_from: Instant::now() + LISTEN.as_duration(), dialer: None, survivor: None }
     }
 
     pub(super) fn dialed(&mut self, dialer: Obstacle) {
-        *self = Self { quiet_from: Instant::now() + DIALS_AGAIN_WITHIN, dialer: Some(dialer) };
+        self.quiet_from = Instant::now() + DIALS_AGAIN_WITHIN;
+        self.dialer = Some(dialer);
     }
 
     pub(super) fn is_quiet(&self) -> bool {
-        Instant::now() >= self.quiet_from
+        self.survivor.is_none() && Instant::now() >= self.quiet_from
     }
 }
 
@@ -66,7 +70,8 @@ impl fmt::Display for Obstacle {
             Self::Member(name) => write!(
                 f,
                 "no new cluster is bootstrapped, because {name} has the data of one: start its \
-                 voters; {NO_MAJORITY}; to begin without data, stop all members that have any"
+                 voters, and list them in `voters`; {NO_MAJORITY}; to begin without data, stop \
+                 all members that have any, and then restart the empty voters"
             ),
             Self::Stranger(ip) => write!(
                 f,
@@ -77,14 +82,14 @@ impl fmt::Display for Obstacle {
                 f,
                 "wrong secret: {name} has another one than this node; give all voters the same \
                  file and restart this daemon (after `quorumctl ca rotate`, `quorumd secret \
-                 --current -` prints it)"
+                 --current -` prints it on the host of that command)"
             ),
             Self::NotReplaced(name) => write!(
                 f,
                 "this node is empty, and waits for the leader to put it in place of the old \
-                 {name}: that one must be stopped, this one reachable at its address in the \
-                 leader's `voters`, and a majority of the voters running with their data; \
-                 {NO_MAJORITY}"
+                 {name}: that one must be stopped, this one reachable, and a majority of the \
+                 voters running with their data; {NO_MAJORITY}; if {name} was demoted, run \
+                 `quorumctl members replace {name}` on a voter"
             ),
             Self::NotMember(voter) => write!(
                 f,
@@ -121,6 +126,7 @@ pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         }
 
         // Decided after the round, because a member may have dialed during it.
+        node.peer_auth.signs().survivor = survivor(node);
         if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
             node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
         }
@@ -136,6 +142,15 @@ pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
             () = node.peer_auth.hellos_changed.notified() => pauses = PAUSES,
         }
     }
+}
+
+/// Returns a member that has dialed this node, and is not in its list.
+fn survivor(node: &BlankNode<'_>) -> Option<String> {
+    let mut hellos = node.peer_auth.hellos().into_iter();
+    let found = hellos.find(|(name, claim)| {
+        matches!(claim.state, ClaimedState::Member { .. }) && !node.seeds.contains_key(name)
+    });
+    found.map(|(name, _)| name)
 }
 
 /// Bootstraps a cluster if this node is the first voter, and all others are blank.
@@ -162,7 +177,8 @@ fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
     } else if let Some(name) = sender_of(Err(PeerFault::CertificateIssuer.into())) {
         Some(Obstacle::OtherSecret(name.clone()))
     } else {
-        signs.dialer.clone().filter(|_| !signs.is_quiet() && !is_refused(HelloRefusal::Format))
+        let dialer = signs.survivor.clone().map(Obstacle::Member).or(signs.dialer.clone());
+        dialer.filter(|_| !signs.is_quiet() && !is_refused(HelloRefusal::Format))
     };
     if let Some(obstacle) = obstacle {
         return StartPhase::EmptyVoter(obstacle);

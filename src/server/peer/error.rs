@@ -68,7 +68,7 @@ pub enum PeerFault {
         "the peer's certificate is not signed by a trusted authority: issue one with this \
          cluster's CA, or let the host join again if it has missed a CA rotation; if that host was \
          reinstalled and ran `quorumd init`, it is a second cluster now, and must join with \
-         `quorumctl token create --replace`"
+         `quorumctl token create --replace`; a node with `voters` needs the current secret instead"
     )]
     CertificateIssuer,
     /// The peer presented no certificate.

@@ -58,6 +58,13 @@ impl Fleet {
         self.run_with(voter, &self.list(), "secret");
     }
 
+    #[track_caller]
+    fn until_members(&self, names: &str) {
+        wait_until(&format!("the members are {names}"), || {
+            (members(&self.voters[0]) == names).then_some(())
+        });
+    }
+
     fn run_all(&mut self) {
         (0..self.voters.len()).rev().for_each(|voter| self.run(voter));
         self.voters.iter_mut().for_each(Node::until_ready);

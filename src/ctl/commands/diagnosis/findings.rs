@@ -7,12 +7,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumd_base::Span;
 use quorumd_client::messages::SilentMember;
 use quorumd_client::{
     ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceProblemCode, ServiceView,
     StatusAnswer,
 };
 use quorumd_support::terminal::escaped;
+use quorumd_support::yaml::values::duration_text;
 use serde::Serialize;
 
 /// Clocks that differ by less than this are not reported. A member has three seconds to respond, so
@@ -122,6 +124,8 @@ const HEALTH: &[(&str, &str, RunOn, &str)] = &[
     ("ca_rotation_stuck", "the old authority stays trusted",
         RunOn::There, "quorumd check"),
     ("ca_unusable", "the host cannot sign certificates", RunOn::There, "quorumd check"),
+    ("cannot_rejoin", "the host is no member; it reads its token file again at each attempt",
+        RunOn::There, "quorumctl status"),
     ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
         RunOn::Any, "quorumctl ca status"),
     ("change_waits", "no other membership change can start", RunOn::Any, "quorumctl members"),
@@ -192,7 +196,10 @@ const UNKNOWN: (&str, &str, RunOn, &str) = (
 fn health(facts: &Facts) -> Vec<Finding> {
     let mut notes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
     for (member, status) in answers(facts) {
-        for note in status.health.iter().filter(|note| note.code != "peer_unreachable") {
+        // A learner that tries to rejoin must not be told to stop its daemon.
+        let rejoins = status.health.iter().any(|note| note.code == "cannot_rejoin");
+        let is_covered = |code: &str| code == "peer_unreachable" || (rejoins && code == "removed");
+        for note in status.health.iter().filter(|note| !is_covered(&note.code)) {
             notes.entry((&note.code, &note.detail)).or_default().push(member.name.clone());
         }
     }
@@ -239,9 +246,9 @@ fn errors(facts: &Facts) -> Vec<Finding> {
 }
 
 const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if their addresses \
-                           have changed, correct `listen` and `members` in quorumd.yaml on each \
-                           host and restart the daemons; only if they cannot return, see \"Quorum \
-                           lost for good\" in docs/recovery.md";
+                           have changed, correct `listen` and `members` in quorumd.yaml (or \
+                           `voters`) on each host and restart the daemons; only if they cannot \
+                           return, see \"Quorum lost for good\" in docs/recovery.md";
 
 fn silent_members(facts: &Facts) -> Vec<Finding> {
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
@@ -277,10 +284,10 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
 
 /// Says since when a member is down, what waits for it, and how it is removed.
 fn consequences(silent: &SilentMember) -> String {
-    // Whole seconds, minutes, hours or days, whichever leaves two digits.
-    let units = [86_400_000, 3_600_000, 60_000];
+    // Whole seconds, minutes or hours, whichever leaves two digits.
+    let units = [3_600_000, 60_000];
     let unit = units.into_iter().find(|unit| silent.silent_ms >= 10 * unit).unwrap_or(1_000);
-    let time = |millis| DurationText(Duration::from_millis(millis));
+    let time = |millis| duration_text(Span::from_millis(millis));
     let silence = time(silent.silent_ms / unit * unit);
 
     let blocks = match (silent.blocks_format, silent.blocks_ca_rotation) {

@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says, until_log};
+use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says};
 use crate::setup::join::hosts::until_problem;
-use crate::support::harness::{Node, quorumctl, wait_until};
+use crate::support::harness::{Node, quorumctl, quorumd, wait_until};
 use crate::support::http::{post, put};
 
 const EPHEMERAL: &str = "--ephemeral=5s";
@@ -31,13 +31,6 @@ impl Fleet {
         node
     }
 
-    #[track_caller]
-    fn until_members(&self, names: &str) {
-        wait_until(&format!("the members are {names}"), || {
-            (members(&self.voters[0]) == names).then_some(())
-        });
-    }
-
     /// Waits until the daemons' records about hosts are those of the only voter.
     #[track_caller]
     fn until_no_records(&self) {
@@ -58,20 +51,27 @@ fn a_silent_learner_is_removed_and_returns_unless_an_operator_removed_it() {
     assert!(ctl(voter, "token list").contains("never"));
     post(&learner.socket, "/v1/locks/x?for=1h", "").expect(200);
     put(&learner.socket, "/v1/reports/files/files", STANDBY).expect(200);
-    ctl(voter, "drain app");
 
     learner.kill();
     fleet.until_members("q1");
     fleet.until_no_records();
-    assert!(!voter.get("/v1/kv/_drained/hosts").text().contains("app"));
     post(&voter.socket, "/v1/locks/x?for=1s", "").expect(409);
 
     fleet.run_learner(&mut learner, EPHEMERAL);
     learner.until_ready();
     learner.put("k", "v").expect(201);
 
+    // The drain belongs to the host, and not to its name.
+    let is_drained = || voter.get("/v1/kv/_drained/hosts").text().contains("app");
+    ctl(voter, "drain app");
+    learner.kill();
+    wait_until("the name is free", || (!is_drained()).then_some(()));
+    fleet.run_learner(&mut learner, EPHEMERAL);
+    learner.until_ready();
+    assert!(is_drained());
+
     ctl(voter, "members remove app");
-    until_log(&learner, "an operator has removed this node");
+    until_problem(&learner, "cannot_rejoin", "an operator has removed this node");
     assert_eq!(members(voter), "q1");
 }
 
@@ -138,13 +138,60 @@ fn a_learner_keeps_the_data_of_a_lost_cluster_and_prevents_a_new_one() {
     fleet.run(0);
     until_problem(&fleet.voters[0], "waiting_to_be_added", "app has the data of one");
     learner.stop();
-    fleet.voters[0].until_ready();
+    fleet.voters[0].stop();
+    fleet.run_all();
 
     fs::remove_file(fleet.file(EPHEMERAL)).unwrap();
     fleet.run_learner(&mut learner, EPHEMERAL);
     until_problem(&learner, "peer_unreachable", "another cluster");
     assert_eq!(learner.get("/v1/kv/k?consistency=local").text(), "v");
     assert_eq!(members(&fleet.voters[0]), "q1");
+}
+
+#[test]
+fn a_recovery_from_a_learner_leaves_one_cluster() {
+    let mut fleet = Fleet::start(1);
+    let old_list = fleet.list();
+    let mut learner = fleet.learner("app", EPHEMERAL);
+    learner.put("k", "v").expect(201);
+    lose_volume(&mut fleet.voters[0]);
+    learner.stop();
+
+    let mut recover = quorumd();
+    recover.args(["recover", "--force-new-cluster", "--yes", "--config"]).arg(&learner.config);
+    assert!(expect(2, &mut recover).contains("app is not one of `voters`"));
+    fleet.voters.push(learner);
+    fleet.run(1);
+    until_problem(&fleet.voters[1], "no_leader", "");
+    fleet.voters[1].stop();
+    expect(0, &mut recover);
+    fleet.run(1);
+    fleet.voters[1].until_ready();
+
+    fleet.run_with(0, &old_list, "secret");
+    until_problem(&fleet.voters[0], "waiting_to_be_added", "app has the data of one");
+    fleet.voters[0].stop();
+    fleet.run(0);
+    let advice = until_problem(&fleet.voters[0], "waiting_to_be_added", "members add");
+    ctl(&fleet.voters[1], advice.split_once("quorumctl ").unwrap().1);
+    assert_eq!(fleet.voters[1].get("/v1/kv/k").text(), "v");
+    until_doctor_says(&fleet.voters[1], "no problems found");
+}
+
+#[test]
+fn a_rotation_whose_new_key_was_lost_can_begin_again() {
+    let mut fleet = Fleet::start(3);
+    drop(fleet.learner("dead", "--ttl=1h"));
+    ctl(&fleet.voters[0], "ca rotate");
+    lose_volume(&mut fleet.voters[0]);
+    fleet.run(0);
+    fleet.voters[0].until_ready();
+
+    let voter = &fleet.voters[0];
+    until_problem(voter, "ca_rotation_stuck", "`quorumctl ca rotate` again");
+    ctl(voter, "ca rotate");
+    ctl(voter, "members remove dead");
+    wait_until("the rotation ends", || voter.get("/v1/ca").json()["phase"].is_null().then_some(()));
 }
 
 #[test]

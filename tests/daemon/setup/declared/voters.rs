@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says, until_log};
 use crate::setup::join::hosts::{problem, until_problem};
-use crate::support::harness::{Node, quorumd, wait_until};
+use crate::support::harness::{Node, Port, quorumd, wait_until};
 use crate::support::http::post;
 
 const WAITING: &str = "waiting_to_be_added";
@@ -39,6 +39,30 @@ fn each_voter_can_lose_its_volume_and_tokens_rise_even_if_all_do() {
     fleet.run_all();
     assert!(lock(&fleet.voters[1]) > token);
     until_doctor_says(&fleet.voters[2], "no problems found");
+}
+
+#[test]
+fn a_replacement_that_cannot_catch_up_is_given_up_and_the_old_volume_returns() {
+    let mut fleet = Fleet::start(3);
+    fleet.voters[2].kill();
+    let (data, old_volume) = (fleet.voters[2].data.clone(), fleet.file("old"));
+    fs::rename(&data, &old_volume).unwrap();
+
+    // With this list the node responds to the leader, but cannot ask anybody for the cluster.
+    let nowhere = Port::reserve();
+    let list = format!("q1={},q3={}", nowhere.address, fleet.voters[2].port.address);
+    fleet.run_with(2, &list, "secret");
+    fleet.until_members("q1 q2 q3 q3");
+    lose_volume(&mut fleet.voters[2]);
+    fleet.until_members("q1 q2 q3");
+
+    fleet.run(2);
+    fleet.voters[2].until_ready();
+    lose_volume(&mut fleet.voters[2]);
+    fs::rename(&old_volume, &data).unwrap();
+    fleet.run(2);
+    fleet.voters[2].until_ready();
+    until_doctor_says(&fleet.voters[0], "no problems found");
 }
 
 #[test]
@@ -113,8 +137,13 @@ fn after_a_rotation_the_printed_secret_reaches_all_voters() {
 
     let new = expect(0, &mut print(&fleet.voters[0]));
     assert_ne!(new, old);
-    fs::write(fleet.file("secret"), new).unwrap();
     lose_volume(&mut fleet.voters[0]);
+    fleet.run(0);
+    until_problem(&fleet.voters[0], WAITING, "wrong secret");
+    expect(1, &mut print(&fleet.voters[0]));
+
+    fs::write(fleet.file("secret"), new).unwrap();
+    fleet.voters[0].stop();
     fleet.run(0);
     fleet.voters[0].until_ready();
     wait_until("all voters sign", || ca(&fleet)["signers"].get(2).cloned());
