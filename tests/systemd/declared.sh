@@ -16,7 +16,7 @@ one_secret() {
     shown "the commands of the manual form a cluster, in which each host finds itself by its name"
 
     stop_daemon web1
-    inside web1 rm -r /var/lib/quorumd
+    inside web1 find /var/lib/quorumd -mindepth 1 -delete
     inside web1 systemctl start quorumd.service
     until_so 30 "web1 is back" ready web1
     is 3 voters
