@@ -2400,12 +2400,13 @@ components:
       enum: ["catching_up","joint"]
       type: "string"
     ClusterAnswer:
-      description: "The response to `GET /v1/cluster`."
+      description: "The response to `GET /v1/cluster`, with what the leader knows about members that are down."
       examples:
       - {"members":[{"address":"10.0.0.2:7400","clock_difference_ms":0,"error":"it did not answer in time","name":"n2","role":"learner","status":null}],"node":"n1"}
       properties:
         members: {"description":"All members, in order of their names.","items":{"$ref":"#/components/schemas/ClusterMemberView"},"type":"array"}
         node: {"description":"The name of the node that queried all members.","type":"string"}
+        silent: {"description":"Up to 100 members that do not respond to the leader. Absent if there are none.","items":{"$ref":"#/components/schemas/SilentMember"},"type":"array"}
       required: ["node","members"]
       type: "object"
     ClusterMemberView:
@@ -2615,7 +2616,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `cannot_rejoin`, `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `secret_outdated`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -3301,6 +3302,16 @@ components:
         stale: {"description":"True if this node has no leader or has not caught up, so that the list may be out of date.","type":"boolean"}
       required: ["services","drained","stale"]
       type: "object"
+    SilentMember:
+      description: "A member that does not respond to the leader."
+      properties:
+        blocks_ca_rotation: {"description":"True if a rotation of the CA waits for the member.","type":"boolean"}
+        blocks_format: {"description":"True if the cluster waits for the member before it writes a newer format.","type":"boolean"}
+        name: {"description":"The name of the member.","type":"string"}
+        removed_after_ms: {"description":"For an ephemeral learner, the silence after which it is removed. Null if the member stays.","format":"int64","type":["integer","null"]}
+        silent_ms: {"description":"Milliseconds since its last response, or since the leader was elected.","format":"int64","type":"integer"}
+      required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation"]
+      type: "object"
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."
       properties:
@@ -3378,7 +3389,7 @@ components:
       examples:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
       properties:
-        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","format":"int64","type":"integer"}
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970. 2^53 - 1 means never.","format":"int64","type":"integer"}
         hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}
@@ -3417,7 +3428,7 @@ components:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
       properties:
-        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970.","format":"int64","type":"integer"}
+        expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970. 2^53 - 1 means never.","format":"int64","type":"integer"}
         hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
         name: {"description":"The only name under which a host may join with this token. Absent if any name will do.","type":"string"}

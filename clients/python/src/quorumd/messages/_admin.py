@@ -184,11 +184,23 @@ class ClusterMemberView:
 
 
 @dataclass(frozen=True, kw_only=True)
+class SilentMember:
+    """A member that does not respond to the leader, and what waits for it."""
+
+    name: str
+    silent_ms: int
+    removed_after_ms: int | None = None
+    blocks_format: bool
+    blocks_ca_rotation: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class ClusterAnswer:
     """The responses of all members to the query from `node`."""
 
     node: str
     members: list[ClusterMemberView] = field(default_factory=list)
+    silent: list[SilentMember] = field(default_factory=list)
 
 
 @dataclass(frozen=True, kw_only=True)
