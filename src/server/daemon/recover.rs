@@ -139,8 +139,8 @@ fn check_listed(Config { declared, members, name, .. }: &Config) -> Result<(), F
     }
     let error = anyhow!(
         "nothing was changed, because {name} is not one of `voters`: add {name}={} to that list \
-         on all voters, and start this node once with the same list and secret instead of a token; \
-         then stop it, and run this again",
+         on all voters, but keep them stopped; start only this node with the same list and secret \
+         instead of a token, stop it, and run this again",
         own.address
     );
     Err(Failure::new(ExitCode::Usage, error))
@@ -368,7 +368,8 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
         "\nDone: {name} is the only voter of cluster {} with the new identity {cluster}.\n\
          Kept: everything up to term {}, index {}: {}.\n\
          A new epoch begins with much greater revisions and tokens, so watchers must read all keys \
-         again. All leases get their full time to live again.\n\nNext:\n\
+         again. All leases get their full time to live again.\n\n\
+         Next, while all other daemons are stopped:\n\
          1. Start this node:     systemctl start quorumd   (or: quorumd run --config ...)\n\
          2. Wipe the others:     remove the data directories of {}; the new cluster refuses nodes \
          with old data\n\

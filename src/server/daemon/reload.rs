@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::check::{self, CheckedFiles};
+use super::run_options::GENERATED;
 use crate::api::{self, ReloadRequest};
 use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
@@ -170,11 +171,13 @@ impl Reloader {
         watch.ok()
     }
 
-    /// Returns the paths of all files that a reload reads.
+    /// Returns the paths of the files whose changes cause a reload.
     fn paths(&self) -> Vec<PathBuf> {
         let tls = &self.config.tls;
         let mut paths = vec![self.path.clone(), tls.cert.clone(), tls.key.clone(), tls.ca.clone()];
         paths.extend(self.config.token_file().map(Path::to_owned));
+        // This one never changes, and a watch of its directory would wake up at each write.
+        paths.retain(|path| *path != self.config.data_dir.join(GENERATED));
         paths
     }
 

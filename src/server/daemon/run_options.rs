@@ -16,7 +16,7 @@ use crate::config::{self, Config, ConfigError};
 pub(super) const CONFIG: &str = "/etc/quorumd/quorumd.yaml";
 const DATA_DIR: &str = "/var/lib/quorumd";
 /// The name of the file that stands for the options.
-const GENERATED: &str = "command-line.yaml";
+pub(super) const GENERATED: &str = "command-line.yaml";
 
 /// The command line options of `quorumd run`.
 #[derive(Args, Debug, Default)]

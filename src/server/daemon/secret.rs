@@ -66,7 +66,8 @@ fn current(path: &Path) -> Result<Authority, Failure> {
     let is_current = |it: &Authority| [own.issuer(), newest] == [Some(it.pin()); 2];
     authority.filter(is_current).ok_or_else(|| {
         let message = "this node does not have the current secret: run the command on a voter that \
-                       `quorumctl ca status` lists as holding the key, once all members trust it";
+                       `quorumctl ca status` lists as holding the key, and not while it shows the \
+                       first phase of a rotation";
         anyhow!(message).into()
     })
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 use std::process::Command;
 
 use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says, until_log};
@@ -157,6 +158,16 @@ fn options_variables_and_a_file_describe_the_same_node() {
     let node = &mut fleet.voters[0];
     node.put("k", "v").expect(201);
     assert!(!fs::read_to_string(node.data.join("tls/ca.pem")).unwrap().contains("PRIVATE"));
+
+    // A watch of the data directory would wake a thread for each write of the log.
+    let is_watched = |path: &Path| {
+        let inode = format!(" ino:{:x} ", path.metadata().unwrap().ino());
+        let mut descriptors =
+            fs::read_dir(format!("/proc/{}/fdinfo", node.pid())).unwrap().flatten();
+        descriptors.any(|it| fs::read_to_string(it.path()).is_ok_and(|text| text.contains(&inode)))
+    };
+    wait_until("the certificate is watched", || is_watched(&node.data.join("tls")).then_some(()));
+    assert!(!is_watched(&node.data));
     node.stop();
 
     // A container engine may open the volume and the secret, and name the host anew.
