@@ -63,6 +63,8 @@ features! {
     KeepsOtherLocks = 5,
     /// The oldest past holder of the largest group is forgotten, instead of the oldest of all.
     FairHistory = 5,
+    /// A restore that began in format 1 makes the earlier tokens outdated, like any other.
+    EveryRestoreOutdates = 5,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.

@@ -177,7 +177,9 @@ impl StateMachine {
         self.retained.clear(&mut self.unsaved);
 
         self.jump_to(revision, effects);
-        self.enter_epoch(epoch);
+        // The format may have risen since a restore began without drawing an epoch.
+        let least = Feature::EveryRestoreOutdates.is_in(self.format).then_some(Epoch(0));
+        self.enter_epoch(epoch.or(least));
         Outcome::Done { revision }
     }
 

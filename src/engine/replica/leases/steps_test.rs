@@ -304,6 +304,19 @@ caught_by!(
 );
 
 #[test]
+fn a_restore_that_began_in_format_1_outdates_the_token_too() {
+    let mut host = Host::new();
+    host.submit(Operation::BeginRestore { id: 1 });
+    let before = host.request("a", 5).unwrap();
+    host.submit(Operation::FinishRestore { id: 1, keys: 0, epoch: None });
+
+    host.pass(4);
+    assert_eq!(host.request("a", 5), None);
+    host.pass(2);
+    assert!(host.request("a", 5) > Some(before));
+}
+
+#[test]
 fn a_refused_longer_step_delays_no_failover() {
     let mut host = Host::new();
     host.request("a", 1).unwrap();
