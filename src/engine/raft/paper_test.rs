@@ -124,6 +124,8 @@ fn section_5_1_a_newer_term_is_taken_and_makes_a_follower() {
 fn section_5_1_requests_of_an_older_term_are_refused() {
     for mut raft in in_all_roles(4) {
         let role = raft.role();
+        // The status has ages, so it is taken at the time of the messages.
+        raft.timeout(now(&raft));
         let before = raft.status();
         let (sent, _) = step(&mut raft, 2, 3, append((1, 1), vec![entry(2, 3)], 2));
         assert!(
