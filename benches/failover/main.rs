@@ -10,9 +10,7 @@
     reason = "the lints are for the pure folders; this program measures time and runs processes"
 )]
 
-#[path = "failover/observer.rs"]
 mod observer;
-#[path = "failover/rounds.rs"]
 mod rounds;
 
 use std::fs::{self, File};

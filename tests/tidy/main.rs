@@ -3,23 +3,15 @@
 //!
 //! A rule that a person would have to remember is a test here. Each test reports all violations at
 //! once, with file, line and what to do. `cargo test --test tidy` takes less than a second. The
-//! table of layers is in `tidy/layers.rs`. Unit tests below each rule show that it finds bad code.
+//! table of layers is in `layers.rs`. Unit tests below each rule show that it finds bad code.
 
-#[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/links.rs"]
 mod links;
-#[path = "tidy/mutations.rs"]
 mod mutations;
-#[path = "tidy/package.rs"]
 mod package;
-#[path = "tidy/paths.rs"]
 mod paths;
-#[path = "tidy/shape.rs"]
 mod shape;
-#[path = "tidy/source.rs"]
 mod source;
-#[path = "tidy/words.rs"]
 mod words;
 
 use std::path::{Path, PathBuf};

@@ -10,45 +10,25 @@
     reason = "the lints are for the pure folders; this program measures time and runs processes"
 )]
 
-#[path = "cluster/etcd.rs"]
 mod etcd;
-#[path = "cluster/footprint.rs"]
 mod footprint;
-#[path = "cluster/grpc.rs"]
 mod grpc;
-#[path = "cluster/http1.rs"]
 mod http1;
-#[path = "cluster/jute.rs"]
 mod jute;
-#[path = "cluster/limit.rs"]
 mod limit;
-#[path = "cluster/machine.rs"]
 mod machine;
-#[path = "cluster/messages.rs"]
 mod messages;
-#[path = "cluster/picture.rs"]
 mod picture;
-#[path = "cluster/process.rs"]
 mod process;
-#[path = "cluster/quantity.rs"]
 mod quantity;
-#[path = "cluster/quorumd.rs"]
 mod quorumd;
-#[path = "cluster/report.rs"]
 mod report;
-#[path = "cluster/results.rs"]
 mod results;
-#[path = "cluster/rows.rs"]
 mod rows;
-#[path = "cluster/scenario.rs"]
 mod scenario;
-#[path = "cluster/servers.rs"]
 mod servers;
-#[path = "cluster/service.rs"]
 mod service;
-#[path = "cluster/system.rs"]
 mod system;
-#[path = "cluster/zookeeper.rs"]
 mod zookeeper;
 
 use std::fs::{self, File};

@@ -13,31 +13,23 @@
     reason = "the lints are for the pure folders; this program measures time and runs processes"
 )]
 
-#[path = "fleet/api.rs"]
 mod api;
-#[path = "fleet/figures.rs"]
 mod figures;
-#[path = "fleet/holder.rs"]
 mod holder;
-#[path = "fleet/host.rs"]
 mod host;
-#[path = "fleet/hosts.rs"]
 mod hosts;
-#[path = "fleet/meter.rs"]
 mod meter;
-#[path = "fleet/phases.rs"]
 mod phases;
-#[path = "fleet/watchers.rs"]
 mod watchers;
 
 #[allow(dead_code, reason = "shared with the cluster benchmark")]
-#[path = "cluster/http1.rs"]
+#[path = "../cluster/http1.rs"]
 mod http1;
 #[allow(dead_code, reason = "shared with the cluster benchmark")]
-#[path = "cluster/process.rs"]
+#[path = "../cluster/process.rs"]
 mod process;
 #[allow(dead_code, reason = "shared with the cluster benchmark")]
-#[path = "cluster/report.rs"]
+#[path = "../cluster/report.rs"]
 mod report;
 
 use std::fs;
