@@ -365,7 +365,7 @@ async fn announce(node: Node, keyring: Arc<Keyring>) {
         }
         if able.is_none() && status.replica.ready && !warned && keyring.has_key() {
             warned = true;
-            log::warn!(
+            log::info!(
                 "this node has a key of the authority (`ca`) and cannot sign with it: it is \
                  not a voter, or the authority was rotated; `quorumctl status` says which"
             );

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use quorumd_base::{NodeId, limits};
-use quorumd_engine::replica::KnownPeers;
+use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
@@ -16,11 +16,16 @@ use super::error::Ended;
 use super::original::SelfProbe;
 use crate::peer::PeerAuth;
 
+/// The prefix of the records of hosts that have used a join token.
+const JOINS: &str = "_joins/";
+
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
     known_peers: Mutex<Arc<Mutex<KnownPeers>>>,
     /// False while the node loads its files. Its members may be outdated until then.
     has_replica: AtomicBool,
+    /// The applied state, once the node runs.
+    pub(super) view: OnceLock<Arc<RwLock<View>>>,
     /// The last claim of each node that sent a hello while this one was blank.
     hellos: Mutex<BTreeMap<String, Claim>>,
     /// Notified only about news, because blank nodes would otherwise wake each other without end.
@@ -59,6 +64,7 @@ impl NodePeerAuth {
         let peer_auth = Self {
             known_peers: Mutex::new(Arc::new(Mutex::new(known_peers))),
             has_replica: AtomicBool::new(false),
+            view: OnceLock::new(),
             hellos: Mutex::default(),
             hellos_changed: Notify::new(),
             self_probe: SelfProbe::new(),
@@ -232,6 +238,12 @@ impl PeerAuth for NodePeerAuth {
             _ => {}
         }
         accepted
+    }
+
+    fn is_joining(&self, name: &str) -> bool {
+        let Some(view) = self.view.get() else { return false };
+        let view = view.read().unwrap_or_else(PoisonError::into_inner);
+        matches!(view.machine.get(format!("{JOINS}{name}").as_bytes(), None), Ok(Some(_)))
     }
 }
 

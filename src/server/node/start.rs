@@ -130,6 +130,7 @@ impl Node {
             member_timeout: options.replica.raft.member_timeout(),
         };
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
+        node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
         spawn_tasks(&node, reports);
         Ok(node)
     }

@@ -129,14 +129,16 @@ pub enum PeerFault {
 }
 
 impl PeerError {
-    /// Returns true if the error is expected in normal operation: the peer is down, or not ready
-    /// yet.
+    /// Returns true if the error is expected in normal operation: the peer is down or not ready
+    /// yet, or the members have changed. The status reports a link that stays down.
     pub(super) fn is_ordinary(self) -> bool {
+        use HelloRefusal::{NotReady, Removed, Unknown};
+
         matches!(
             self,
             PeerError::Closed
-                | PeerError::Fault(PeerFault::HelloRefused(HelloRefusal::NotReady))
-                | PeerError::Refused(HelloRefusal::NotReady)
+                | PeerError::Fault(PeerFault::HelloRefused(NotReady | Removed))
+                | PeerError::Refused(NotReady | Removed | Unknown)
                 | PeerError::TimedOut
                 | PeerError::Unreachable(_)
                 | PeerError::Unresolved

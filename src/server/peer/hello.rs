@@ -65,6 +65,7 @@ pub(super) enum Received {
 
 /// An outgoing TLS connection to a node that has proved its name. The hello has not been sent yet.
 pub(super) struct OpenedConnection {
+    address: String,
     verified: VerifiedChain,
     stream: TlsStream<TcpStream>,
 }
@@ -123,10 +124,13 @@ pub(super) async fn open_connection(
 ) -> Result<OpenedConnection, PeerError> {
     let Options { cluster_name, hints, .. } = &shared.options;
     let recorded = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
-    let addresses = hints.candidates(peer.node, &peer.name, recorded, search);
+    let mut addresses = hints.candidates(peer.node, &peer.name, recorded, search);
+    let stale = lock(&peer.stale_address).clone();
+    addresses.sort_by_key(|address| Some(address) == stale.as_ref());
+
     let open =
         |address| open_at(address, shared.tls.follow(), cluster_name.clone(), peer.name.clone());
-    socket::dial_member(addresses, open).await
+    socket::dial_member(addresses, open).await.inspect_err(|_| *lock(&peer.stale_address) = None)
 }
 
 async fn open_at(
@@ -139,7 +143,7 @@ async fn open_at(
     let current = tls.current();
     let securing = tls_handshake(&current, socket, &cluster_name, &name);
     let stream = timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
-    Ok(OpenedConnection { verified: VerifiedChain { chain: chain(&stream), tls }, stream })
+    Ok(OpenedConnection { address, verified: VerifiedChain { chain: chain(&stream), tls }, stream })
 }
 
 /// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
@@ -149,7 +153,7 @@ pub(super) async fn exchange_hello(
     opened: OpenedConnection,
     class: LinkClass,
 ) -> Result<Accepted, PeerError> {
-    let OpenedConnection { verified, mut stream } = opened;
+    let OpenedConnection { address, verified, mut stream } = opened;
     let ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let hello = Hello {
         class,
@@ -161,6 +165,10 @@ pub(super) async fn exchange_hello(
     };
     let response = timeout(HANDSHAKE_TIMEOUT, send_hello(&mut stream, &hello));
     let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
+
+    if may_be_other_incarnation(&response, peer.node) {
+        *lock(&peer.stale_address) = Some(address);
+    }
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
     if let HelloAnswer::Accepted { claim } = &response
@@ -194,6 +202,16 @@ pub(super) async fn exchange_hello(
     let connection =
         Connection::new(node, format(&hello, &response), stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote })
+}
+
+/// Returns true if a response may come from a daemon that shares only its name with `node`.
+fn may_be_other_incarnation(response: &HelloAnswer, node: NodeId) -> bool {
+    match response {
+        HelloAnswer::Accepted { claim } => claim.node != node,
+        // After these refusals, another address could only lead to a copy that knows less.
+        HelloAnswer::Refused(HelloRefusal::NotReady | HelloRefusal::RolledBack) => false,
+        HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => true,
+    }
 }
 
 /// Returns the newest format that both sides of a connection can read.
@@ -325,6 +343,10 @@ async fn receive_hello(
     stream.shutdown().await?;
     match response {
         _ if conflict == Some(Conflict::OtherBoot) => Err(PeerFault::SecondDaemon.into()),
+        // Every joining host dials before the leader has added it.
+        HelloAnswer::Refused(HelloRefusal::Unknown) if shared.peer_auth.is_joining(&hello.name) => {
+            Ok(None)
+        }
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }

@@ -171,6 +171,9 @@ pub(super) struct Peer {
     pub(super) link_ended: Notify,
     /// Holds a permit if this node should renew the link, after refusing the peer's attempt.
     pub(super) callback_due: Notify,
+    /// The address that is dialed last, because a former daemon with the peer's name may run there.
+    /// Its certificate is valid, so it would otherwise win every dial.
+    pub(super) stale_address: Mutex<Option<String>>,
     accepted: mpsc::Sender<Accepted>,
     state: Mutex<PeerState>,
 }
@@ -350,6 +353,7 @@ impl LinkContext {
             bulk: Outbox::new(limits::PEER_BULK_QUEUE_FRAMES_MAX),
             link_ended: Notify::new(),
             callback_due: Notify::new(),
+            stale_address: Mutex::default(),
             accepted: sender,
             state: Mutex::new(state),
         });

@@ -2,7 +2,8 @@
 //! from a slow peer.
 
 use std::net::TcpListener;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
 
 use bytes::BytesMut;
 use quorumd_base::limits::PEER_QUEUE_FRAMES_MAX;
@@ -15,8 +16,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::harness::{Cluster, DEADLINE, append, chunk, claim, exchange, hello, message, node};
-use super::{Inbound, PeerError, Target, introduce};
+use super::harness::{
+    Cluster, DEADLINE, TestPeerAuth, append, chunk, claim, credentials, exchange, hello, message,
+    node,
+};
+use super::{Inbound, Links, Options, PeerError, Target, introduce, join_queue};
+use crate::pki::LiveTls;
 
 #[tokio::test]
 async fn frames_go_both_ways_in_order() {
@@ -306,4 +311,27 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
     // disturb each other, but no other node. This test only checks that the first link of the older
     // one ended.
     older.until_up("alpha").await;
+}
+
+#[tokio::test]
+async fn a_former_daemon_at_the_recorded_address_does_not_hide_the_member() {
+    let cluster = Cluster::new();
+    let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let certify =
+        |name| credentials(&cluster.authority, name, &[&cluster.authority], SystemTime::now());
+
+    // This daemon has beta's name and another incarnation.
+    let tls = LiveTls::new(&certify("beta")).unwrap();
+    let peer_auth = Arc::new(TestPeerAuth::of("gamma"));
+    let (inbound, _events) = tokio::sync::mpsc::channel(8);
+    let options = Options::new("blue", "beta", 7);
+    let former = Links::start(listen(), options, tls, peer_auth, inbound, join_queue().0).unwrap();
+
+    let beta = cluster.start("beta");
+    let options = Options::new("blue", "alpha", 7);
+    options.hints.set_relayed(node(2), &beta.address().to_string());
+    let mut alpha = cluster.start_with(&certify("alpha"), options, listen(), 8);
+    let address = former.local_addr().to_string();
+    alpha.links.set_targets(vec![Target { address, ..beta.target("beta") }]);
+    alpha.until_up("beta").await;
 }

@@ -28,4 +28,9 @@ pub trait PeerAuth: Send + Sync {
         peer_name: &str,
         response: &HelloAnswer,
     ) -> Result<NodeId, HelloRefusal>;
+
+    /// Returns true if the host of this name has used a join token, and waits to be added.
+    fn is_joining(&self, _name: &str) -> bool {
+        false
+    }
 }

@@ -100,7 +100,12 @@ impl<'a> Renewal<'a> {
 
         let Peer { name, .. } = self.peer;
         self.peer.failed(error);
-        if self.shared.refusals.record(error, name, Instant::now()) {
+        if !self.shared.refusals.record(error, name, Instant::now()) {
+            return;
+        }
+        if error.is_ordinary() {
+            log::info!(peer = %name, reason = %error, "cannot renew the link to a peer yet");
+        } else {
             log::warn!(
                 peer = %name, address = self.peer.address(), reason = %error,
                 "cannot renew the link to a peer; still using the old one"

@@ -67,6 +67,30 @@ fn voters_and_learners_join_with_one_command_each() {
 }
 
 #[test]
+fn routine_operations_log_no_warning_about_peers() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    hosts.join_new_host("web3", true);
+    let learner = hosts.join_new_host("web4", false);
+    for node in &mut hosts.nodes {
+        node.stop();
+        node.run();
+        node.until_ready();
+    }
+    for line in ["members transfer-leader web2", "reload", "members remove web4"] {
+        let output = quorumctl(&hosts.nodes[0].socket).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", said(&output));
+    }
+    hosts::until_problem(&hosts.nodes[learner], "removed", "");
+
+    for node in &hosts.nodes {
+        let log = node.log();
+        let warning = log.lines().find(|line| line.contains("WARN") && line.contains("::peer::"));
+        assert_eq!(warning, None, "{}", node.name);
+    }
+}
+
+#[test]
 fn invalid_join_tokens_are_refused_with_the_reason() {
     let mut hosts = Hosts::init(&[]);
     let (two, three) = (hosts.host("web2"), hosts.host("web3"));
