@@ -65,14 +65,17 @@ pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResul
     let token = token(&params, "token")?;
     let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
-    context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    let started = Instant::now();
     context.check_entry_owner(&requester, &queue, token).await?;
+    let requester = requester.since(started);
+
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let operation = Operation::Proclaim { name: queue.name, token, value };
-    let _claims = context.claim_quotas(&requester, &operation).await?;
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome = context.submit(&requester, None, operation).await;
+    let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, .. } => {
             let response = ReleaseAnswer { token: token.get(), revision: revision.get() };

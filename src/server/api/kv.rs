@@ -195,18 +195,19 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let idempotency = request.idempotency()?;
 
     // The rights are checked before the body is read, so a refused caller takes no memory.
-    context.permit(&request.subject, vec![write_key(&key)])?;
+    let permit = context.permit(&request.subject, vec![write_key(&key)])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    let started = Instant::now();
     context.check_lease_owners(&requester, lease).await?;
+    let requester = requester.since(started);
+
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
 
-    // The claims count against the user's quota while this request waits for its outcome.
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
-    let _claims = context.claim_quotas(&requester, &operation).await?;
-    let outcome =
-        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
+    let outcome = context.submit(&requester, Some(request.caller.uid), operation).await;
+    let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
 
     match context.accepted_outcome(outcome)? {
         Outcome::Put { revision, create_revision, version } => {
@@ -236,8 +237,8 @@ pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
         return Err(ApiError::invalid("a deletion does not accept \"If-None-Match\""));
     }
     let condition = params::condition(&request.parts.headers)?;
-    context.permit(&request.subject, vec![write_key(&key)])?;
-    remove(context, &request, Selection::Key(key), condition, timeout).await
+    let permit = context.permit(&request.subject, vec![write_key(&key)])?;
+    remove(context, &request, &permit, Selection::Key(key), condition, timeout).await
 }
 
 /// `DELETE /v1/kv?prefix=`
@@ -255,13 +256,14 @@ pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> Api
     if is_reserved_prefix(&prefix) {
         return Err(ApiError::reserved());
     }
-    context.permit(&request.subject, vec![write_prefix(&prefix)])?;
-    remove(context, &request, Selection::Prefix(prefix), Condition::None, timeout).await
+    let permit = context.permit(&request.subject, vec![write_prefix(&prefix)])?;
+    remove(context, &request, &permit, Selection::Prefix(prefix), Condition::None, timeout).await
 }
 
 async fn remove(
     context: &Context,
     request: &ApiRequest,
+    permit: &AccessPermit,
     selection: Selection,
     condition: Condition,
     timeout: Span,
@@ -269,7 +271,8 @@ async fn remove(
     let idempotency = request.idempotency()?;
     let operation = Operation::Delete { selection, condition };
     let outcome =
-        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
+        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await;
+    let outcome = outcome.map_err(|error| context.name_reservation(permit, error))?;
     match context.accepted_outcome(outcome)? {
         Outcome::Deleted { deleted, revision } => {
             let response = DeleteAnswer { deleted, revision: revision.get() };

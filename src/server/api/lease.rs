@@ -51,10 +51,9 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let operation = Operation::GrantLease(lease);
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
-    let _claims = context.claim_quotas(&requester, &operation).await?;
 
     if bind == Bind::None {
-        let outcome = context.node.submit(operation, idempotency, timeout).await?;
+        let outcome = context.submit(&requester, None, operation).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
         let body = LeaseAnswer {
             lease: HexId(lease.get()),
@@ -67,7 +66,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     }
 
     if let Some(process) = target {
-        let (outcome, guard) = context.bound.submit(operation, idempotency, timeout).await?;
+        let (outcome, guard) = context.submit_guarded(&requester, operation).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
         follow_process(context, lease, &process, guard)?;
         let body = LeaseAnswer {
@@ -82,7 +81,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
 
     // The lease is bound to the connection, so the response is a stream that stays open.
     let slot = context.stream_slot(request.caller.uid)?;
-    let (outcome, mut guard) = context.bound.submit(operation, idempotency, timeout).await?;
+    let (outcome, mut guard) = context.submit_guarded(&requester, operation).await?;
     let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
     guard.report_to(&request.connection);
 
@@ -118,7 +117,10 @@ pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResu
     let timeout = request.params(&[])?.timeout()?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
+    let started = Instant::now();
     context.check_lease_owners(&requester, [lease]).await?;
+    let timeout = requester.since(started).timeout;
+
     let text = body::read(request.body, context.options.request_bytes_max, "the request").await?;
     if !text.is_empty() && text.as_ref() != b"{}" {
         return Err(ApiError::invalid("a keepalive has no body"));
@@ -162,7 +164,10 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         return Err(RequestError::OutcomeUnknown.into());
     }
 
+    let started = Instant::now();
     context.check_revocation(&requester, lease).await?;
+    let timeout = requester.since(started).timeout;
+
     let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
     if bind.is_some_and(Bind::is_of_daemon) {
         let detail = "this is the lease of a whole host, and ends with its daemon";

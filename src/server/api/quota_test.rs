@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use quorumd_base::RESERVE_HEADER;
+use quorumd_base::{Priority, RESERVE_HEADER, Span};
+use quorumd_engine::state::{Condition, Operation};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::Options;
+use super::shared::permit::Requester;
 use super::socket_test::{Server, refused};
-use crate::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller};
+use crate::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller, Counted, Room, Subject};
 
 /// The bytes of a key such as `t/a` with a value of one byte.
 const KEY_BYTES: u64 = 516;
@@ -216,4 +219,40 @@ async fn jobs_have_a_bounded_reserve_above_the_limits_of_a_rule() {
         let reply = server.ask("POST", "/v1/leases", &claim, r#"{"ttl":"1h"}"#).await;
         assert_eq!(reply.status, status);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_without_an_outcome_counts_until_a_later_write_is_applied() {
+    let server = Server::start(Options::default()).await;
+    limit(&server);
+    let before = expect(&server, "PUT /v1/kv/t/a", "1", 201).await["revision"].as_u64().unwrap();
+
+    let node = server.host.node();
+    let subject = Subject::of(Caller::with_token());
+    let mut quotas = Vec::from_iter(server.host.access().quotas_of(&subject));
+    quotas.retain(|quota| matches!(quota.counted, Counted::Bytes(_)));
+    let put = Operation::Put {
+        key: "t/b".into(),
+        value: "1".into(),
+        lease: None,
+        condition: Condition::None,
+    };
+    let own = node.status().replica.node;
+    let claim =
+        || quotas[0].claim(&node.view().machine, own, subject.uid(), Priority::Application, &put);
+    assert!(matches!(claim(), Room::Claimed(_)));
+    assert!(matches!(claim(), Room::Undecided));
+
+    assert_eq!(expect(&server, "PUT /v1/kv/t/c", "1", 201).await["revision"], before + 1);
+    expect(&server, "PUT /v1/kv/t/d", "1", 507).await;
+}
+
+#[test]
+fn the_steps_of_a_request_share_its_timeout() {
+    let subject = Arc::new(Subject::of(Caller::unknown()));
+    let requester = Requester { subject: &subject, idempotency: None, timeout: Span::from_secs(2) };
+    let left_after =
+        |seconds| requester.since(Instant::now() - Span::from_secs(seconds).as_duration()).timeout;
+    assert!(left_after(1) <= Span::from_secs(1));
+    assert_eq!(left_after(3), Span::ZERO);
 }

@@ -198,8 +198,8 @@ impl Attempt {
     ) -> Result<Outcome, ApiError> {
         let requester =
             Requester { idempotency: idempotency.as_ref(), ..self.permit.requester(timeout) };
-        let _claims = self.context.claim_quotas(&requester, &operation).await?;
-        match self.context.node.submit(operation, idempotency, timeout).await? {
+        let outcome = self.context.submit(&requester, None, operation).await;
+        match outcome.map_err(|error| self.context.name_reservation(&self.permit, error))? {
             // The entry has changed meanwhile, which the next decision sees.
             outcome @ Outcome::Refused(Refusal::NotHeld) => Ok(outcome),
             outcome => self.context.accepted_outcome(outcome),

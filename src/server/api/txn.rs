@@ -10,6 +10,7 @@ use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
     Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation, TxnResult,
 };
+use tokio::time::Instant;
 
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
@@ -33,16 +34,18 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let txn = read(context, payload)?;
 
     let (wanted, leases) = required_access(&txn);
-    context.permit(&request.subject, wanted)?;
+    let permit = context.permit(&request.subject, wanted)?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    let started = Instant::now();
     context.check_lease_owners(&requester, leases).await?;
 
     account.reserve_records(count_reads(context, &txn).await).await?;
     let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
-    let outcome = run_txn(context, &requester, txn).await?;
+    let outcome = run_txn(context, &requester.since(started), txn).await;
+    let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
 
     match context.accepted_outcome(outcome)? {
         Outcome::Txn { results, .. }
@@ -113,14 +116,10 @@ async fn run_txn(
     requester: &Requester<'_>,
     txn: Txn,
 ) -> Result<Outcome, ApiError> {
-    let Requester { subject, idempotency, timeout } = *requester;
     if txn.writes() {
-        let uid = Some(subject.uid());
-        let operation = Operation::Txn(txn);
-        let _claims = context.claim_quotas(requester, &operation).await?;
-        return Ok(context.node.submit_as(uid, operation, idempotency.cloned(), timeout).await?);
+        return context.submit(requester, Some(requester.subject.uid()), Operation::Txn(txn)).await;
     }
-    context.node.barrier(Consistency::Linearizable, timeout).await?;
+    context.node.barrier(Consistency::Linearizable, requester.timeout).await?;
     Ok(context.node.view().machine.read_txn(&txn))
 }
 

@@ -36,12 +36,23 @@ pub struct Quota {
     /// What is limited.
     pub counted: Counted,
     /// For each account that has been checked, the amount that unanswered requests may add.
-    pending: Mutex<BTreeMap<Account, u64>>,
+    pending: Mutex<BTreeMap<Account, Pending>>,
     claim_ended: Notify,
 }
 
 /// The user whose use is counted. `None` for keys, which all users of a rule share.
 type Account = Option<u32>;
+
+/// What the requests of one account may still add.
+#[derive(Debug, Default)]
+struct Pending {
+    /// The sum of the current claims.
+    claimed: u64,
+    /// The sum of all claims that have ever ended without an outcome.
+    abandoned: u64,
+    /// The part of `abandoned` that has been applied by now, or never will be.
+    settled: u64,
+}
 
 /// What a quota limits.
 #[derive(Debug)]
@@ -71,17 +82,31 @@ pub enum Room {
     },
 }
 
-/// A request's share of a quota. Keep it until the request has its outcome.
+/// A request's share of a quota. If it is dropped without an outcome, it still counts, because
+/// the write may yet be applied.
 #[derive(Debug)]
 pub struct Claim {
     quota: Arc<Quota>,
     account: Account,
     amount: u64,
+    has_outcome: bool,
+}
+
+impl Claim {
+    /// Ends the claim of a request that this node has applied.
+    pub(crate) fn finish(mut self) {
+        self.has_outcome = true;
+    }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        *self.quota.pending().entry(self.account).or_default() -= self.amount;
+        let mut accounts = self.quota.pending();
+        let pending = accounts.entry(self.account).or_default();
+        pending.claimed -= self.amount;
+        if !self.has_outcome {
+            pending.abandoned += self.amount;
+        }
         self.quota.claim_ended.notify_waiters();
     }
 }
@@ -167,13 +192,14 @@ impl Quota {
             return Room::NotNeeded;
         }
 
-        let account = self.counted.by_user(machine).map(|_| uid);
+        let account = self.account(uid);
         let used = self.used(machine, account);
         let free = (self.max + self.reserve(priority, operation)).saturating_sub(used);
         let mut accounts = self.pending();
         let pending = accounts.entry(account).or_default();
-        if *pending + amount > free {
-            if *pending > 0 {
+        let undecided = pending.claimed + pending.abandoned - pending.settled;
+        if undecided + amount > free {
+            if undecided > 0 {
                 return Room::Undecided;
             }
 
@@ -183,8 +209,24 @@ impl Quota {
             }
         }
 
-        *pending += amount;
-        Room::Claimed(Claim { quota: self.clone(), account, amount })
+        pending.claimed += amount;
+        Room::Claimed(Claim { quota: self.clone(), account, amount, has_outcome: false })
+    }
+
+    /// Returns a mark for [`settle`](Self::settle) if claims without an outcome count for a user.
+    pub(crate) fn unsettled(&self, uid: u32) -> Option<u64> {
+        let accounts = self.pending();
+        let pending = accounts.get(&self.account(uid))?;
+        (pending.abandoned > pending.settled).then_some(pending.abandoned)
+    }
+
+    /// Stops counting the claims up to `mark`, because this node has applied a later write.
+    pub(crate) fn settle(&self, uid: u32, mark: u64) {
+        self.pending().entry(self.account(uid)).and_modify(|it| it.settled = it.settled.max(mark));
+    }
+
+    fn account(&self, uid: u32) -> Account {
+        (!matches!(self.counted, Counted::Bytes(_))).then_some(uid)
     }
 
     /// Returns by how much a request may exceed the limit, so that a user's applications cannot
@@ -247,7 +289,7 @@ impl Quota {
         }
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<Account, u64>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<Account, Pending>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -464,6 +464,10 @@ fn leader_refuses_names_that_are_reserved_for_other_nodes() {
     // The reservation is stored in a normal form, and every node may read it.
     let kept = get(&four, "/v1/kv/_access/admin").expect(200).text();
     assert_eq!(kept, r#"{"nodes":["n1","n2","n3"],"admin":true}"#);
+    for refused in [put(&four, "/v1/kv/app/x", ""), post(&four, "/v1/locks/nightly", "{}")] {
+        let text = refused.expect(403).text();
+        assert!(text.contains("_access/app") && text.contains("n1 or n2 or n3"), "{text}");
+    }
     let txn = r#"{"if": [{"key": "none", "field": "version", "op": "!=", "value": 0}],
         "then": [{"put": {"key": "app/x", "value": "txn"}}]}"#;
     let change = r#"{"voters": ["n1", "n2", "n3", "n4"]}"#;

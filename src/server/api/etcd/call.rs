@@ -132,9 +132,8 @@ impl Call {
 
     /// Submits an operation, whose outcome may be a refusal.
     pub(super) async fn outcome_of(&self, operation: Operation) -> Result<Outcome, Fault> {
-        let _claims = self.context.claim_quotas(&self.requester(), &operation).await?;
         let uid = Some(self.client.caller.uid);
-        Ok(self.context.node.submit_as(uid, operation, None, self.timeout).await?)
+        Ok(self.context.submit(&self.requester(), uid, operation).await?)
     }
 
     /// Returns true if all members know the longer values, longer leases and chosen ids of etcd.

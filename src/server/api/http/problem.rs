@@ -311,8 +311,7 @@ impl ApiError {
         response
     }
 
-    /// Returns the code, so that tests can check it.
-    #[cfg(test)]
+    /// Returns the code.
     pub fn code(&self) -> Code {
         self.0.problem.code
     }

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorumd_base::{KeyRange, LeaseId, Span, Token};
+use quorumd_client::messages::Code;
 use quorumd_engine::replica::{RequestError, View};
 use quorumd_engine::state::{
     IdempotencyKey, Lease, QueueKind, QueueName, kind_prefix, parse_queue_key, queue_prefix,
 };
+use tokio::time::Instant;
 
 use super::context::Context;
 use crate::api::http::problem::ApiError;
@@ -39,8 +41,15 @@ pub struct Requester<'a> {
     /// The idempotency key of the request, if it has one. A repeated request gets the first
     /// response again, even if its lease no longer exists.
     pub idempotency: Option<&'a IdempotencyKey>,
-    /// Longest time to wait for a state that contains the lease.
+    /// Longest time to wait for the cluster.
     pub timeout: Span,
+}
+
+impl Requester<'_> {
+    /// Returns the same caller with what is left of a timeout that began at `started`.
+    pub fn since(&self, started: Instant) -> Self {
+        Self { timeout: self.timeout.less(Span::from_duration(started.elapsed())), ..*self }
+    }
 }
 
 /// Returns the access for reading one key.
@@ -115,6 +124,16 @@ impl Context {
         response.map_err(|denied| self.denied(&permit.subject, denied))
     }
 
+    /// Names the reservation in the error of a write, if the leader has forbidden that write.
+    pub fn name_reservation(&self, permit: &AccessPermit, error: impl Into<ApiError>) -> ApiError {
+        let error = error.into();
+        if error.code() != Code::Forbidden {
+            return error;
+        }
+        let refusal = permit.wanted.iter().find_map(|it| super::reservation::refusal(self, it));
+        refusal.unwrap_or(error)
+    }
+
     fn denied(&self, subject: &Subject, denied: Denied) -> ApiError {
         self.services.host.log_refusal(&denied, subject.pid());
         denied.into()
@@ -187,8 +206,9 @@ impl Context {
             return Ok(());
         }
         // A key may just have been attached through another node.
+        let started = Instant::now();
         self.wait_for_newest(requester).await?;
-        self.check_lease_owners(requester, [lease]).await?;
+        self.check_lease_owners(&requester.since(started), [lease]).await?;
         let wanted = end_lease(self.node.view().machine.lease(lease));
         self.permit(requester.subject, wanted).map(drop)
     }
@@ -217,9 +237,10 @@ impl Context {
         requester: &Requester<'_>,
         leases: impl IntoIterator<Item = LeaseId>,
     ) -> Result<(), ApiError> {
+        let started = Instant::now();
         for lease in leases {
             let owner = |view: &View| view.machine.lease(lease).map(|lease| lease.uid);
-            self.own(requester, owner, ApiError::lease_not_found).await?;
+            self.own(&requester.since(started), owner, ApiError::lease_not_found).await?;
         }
         Ok(())
     }

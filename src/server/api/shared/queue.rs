@@ -5,6 +5,7 @@ use quorumd_base::{LeaseId, Revision, Token};
 use quorumd_client::messages::ReleaseAnswer;
 use quorumd_engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::page::limit;
@@ -66,12 +67,16 @@ pub async fn remove_place(
     let token = token(&params, parameter)?;
     let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
-    context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
+    let started = Instant::now();
     context.check_release(&requester, &queue, token).await?;
+    let timeout = requester.since(started).timeout;
+
     let operation = Operation::Release { queue, token, by: Some(request.subject.uid()) };
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome = context.node.submit(operation, idempotency, timeout).await;
+    let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
     match context.accepted_outcome(outcome)? {
         Outcome::Released { revision } => Ok((token, revision)),
         other => Err(idempotency_conflict(&other)),

@@ -2,17 +2,49 @@
 
 use std::sync::Arc;
 
-use quorumd_engine::state::Operation;
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::state::{Operation, Outcome, Txn};
 use tokio::time::{Instant, timeout_at};
 
+use super::bound::ReleaseGuard;
 use super::context::Context;
 use super::permit::Requester;
 use crate::api::http::problem::ApiError;
 use crate::host::{Claim, Counted, Quota, Room};
 
 impl Context {
+    /// Submits an operation within the requester's quotas and timeout. `author` is recorded for the
+    /// changed keys.
+    pub async fn submit(
+        &self,
+        requester: &Requester<'_>,
+        author: Option<u32>,
+        operation: Operation,
+    ) -> Result<Outcome, ApiError> {
+        let started = Instant::now();
+        let claims = self.claim_quotas(requester, &operation).await?;
+        let Requester { idempotency, timeout, .. } = requester.since(started);
+        let outcome = self.node.submit_as(author, operation, idempotency.cloned(), timeout).await?;
+        claims.into_iter().for_each(Claim::finish);
+        Ok(outcome)
+    }
+
+    /// Like [`submit`](Self::submit), and returns the guard of what the operation has created.
+    pub async fn submit_guarded(
+        &self,
+        requester: &Requester<'_>,
+        operation: Operation,
+    ) -> Result<(Outcome, ReleaseGuard), ApiError> {
+        let started = Instant::now();
+        let claims = self.claim_quotas(requester, &operation).await?;
+        let Requester { idempotency, timeout, .. } = requester.since(started);
+        let submitted = self.bound.submit(operation, idempotency.cloned(), timeout).await?;
+        claims.into_iter().for_each(Claim::finish);
+        Ok(submitted)
+    }
+
     /// Claims room for the leases and bytes that an operation adds. The caller submits the
-    /// operation, and keeps the claims until it has the outcome.
+    /// operation, and finishes the claims when it has the outcome.
     pub async fn claim_quotas(
         &self,
         requester: &Requester<'_>,
@@ -20,8 +52,9 @@ impl Context {
     ) -> Result<Vec<Claim>, ApiError> {
         // All requests claim in the order of the rules, so no two of them wait for each other.
         let mut claims = Vec::new();
+        let started = Instant::now();
         for quota in self.services.host.access().quotas_of(requester.subject) {
-            claims.extend(self.claim_quota(&quota, requester, operation).await?);
+            claims.extend(self.claim_quota(&quota, &requester.since(started), operation).await?);
         }
         Ok(claims)
     }
@@ -34,10 +67,12 @@ impl Context {
     ) -> Result<Option<Claim>, ApiError> {
         let node = self.node.status().replica.node;
         let uid = requester.subject.uid();
-        let deadline = Instant::now() + requester.timeout.as_duration();
+        let started = Instant::now();
+        let deadline = started + requester.timeout.as_duration();
         let mut is_newest = false;
         loop {
             let claim_ended = quota.claim_ended();
+            let unsettled = quota.unsettled(uid);
             let room = {
                 let view = self.node.view();
                 let machine = &view.machine;
@@ -54,7 +89,10 @@ impl Context {
                 Room::NotNeeded => return Ok(None),
                 Room::Claimed(claim) => return Ok(Some(claim)),
                 Room::Undecided => {
-                    if timeout_at(deadline, claim_ended).await.is_err() {
+                    if let Some(mark) = unsettled {
+                        self.wait_for_earlier_writes(&requester.since(started)).await?;
+                        quota.settle(uid, mark);
+                    } else if timeout_at(deadline, claim_ended).await.is_err() {
                         let detail = format!("other requests have claimed the rest of `{quota}`");
                         return Err(ApiError::too_many(detail));
                     }
@@ -62,10 +100,22 @@ impl Context {
                 Room::Exceeded { used } if is_newest => return Err(exceeded(quota, uid, used)),
                 Room::Exceeded { .. } => {
                     // The caller may just have made room through another node.
-                    self.wait_for_newest(requester).await?;
+                    self.wait_for_newest(&requester.since(started)).await?;
                     is_newest = true;
                 }
             }
+        }
+    }
+
+    /// Waits until this node's earlier writes are applied or lost, by sending an empty write after
+    /// them. A read would not wait for entries that are not committed yet.
+    async fn wait_for_earlier_writes(&self, requester: &Requester<'_>) -> Result<(), ApiError> {
+        let empty = Txn { compares: Vec::new(), then: Vec::new(), or_else: Vec::new() };
+        match self.node.submit(Operation::Txn(empty), None, requester.timeout).await {
+            Ok(_) => Ok(()),
+            // The caller's own write has not been submitted.
+            Err(RequestError::OutcomeUnknown) => Err(ApiError::no_leader()),
+            Err(error) => Err(error.into()),
         }
     }
 }

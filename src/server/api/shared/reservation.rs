@@ -76,6 +76,40 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
     Reservations::read(&view.machine).allow(origin, &operation, &view.machine)
 }
 
+/// Returns an error that names a reservation which keeps this node from using a right.
+pub fn refusal(context: &Context, wanted: &RequiredRight) -> Option<ApiError> {
+    if is_free(context, wanted) {
+        return None;
+    }
+
+    let overlaps = |patterns: &[String], range: &KeyRange| {
+        let mut patterns = patterns.iter().filter_map(|text| NamePattern::parse(text).ok());
+        patterns.any(|pattern| pattern.part_of(range).is_some())
+    };
+    let own = KeyRange::Key(Bytes::from(context.node.status().name.clone()));
+    let all = Selection::Prefix(Bytes::from_static(PREFIX));
+    let machine = &context.node.view().machine;
+
+    machine.records(&all, None, machine.revision()).into_iter().flatten().find_map(|record| {
+        let Reservation { nodes, write, lock, campaign, .. } =
+            serde_json::from_slice(&record.value).ok()?;
+        let is_reserved = match wanted {
+            RequiredRight::Campaign(name) => overlaps(&campaign, &KeyRange::Key(name.clone())),
+            RequiredRight::Lock(name) => overlaps(&lock, &KeyRange::Key(name.clone())),
+            RequiredRight::Write(range) => overlaps(&write, range),
+            RequiredRight::Admin | RequiredRight::Lease | RequiredRight::Read(_) => false,
+        };
+        (is_reserved && !overlaps(&nodes, &own)).then(|| {
+            ApiError::forbidden(format!(
+                "the name is reserved for other nodes by {}, and nothing was applied: send the \
+                 request through {}, or change the reservation",
+                String::from_utf8_lossy(&record.key),
+                nodes.join(" or ")
+            ))
+        })
+    })
+}
+
 /// Returns a reservation in the form that is stored, from the JSON that a caller sent.
 pub fn canonical(context: &Context, value: &[u8]) -> Result<Bytes, ApiError> {
     let max = limits::RESERVATION_BYTES_MAX;

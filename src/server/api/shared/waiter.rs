@@ -180,6 +180,7 @@ async fn enter(
     };
     super::split::check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
+    let started = Instant::now();
     context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(&head, &request)?;
 
@@ -190,7 +191,7 @@ async fn enter(
     if let Some(lease) = named
         && (head.wants_stream || may_be_bound(&lease))
     {
-        confirm(context, lease, head.timeout).await?;
+        confirm(context, lease, requester.since(started).timeout).await?;
     }
 
     // Without a lease of the caller or a process, only the open connection keeps the queue entry.
@@ -211,9 +212,8 @@ async fn enter(
         },
     });
 
-    // The quotas stay claimed until the outcome is known.
-    let _claims = context.claim_quotas(&requester, &operation).await?;
-    let (outcome, guard) = context.bound.submit(operation, head.idempotency, head.timeout).await?;
+    let submitted = context.submit_guarded(&requester.since(started), operation).await;
+    let (outcome, guard) = submitted.map_err(|error| context.name_reservation(&permit, error))?;
     if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
         (request.queue.kind, &outcome)
     {
