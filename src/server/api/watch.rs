@@ -75,6 +75,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         return Err(error.into());
     }
 
+    let unknown_id = Box::pin(until_id_is_unknown(context.clone(), watch_request.resume_after));
     let previous = watch_request.previous;
     let begins_with_snapshot = watch_request.initial && watch_request.resume_after.is_none();
     let watcher = context.node.watch(watch_request)?;
@@ -110,7 +111,12 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         {
             sender.send(message).await;
         }
-        stream.run(&sender, status, &permit).await;
+        let error = tokio::select! {
+            biased;
+            () = stream.run(&sender, status, &permit) => return,
+            error = unknown_id => error,
+        };
+        sender.send(framing.encode(None, &WatchMessage::Error(error.into_problem()))).await;
     });
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), store_version);
@@ -183,6 +189,21 @@ async fn may_be_of_other_cluster(
     // After a restore or a recovery, the revisions are above those of all earlier clusters.
     let are_unique = context.node.view().machine.epoch_revision() > Revision(1);
     Ok(!are_unique || is_ahead())
+}
+
+/// Resolves if the cluster has not reached the revision that a reader claims to have seen. Such a
+/// reader comes from an earlier cluster, and would silently miss all changes up to that revision.
+async fn until_id_is_unknown(context: Arc<Context>, last: Option<Revision>) -> ApiError {
+    let node = &context.node;
+    let is_ahead = || last > Some(node.view().machine.revision());
+    while is_ahead() {
+        let newest = node.barrier(Consistency::Linearizable, limits::TIMEOUT_DEFAULT).await;
+        if newest.is_ok() && is_ahead() {
+            return ApiError::watch_compacted(node.view().machine.compact_revision());
+        }
+        tokio::time::sleep(CONFIRM_AGAIN_AFTER).await;
+    }
+    std::future::pending().await
 }
 
 /// One open watch.

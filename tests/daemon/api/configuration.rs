@@ -96,6 +96,10 @@ fn a_stream_resumes_without_a_snapshot_only_in_its_own_cluster() {
     assert_eq!(resume("", &last), ["resync", "snapshot"]);
     assert_eq!(resume("", "999999"), ["resync", "snapshot"]);
 
+    let future = [("Last-Event-ID", "999999")];
+    let without_snapshot = Stream::open(&node.socket, "GET /v1/watch?prefix=app/", &future, b"");
+    assert_eq!(without_snapshot.next()["code"], "compacted");
+
     let head = ask(&node.socket, "HEAD /v1/watch?prefix=", &[], b"");
     assert_eq!(head.header("x-accel-buffering"), Some("no"));
     assert!(node.get("/v1/watch/app/").expect(404).text().contains("?prefix="));
