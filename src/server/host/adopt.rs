@@ -54,6 +54,11 @@ impl Bindings {
             tokio::time::sleep(STATE_RETRY_INTERVAL).await;
         }
 
+        // The announcement of this stop has not covered these leases. The next daemon adopts them.
+        if node.is_draining() {
+            return;
+        }
+
         let mut kept: BTreeMap<ProcessIdentity, OwnedFd> = BTreeMap::new();
         for (name, descriptor) in stored {
             let identity = name.strip_prefix(STORED_PROCESS_PREFIX).map(str::parse);
