@@ -28,5 +28,6 @@ pub use access::empty_access;
 pub use check::{load, parse};
 pub use declared::Declared;
 pub(crate) use declared::{has_data, is_local};
+pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 pub use quorumd_support::yaml::{ConfigError, Finding};

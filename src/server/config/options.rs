@@ -152,7 +152,7 @@ pub struct Limits {
 pub(super) const TLS_CERT: &str = "/etc/quorumd/tls/node.crt";
 pub(super) const TLS_KEY: &str = "/etc/quorumd/tls/node.key";
 pub(super) const TLS_CA: &str = "/etc/quorumd/tls/ca.crt";
-pub(super) const DATA_DIR: &str = "/var/lib/quorumd";
+pub(crate) const DATA_DIR: &str = "/var/lib/quorumd";
 pub(super) const SOCKET_PATH: &str = "/run/quorumd/quorumd.sock";
 pub(super) const SOCKET_MODE: u32 = 0o660;
 pub(super) const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;

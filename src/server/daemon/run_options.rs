@@ -10,11 +10,10 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 
 use super::node_files::quoted;
-use crate::config::{self, Config, ConfigError};
+use crate::config::{self, Config, ConfigError, DATA_DIR};
 
 /// The configuration of the packaged unit.
 pub(super) const CONFIG: &str = "/etc/quorumd/quorumd.yaml";
-const DATA_DIR: &str = "/var/lib/quorumd";
 /// The name of the file that stands for the options.
 pub(super) const GENERATED: &str = "command-line.yaml";
 

@@ -81,6 +81,9 @@ impl Caller {
 
 /// Returns the groups that the caller had when it connected (`SO_PEERGROUPS`). `/proc` would not
 /// show a caller outside the daemon's pid namespace.
+///
+/// The user and the pidfd are not taken from this call. It fails as a whole when open files run
+/// out, and does not tell a kernel without pidfds from a process that has ended.
 fn supplementary_groups(socket: &UnixStream) -> Arc<[u32]> {
     match zocket::peer_credentials(socket) {
         Ok(peer) => peer.groups.into_iter().flatten().map(zocket::Gid::as_raw).collect(),
