@@ -6,14 +6,13 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, Options, quorumctl, wait_until};
+use crate::support::harness::{self, Cluster, Options, quorumctl, wait_until};
 use crate::support::started::Dev;
 
 /// Runs `quorumctl`. Returns its exit status and its output.
 fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = quorumctl(socket).args(arguments).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    (output.status.code(), text + &String::from_utf8_lossy(&output.stderr))
+    let (code, out, err) = harness::ctl(socket, arguments);
+    (code, out + &err)
 }
 
 /// A running member responds with its own status, and a killed one is listed with the reason.

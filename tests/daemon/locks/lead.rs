@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_for, wait_until};
+use crate::support::harness::{
+    Cluster, Options, Process, expect_ctl, has, quorumctl, wait_for, wait_until,
+};
 use crate::support::http::{self, Answer, ask, read_answer, try_ask};
 
 const PATH: &str = "/v1/lead/billing";
@@ -37,10 +39,7 @@ fn service(cluster: &Cluster) -> Value {
 
 #[track_caller]
 fn ctl(cluster: &Cluster, status: i32, line: &str) -> String {
-    let output = quorumctl(cluster.socket(0)).args(line.split(' ')).output().unwrap();
-    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
-    printed
+    expect_ctl(cluster.socket(0), status, line)
 }
 
 #[track_caller]
@@ -214,7 +213,9 @@ fn operators_move_drain_and_pause_an_application() {
 
     let mut steps: Vec<Step> = applications.into_iter().flat_map(Application::stop).collect();
     steps.sort_by_key(|step| (step.token, step.end));
-    for pair in steps.windows(2).filter(|pair| pair[0].token != pair[1].token) {
+    let handovers = Vec::from_iter(steps.windows(2).filter(|pair| pair[0].token != pair[1].token));
+    assert!(!handovers.is_empty(), "only one leader took steps: {steps:?}");
+    for pair in handovers {
         assert!(pair[0].end <= pair[1].start, "{pair:?}");
     }
     assert!(steps.last().unwrap().end <= paused);

@@ -10,7 +10,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::join::hosts::said;
-use crate::support::harness::{Node, quorumctl, quorumd, test_directory, wait_until};
+use crate::support::harness::{Node, expect_ctl, quorumctl, quorumd, test_directory, wait_until};
 
 /// Voters with one secret. Their data directories contain all that they know.
 struct Fleet {
@@ -88,7 +88,7 @@ fn expect(status: i32, command: &mut Command) -> String {
 
 #[track_caller]
 fn ctl(node: &Node, line: &str) -> String {
-    expect(0, quorumctl(&node.socket).args(line.split(' ')))
+    expect_ctl(&node.socket, 0, line)
 }
 
 fn lose_volume(node: &mut Node) {

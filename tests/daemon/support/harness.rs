@@ -426,6 +426,21 @@ pub fn quorumctl(socket: &Path) -> Command {
     command
 }
 
+/// Runs `quorumctl` until it ends. Returns its exit status, its output and its errors.
+pub fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
+    let output = quorumctl(socket).args(arguments).output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (output.status.code(), text(&output.stdout), text(&output.stderr))
+}
+
+/// Runs `quorumctl` with the words of `line`, checks its exit status, and returns what it printed.
+#[track_caller]
+pub fn expect_ctl(socket: &Path, status: i32, line: &str) -> String {
+    let (code, out, err) = ctl(socket, &Vec::from_iter(line.split(' ')));
+    assert_eq!(code, Some(status), "{line}: {out}{err}");
+    out + &err
+}
+
 /// Sends a signal to a process of this test.
 pub fn signal(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();

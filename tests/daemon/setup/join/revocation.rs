@@ -7,14 +7,12 @@ use quorumd::server::peer::JoinCall;
 use quorumd::server::pki::{Credentials, JoinToken, KeyRequest, TlsConfigs};
 
 use crate::setup::join::hosts::{Hosts, said};
-use crate::support::harness::{quorumctl, wait_until};
+use crate::support::harness::{expect_ctl, wait_until};
 
 /// Runs `quorumctl` on the first host, checks its exit status, and returns what it printed.
 #[track_caller]
 fn ctl(hosts: &Hosts, command: &str, status: i32) -> String {
-    let output = quorumctl(&hosts.nodes[0].socket).args(command.split(' ')).output().unwrap();
-    assert_eq!(output.status.code(), Some(status), "{command}: {}", said(&output));
-    said(&output)
+    expect_ctl(&hosts.nodes[0].socket, status, command)
 }
 
 /// Runs `quorumd join` on a new host, but does not start its daemon.
