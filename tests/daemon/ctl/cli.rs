@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::setup::join::messages::on_terminal;
 use crate::support::harness::{Cluster, Options, Process, quorumctl, signal, test_directory};
-use crate::support::harness::{has, wait_for, wait_until};
+use crate::support::harness::{ctl, has, wait_for, wait_until};
 use crate::support::http::{Stream, get, post, put};
 
 /// Runs a command until it ends. Returns its exit status, its output and its errors.
@@ -19,10 +19,6 @@ pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = command.output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     (status.code(), text(stdout), text(stderr))
-}
-
-pub fn ctl(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
-    run(quorumctl(socket).args(arguments))
 }
 
 /// Runs `quorumctl`, which must succeed, and returns its output.

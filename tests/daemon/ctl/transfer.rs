@@ -6,8 +6,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::ctl::cli::{ctl, expect_failure, expect_success};
-use crate::support::harness::{Cluster, Options};
+use crate::ctl::cli::{expect_failure, expect_success};
+use crate::support::harness::{Cluster, Options, ctl};
 use crate::support::http::{ask, get, put};
 
 fn one_node(more: &str) -> Cluster {
@@ -52,6 +52,20 @@ fn one_of_several_documents_can_be_chosen() {
         let error = expect_failure(socket, &["import", "dev", &source, "--document", "3"], 2);
         assert!(error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn env_and_properties_files_are_parsed_only_as_the_source() {
+    let cluster = one_node("");
+    let socket = cluster.socket(0);
+    for (name, content) in [("tree/.env", "A=$B"), ("tree/a.properties", "b.c=2")] {
+        expect_success(socket, &["import", "file", &file(&cluster, name, content)]);
+    }
+    expect_success(socket, &["import", "tree", &path(&cluster, "tree")]);
+
+    assert_eq!(expect_success(socket, &["list", "file/"]), "file/A\t$B\nfile/b.c\t2\n");
+    let whole = "tree/.env\tA=$B\ntree/a.properties\tb.c=2\n";
+    assert_eq!(expect_success(socket, &["list", "tree/"]), whole);
 }
 
 #[test]

@@ -56,9 +56,18 @@ pub(super) fn read(
             yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| invalid_yaml(text, &error))
         }
     };
+    read_trees(trees?, document, prefix)
+}
+
+/// Reads the keys of all parsed documents, or of one `document`.
+pub(super) fn read_trees(
+    trees: Vec<Tree>,
+    document: Option<NonZeroUsize>,
+    prefix: &Prefix,
+) -> Result<Source, String> {
     let trees = match document {
-        Some(number) => vec![selection::select(trees?, number)?],
-        None => trees?,
+        Some(number) => vec![selection::select(trees, number)?],
+        None => trees,
     };
 
     let mut source = Source::new(prefix);
@@ -73,10 +82,12 @@ pub(super) fn read(
     Ok(source)
 }
 
-/// Describes the error, with a hint if the text is a template of Rails or Maven.
+/// Describes the error, with a hint if the text is a template of Rails or Maven, or JSON.
 fn invalid_yaml(text: &str, error: &str) -> String {
     let hint = if text.contains("<%") {
         "; if this is a template, render its ERB first"
+    } else if ["//", "/*"].iter().any(|comment| text.trim_start().starts_with(comment)) {
+        "; if this is JSON, remove its comments"
     } else if text.contains(": @") {
         "; quote a value that begins with \"@\""
     } else {

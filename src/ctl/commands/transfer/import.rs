@@ -12,12 +12,11 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 
 use super::apply::apply;
-use super::directory;
-use super::document::{self, Syntax};
 use super::keys::Prefix;
 use super::plan::{Extra, Plan};
 use super::report::{self, Outcome, Report};
 use super::source::{SOURCE_BYTES_MAX, Source};
+use super::{directory, format};
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -32,7 +31,7 @@ Invalid input changes nothing. An interrupted import can be repeated.")]
 pub(crate) struct Import {
     /// Folder of keys to import into, such as app/; "" for all keys
     prefix: OsString,
-    /// JSON file, YAML file or directory; "-" reads standard input
+    /// JSON, YAML, .env or .properties file, or directory; "-" reads standard input
     source: PathBuf,
     /// Import only this document of a file that has several, such as Spring profiles; the first
     /// is 1
@@ -87,10 +86,7 @@ impl Import {
                 return Err(format!("{name} is empty"));
             }
 
-            if self.source.extension().is_some_and(|it| it == "properties" || it == "toml") {
-                print_note(&format!("warning: {name} is read as JSON or YAML, despite its name"));
-            }
-            document::read(&bytes, Syntax::of_path(&self.source), self.document, &prefix)
+            format::read(&self.source, &bytes, self.document, &prefix)
                 .map_err(|error| format!("{name}: {error}"))?
         };
 
@@ -104,7 +100,7 @@ impl Import {
         if source.values.is_empty() {
             print_note(&format!("warning: {name} has no keys to import"));
         }
-        if let Some(warning) = &source.merge_warning {
+        for warning in source.merge_warning.iter().chain(&source.override_warnings) {
             print_note(&format!("warning: {warning}"));
         }
         if source.dropped_flags > 0 {

@@ -14,9 +14,20 @@ pub(super) fn trees(text: &str) -> Result<Vec<Tree>, String> {
     let mut trees = Vec::new();
     while parser.end().is_err() {
         let tree = TreeSeed(&mut numbers).deserialize(&mut parser);
-        trees.push(tree.map_err(|error| error.to_string())?);
+        trees.push(tree.map_err(|error| describe(text, &error))?);
     }
     Ok(trees)
+}
+
+/// Describes the error, or the comment at which the parser has stopped.
+fn describe(text: &str, error: &serde_json::Error) -> String {
+    let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+    match line.as_bytes().get(error.column().saturating_sub(1)..) {
+        Some([b'#', ..] | [b'/', b'/' | b'*', ..]) if error.is_syntax() => {
+            format!("line {} has a comment, which JSON does not allow: remove it", error.line())
+        }
+        _ => error.to_string(),
+    }
 }
 
 /// Returns the numbers of `text` in their order. The parser would turn `1.10` into 1.1.

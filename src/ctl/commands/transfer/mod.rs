@@ -4,17 +4,21 @@
 //! and `apply.rs` sends the transactions. The other files do no I/O. An import goes from text
 //! through `document.rs` (with `json.rs`, `selection.rs` and `dump.rs`) to a `source.rs`, from
 //! there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
+//! `format.rs` chooses `dotenv.rs` or `properties.rs` as the parser if the file has such a name.
 
 mod apply;
 mod directory;
 mod document;
+mod dotenv;
 mod dump;
 pub(crate) mod export;
+mod format;
 pub(crate) mod import;
 mod json;
 mod keys;
 mod paths;
 mod plan;
+mod properties;
 mod report;
 mod selection;
 mod source;

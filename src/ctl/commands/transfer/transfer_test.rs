@@ -9,10 +9,10 @@ use quorumd_support::terminal::escaped;
 
 use super::document::{self, Syntax};
 use super::keys::{Prefix, Skip, Values};
-use super::paths;
 use super::plan::{Change, Extra, Plan, batches, transaction};
 use super::report::{self, Outcome, Report};
 use super::source::Source;
+use super::{format, paths};
 
 fn read(prefix: &str, text: &str) -> Result<Source, String> {
     document::read(text.as_bytes(), None, None, &Prefix::new(prefix.as_bytes())?)
@@ -198,6 +198,91 @@ fn invalid_input_is_refused_with_its_cause() {
         assert!(error.contains(cause), "{cause}: {error}");
     }
     assert!(read("_locks/", "").is_err() && read("app/*", "").is_err());
+}
+
+fn read_file(name: &str, bytes: &[u8]) -> Result<Source, String> {
+    format::read(name.as_ref(), bytes, None, &Prefix::new(b"")?)
+}
+
+/// Checks that the file has only this key, however it was saved.
+#[track_caller]
+fn assert_sets(name: &str, text: &str, key: &'static str, value: &'static str) {
+    for saved in [text, &format!("\u{feff}{text}\n").replace('\n', "\r\n")] {
+        let values = read_file(name, saved.as_bytes()).unwrap().values;
+        assert_eq!(values, Values::from([(key.into(), value.into())]), "{name}: {saved:?}");
+    }
+}
+
+#[test]
+fn an_env_file_is_read_without_expansion() {
+    for (text, value) in [
+        ("# it's\n\n export\tA = b: c  # d", "b: c"),
+        ("A=#b#c=${D}\\n", "#b#c=${D}\\n"),
+        ("A= # empty", ""),
+        ("A=' $b\\n\n# c\\' # d", " $b\\n\n# c\\"),
+        (r#"A="\"\\\$\`\n\d'$B""#, "\"\\$`\n\\d'$B"),
+        ("A=\"b\\\nc\n\nD=é\"", "bc\n\nD=é"),
+        ("A=1\nA=2", "2"),
+    ] {
+        for name in [".env", "app/.env.local", "APP.ENV"] {
+            assert_sets(name, text, "A", value);
+        }
+    }
+    let warnings = read_file(".env", b"A='\n'\nA=2").unwrap().override_warnings;
+    assert_eq!(warnings, ["line 3 overrides an earlier value of \"A\""]);
+}
+
+#[test]
+fn properties_are_read_as_java_reads_them() {
+    for (text, key, value) in [
+        ("! b\n # c\\\n a.b = \"${c}\" # d ", "a.b", "\"${c}\" # d "),
+        ("a:=b", "a", "=b"),
+        ("a b: c", "a", "b: c"),
+        ("a", "a", ""),
+        (r"a\ \=\\=\ \t\q\\", "a =\\", " \tq\\"),
+        ("a=b,\\\n   #c\\", "a", "b,#c"),
+        (r"a=é\u00e9\uD83D\ude00", "a", "éé😀"),
+        ("a=1\ra=2", "a", "2"),
+    ] {
+        assert_sets("a.properties", text, key, value);
+    }
+    assert_eq!(read_file("a.properties", b"a=\xe9").unwrap().values[&b"a"[..]], "é");
+}
+
+#[test]
+fn json_and_yaml_are_read_under_other_names() {
+    for name in [".env", ".env.yaml", "a.properties", "a.toml"] {
+        assert_sets(name, "a: b=c", "a", "b=c");
+        assert_sets(name, r#"{"a": 1}"#, "a", "1");
+    }
+}
+
+#[test]
+fn an_unreadable_file_is_refused_with_its_line_or_format() {
+    for (name, bytes, cause) in [
+        (".env", &b"A='\n'\nB"[..], "line 3: expected NAME=value"),
+        (".env", b"A B=1", "line 1: expected NAME=value"),
+        (".env", b"A=\"b: c", "line 1: the closing quote"),
+        (".env", b"A='b\nC='d'", "line 1: text follows"),
+        (".env", b"A=b\\\nC=d", "line 1: the value ends with a backslash"),
+        (".env", b"\nA=\xe9", "line 2: not valid UTF-8"),
+        ("a.properties", b"\na=C:\\users", "line 2: \\u needs"),
+        ("a.properties", b"a=\\ud83d", "surrogate"),
+        ("a.properties", b"=b", "line 1: the name is empty"),
+        ("a.properties", b"\xff\xfea\0", "UTF-16"),
+        ("a.properties", b"a=1\n#---\na=2", "--document"),
+        ("a.toml", b"a = \"b: c\"", "TOML"),
+        ("-", b"[a]\nb = 1", "TOML"),
+        ("-", b"A=1", "*.env"),
+        ("a.json", b"// a\n{}", "line 1 has a comment"),
+        ("a.jsonc", b"// a\n{}", "line 1 has a comment"),
+        ("-", b"// a\n{\n\"a\": 1\n}", "remove its comments"),
+        ("-", b"{\"a\": \"//\",\n\"b\": 1 /* c */}", "line 2 has a comment"),
+        ("-", b"{\"a\": 1, # b\n}", "line 1 has a comment"),
+    ] {
+        let error = read_file(name, bytes).unwrap_err();
+        assert!(error.contains(cause), "{cause}: {error}");
+    }
 }
 
 #[test]

@@ -1,0 +1,104 @@
+//! Reads the source of an import in the format that its file name announces.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::path::Path;
+
+use quorumd_support::os::decode_text;
+use quorumd_support::yaml::Tree;
+
+use super::document::{self, Syntax};
+use super::keys::{Prefix, shown};
+use super::source::Source;
+use super::{dotenv, properties};
+
+const NO_TOML: &str = "TOML is not supported: convert it to JSON, as with `yq -p toml -o json`";
+
+/// One assignment in a `.env` or `.properties` file.
+pub(super) struct Setting {
+    pub(super) line: usize,
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+/// Reads the keys in `bytes`, the content of `path`, or those of the document with this `number`.
+pub(super) fn read(
+    path: &Path,
+    bytes: &[u8],
+    number: Option<NonZeroUsize>,
+    prefix: &Prefix,
+) -> Result<Source, String> {
+    let syntax = Syntax::of_path(path);
+    let json_or_yaml = || document::read(bytes, syntax, number, prefix);
+    // JSON and YAML may have any file name. But `a = "b: c"` is valid YAML only by accident.
+    let is_intended =
+        |source: &Source| source.values.keys().all(|key| !prefix.name(key).contains(&b'='));
+    let misnamed = |error: String| json_or_yaml().ok().filter(is_intended).ok_or(error);
+
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    if syntax.is_some() {
+        json_or_yaml()
+    } else if name.ends_with(".jsonc") {
+        document::read(bytes, Some(Syntax::Json), number, prefix)
+    } else if name.ends_with(".toml") {
+        misnamed(NO_TOML.to_owned())
+    } else if name.ends_with(".properties") {
+        let text = with_lf(&properties::decode(bytes)?);
+        if text.trim_start().starts_with(['{', '['])
+            && let Ok(source) = json_or_yaml()
+        {
+            return Ok(source);
+        }
+        collect(properties::documents(&text)?, number, prefix)
+    } else if name.ends_with(".env") || name.contains(".env.") {
+        let text = with_lf(decode_text(bytes).map_err(|error| error.to_string())?);
+        match dotenv::settings(&text) {
+            Ok(settings) => collect(vec![settings], number, prefix),
+            Err(error) => misnamed(error),
+        }
+    } else {
+        json_or_yaml().map_err(|error| match begins_with_assignment(bytes) {
+            true => format!(
+                "{error}; NAME=value is read only from files named *.env or *.properties, and \
+                 {NO_TOML}"
+            ),
+            false => error,
+        })
+    }
+}
+
+fn with_lf(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Returns true if the first line after comments and table headers has the form `name = value`.
+fn begins_with_assignment(bytes: &[u8]) -> bool {
+    let mut lines = decode_text(bytes).unwrap_or_default().lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '[']));
+    first.and_then(|line| line.split_once('=')).is_some_and(|(name, _)| !name.contains([':', '<']))
+}
+
+/// Keeps the last value of a repeated name, as the programs that read these files do.
+fn collect(
+    documents: Vec<Vec<Setting>>,
+    number: Option<NonZeroUsize>,
+    prefix: &Prefix,
+) -> Result<Source, String> {
+    let mut trees = Vec::new();
+    let mut warnings = Vec::new();
+    for settings in documents.into_iter().filter(|settings| !settings.is_empty()) {
+        let mut map = BTreeMap::new();
+        for Setting { line, name, value } in settings {
+            if map.contains_key(&name) {
+                let name = shown(name.as_bytes());
+                warnings.push(format!("line {line} overrides an earlier value of {name}"));
+            }
+            map.insert(name, Tree::Text(value));
+        }
+        trees.push(Tree::Map(map));
+    }
+
+    let mut source = document::read_trees(trees, number, prefix)?;
+    source.override_warnings = warnings;
+    Ok(source)
+}
