@@ -4,10 +4,14 @@
 //! operator adds a level. Its compiler takes a time that grows with the square of that depth. The
 //! items of a list are side by side, so a list can have any length.
 
+use std::ops::Range;
+
 use quorumd_base::limits::TEMPLATE_OPERATORS_MAX;
 
-/// Checks the expressions of a template, and leaves syntax errors to minijinja.
-pub(super) fn check(text: &str) -> Result<(), String> {
+/// Checks the expressions of a template, and leaves syntax errors to minijinja. Returns the
+/// position of each tag, with its delimiters.
+pub(super) fn check(text: &str) -> Result<Vec<Range<usize>>, String> {
+    let mut tags = Vec::new();
     let mut rest = text;
     while let Some((_, tag)) = rest.split_once('{') {
         let after = match tag.split_at_checked(1) {
@@ -23,8 +27,9 @@ pub(super) fn check(text: &str) -> Result<(), String> {
                  split it with `set`"
             )
         })?;
+        tags.push(text.len() - tag.len() - 1..text.len() - rest.len());
     }
-    Ok(())
+    Ok(tags)
 }
 
 /// Returns true if `code`, which follows a `{%`, is only the word `name`.

@@ -451,3 +451,28 @@ fn an_owner_or_group_is_given_up_only_if_no_reader_needs_it() {
         assert_eq!(((modest.uid, modest.gid), modest.mode), (expect, mode));
     }
 }
+
+#[test]
+fn a_namespace_that_contains_itself_is_an_error() {
+    let run = |rest: &str| {
+        let text = "{% set a = namespace(x=[]) %}{% set b = namespace() %}\n".to_owned() + rest;
+        render(&text, &Arc::new(Inputs::given(&[], &[], &[])))
+    };
+    for cycle in [
+        "{% set a.x = a %}{{ a }}",
+        "{%-set a.x = a.x + [{'y': a}]-%}{{ a | tojson }}",
+        "{% set a.x = [a] | reverse %}{{ a }}",
+        "{% set c = a %}{% set a.x, b.x = b, c %}{{ a ~ '' }}",
+    ] {
+        let error = run(cycle).unwrap_err();
+        assert!(error.starts_with("line 2:") && error.contains("contain itself"), "{error}");
+    }
+    for (valid, expected) in [
+        ("  {% set a.x = b %}\n{% set a.x.y = '%}' -%}  {{ b.y }}", "%}"),
+        ("{% raw %}{% set a.x = a %}{% endraw %}{é", "{% set a.x = a %}{é"),
+        ("{% set a.x | indent(width=1) %}c{% endset %}{{ a.x }}", "c"),
+        ("{% for i in [1, 2] if i %}{% set a.x = a.x + [i] %}{% endfor %}{{ a.x }}", "[1, 2]"),
+    ] {
+        assert_eq!(run(valid).unwrap(), expected.as_bytes(), "{valid}");
+    }
+}

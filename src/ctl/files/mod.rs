@@ -10,7 +10,8 @@
 //! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
 //!   `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
 //!   (`command.rs`). `scripts.rs` finds out whether a command uses the paths that it is given.
-//!   `expression_depth.rs` refuses a template that would take too long to compile.
+//!   `expression_depth.rs` refuses a template that would take too long to compile, and
+//!   `namespace_cycle.rs` one that would overflow the stack.
 //! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
@@ -33,6 +34,7 @@ mod files_test;
 mod follow;
 mod inputs;
 mod key_probe;
+mod namespace_cycle;
 mod options;
 mod publish_note;
 mod publish_rule;

@@ -14,8 +14,8 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, Template, UndefinedBe
 use quorumd_base::limits;
 use quorumd_support::os::decode_text;
 
-use super::expression_depth;
 use super::inputs::{Inputs, Listed};
+use super::{expression_depth, namespace_cycle};
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";
@@ -57,6 +57,7 @@ pub(super) fn reads_services(path: &Path) -> bool {
 
 /// Renders the template `text`.
 pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String> {
+    let text = namespace_cycle::with_checks(text)?;
     let mut environment = environment();
 
     let of = Arc::clone(inputs);
@@ -84,7 +85,8 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
         serde_json::to_value(&of.services).map(from_json).map_err(|it| refused(it.to_string()))
     });
 
-    with_template(&environment, text, |template| {
+    namespace_cycle::add_check(&mut environment);
+    with_template(&environment, &text, |template| {
         let mut output = Bounded(Vec::new());
         template.render_captured_to(context! {}, &mut output)?;
         Ok(output.0)
