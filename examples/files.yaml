@@ -54,7 +54,7 @@ files:
     # new content. Without {}, the program checks the replaced file, which is put back if it fails.
     ##check: [/usr/local/sbin/check-upstreams, "{}"]
     # This program runs after the file has changed, once for all files that change together.
-    ##reload: [/usr/bin/systemctl, reload, nginx.service]
+    ##reload: [/usr/bin/systemctl, try-reload-or-restart, nginx.service]
     # Timeout for each of the two programs.
     ##command_timeout: 30s
     # Minimum time between two renderings.
