@@ -14,6 +14,7 @@ use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
 
 use super::history::history_page;
+use super::watch::command::fail_if_removed;
 use super::work::{Ttl, WorkOptions};
 use crate::confirm::confirm_takeover;
 use crate::output::bytes_of;
@@ -134,7 +135,9 @@ async fn observe(session: &Session, name: &[u8]) -> Result<u8, Failure> {
             tokio::time::sleep(PAUSE).await;
             match session.client.watch_election(name).await {
                 Ok(watch) => break watch,
-                Err(error) if error.is_transient() => {}
+                Err(error) if error.is_transient() => {
+                    fail_if_removed(session, error).await?;
+                }
                 Err(error) => return Err(error.into()),
             }
         };

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::ctl::cli::expect_success;
 use crate::support::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
 use crate::support::http::ask;
+use crate::support::started::Started;
 
 /// A watch of the prefix `w/`, with a state file. Its command appends each event to the file `log`.
 struct Watcher {
@@ -236,4 +238,25 @@ fn compacted_history_is_replaced_by_a_snapshot() {
     assert_eq!(watcher.end(Signal::TERM), Some(0));
     let output = command.args(other).arg(watcher.path("state")).args(["--exec", "true"]).output();
     assert_eq!(output.unwrap().status.code(), Some(2), "the state file belongs to another watch");
+}
+
+#[test]
+fn a_watch_without_a_command_ends_when_its_host_is_removed() {
+    let cluster = Cluster::start();
+    expect_success(cluster.socket(2), &["put", "a", "1"]);
+    let watches = [["watch", "a", "--initial"], ["elect", "a", "--observe"]].map(|words| {
+        let log = cluster.directory.path().join(words[0]);
+        let file = fs::File::create(&log).unwrap();
+        let mut command = quorumctl(cluster.socket(2));
+        command.args(words).stdout(file.try_clone().unwrap()).stderr(file);
+        let process = Started::of(command.spawn().unwrap(), &log);
+        wait_until("the watch has begun", || process.said().find('\n'));
+        process
+    });
+
+    expect_success(cluster.socket(0), &["members", "remove", &cluster.nodes[2].name]);
+    for mut watch in watches {
+        assert!(!watch.until_ended().success());
+        assert!(watch.said().contains("was removed"), "{}", watch.said());
+    }
 }

@@ -1,13 +1,14 @@
 //! `quorumctl watch`: prints a line for each change of a key.
 //!
-//! `watch_exec.rs` runs a command for each change instead.
+//! `exec.rs` runs a command for each change instead.
 
 use std::ffi::OsString;
 use std::io;
 
 use clap::{Args, ValueEnum};
 use quorumd_client::{
-    Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions, WatchStep,
+    Code, Error, NodeState, Record, Target, WatchEvent, WatchEventKind, WatchMessage, WatchOptions,
+    WatchStep,
 };
 use quorumd_supervisor::exit::Failure;
 use quorumd_support::terminal::{escaped, print_note};
@@ -81,12 +82,21 @@ impl Watch {
         loop {
             match watch.step().await? {
                 WatchStep::Interrupted(error) => {
+                    let error = fail_if_removed(session, error).await?;
                     print_note(&format!("interrupted, reconnecting: {error}"));
                 }
                 WatchStep::Message(message) => show(session.output, &message)?,
             }
         }
     }
+}
+
+/// Passes on the cause of an interruption, or fails with it if the node was removed.
+pub(crate) async fn fail_if_removed(session: &Session, cause: Error) -> Result<Error, Failure> {
+    // A node that is only behind responds with the same code.
+    let is_removed = cause.code() == Some(Code::Unavailable)
+        && session.client.status().await.is_ok_and(|status| status.state == NodeState::Removed);
+    if is_removed { Err(cause.into()) } else { Ok(cause) }
 }
 
 fn show(output: Output, message: &WatchMessage) -> io::Result<()> {
