@@ -6,7 +6,7 @@ use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 
-use super::members::pending_joins;
+use super::members::{note_cancelled_joins, pending_joins};
 use crate::output::table;
 use crate::session::Session;
 
@@ -66,10 +66,7 @@ async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
             "the rotation revokes the join token {id}: create a new one when it has ended"
         ));
     }
-    for join in joins {
-        let name = escaped(join.name.as_bytes());
-        print_note(&format!("the rotation cancels the pending join of {name}"));
-    }
+    note_cancelled_joins("the rotation", &joins);
     print_note(
         "only this host has the new key: when the rotation has ended, copy its directory `ca` to a \
          safe place, or give all `voters` the file from `quorumd secret --current FILE`",

@@ -197,6 +197,14 @@ pub(super) fn join_lines(joins: &[JoinView]) -> String {
     text
 }
 
+/// Tells the operator which joins `cause` cancels as a side effect.
+pub(super) fn note_cancelled_joins<'a>(cause: &str, joins: impl IntoIterator<Item = &'a JoinView>) {
+    for join in joins {
+        let name = escaped(join.name.as_bytes());
+        print_note(&format!("{cause} cancels the pending join of {name}"));
+    }
+}
+
 /// Cancels the joins of the named hosts that are not members yet, and removes the other hosts.
 async fn remove(session: &Session, named: NamedMembers) -> Result<u8, Failure> {
     // In this order, a host that is just being added is in at least one of the two lists.
@@ -367,6 +375,7 @@ async fn follow(
     change: &mut quorumd_client::MembersChange,
 ) -> Result<ChangeDone, Failure> {
     let mut last_line = String::new();
+    let mut last_wait = None;
     while let Some(message) = change.next().await? {
         if output != Output::Text {
             output.print(&message, "")?;
@@ -382,8 +391,7 @@ async fn follow(
             MembersMessage::Error(problem) => {
                 return Err(Error::Problem(Box::new(problem)).into());
             }
-            MembersMessage::Joint { waits: Some(waits), .. } => format!("waiting: {waits}"),
-            MembersMessage::Joint { waits: None, .. } => "switching to the new members".to_owned(),
+            MembersMessage::Joint { waits, .. } => joint_line(waits, &mut last_wait),
             MembersMessage::Unknown => continue,
         };
 
@@ -395,6 +403,15 @@ async fn follow(
 
     let message = "the daemon closed the connection; the change continues: see `quorumctl members`";
     Err(Failure::new(FAILED, message))
+}
+
+/// Names what the switch waits for only when the daemon repeats it, some seconds later. A short
+/// election is a normal part of demoting or removing the leader.
+fn joint_line(wait: Option<String>, last_wait: &mut Option<String>) -> String {
+    match (std::mem::replace(last_wait, wait.clone()), wait) {
+        (Some(_), Some(wait)) => format!("waiting: {wait}"),
+        _ => "switching to the new members".to_owned(),
+    }
 }
 
 fn check_replaced(now: &MembersAnswer, done: &ChangeDone, name: &str) -> Result<(), Failure> {
@@ -475,7 +492,16 @@ mod tests {
 
     use serde_json::json;
 
-    use super::newcomer_line;
+    use super::{joint_line, newcomer_line};
+
+    #[test]
+    fn only_a_lasting_election_is_mentioned() {
+        let mut last_wait = None;
+        let lines = [Some("no leader"), None, Some("no leader"), Some("no leader")]
+            .map(|wait| joint_line(wait.map(str::to_owned), &mut last_wait));
+        assert_eq!(lines[..3], ["switching to the new members"; 3]);
+        assert_eq!(lines[3], "waiting: no leader");
+    }
 
     #[test]
     fn writes_during_a_change_print_few_lines() {

@@ -7,7 +7,7 @@ use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenVi
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
 
-use super::members::{join_lines, pending_joins};
+use super::members::{join_lines, note_cancelled_joins, pending_joins};
 use crate::output::table;
 use crate::session::{Session, duration};
 
@@ -101,14 +101,11 @@ impl TokenCommand {
                 let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let seen = session.client.revoke_token(&id).await?;
                 session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
-                for join in joins.iter().filter(|join| join.token == id) {
-                    let name = escaped(join.name.as_bytes());
-                    print_note(&format!("cancelled the pending join of {name}"));
-                }
+                note_cancelled_joins("the revocation", joins.iter().filter(|it| it.token == id));
                 if seen.state == TokenPhase::Used {
                     let by = seen.used_by.unwrap_or_default();
                     print_note(&format!(
-                        "the token was already used by {}; a member stays until you run \
+                        "the token was already used, last by {}; a member stays until you run \
                          `quorumctl members remove`",
                         escaped(by.as_bytes())
                     ));
@@ -136,7 +133,8 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             if token.replace { format!("replaces {name}") } else { name }
         });
         let state = match (token.state, &token.used_by) {
-            (TokenPhase::Used, Some(by)) => format!("used by {}", escaped(by.as_bytes())),
+            // The record of a token for several hosts names only the last one.
+            (TokenPhase::Used, Some(by)) => format!("last used by {}", escaped(by.as_bytes())),
             (TokenPhase::Used, None) => "used".to_owned(),
             (TokenPhase::Expired, _) => "expired".to_owned(),
             (TokenPhase::Open, _) if token.never_expires() => "open for ephemeral hosts".to_owned(),
