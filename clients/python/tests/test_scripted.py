@@ -53,6 +53,14 @@ class Scripted(unittest.TestCase):
         self.assertTrue(arrivals[1] < counted_from < arrivals[2])
         self.assertGreater(arrivals[2] - began, 0.4)
 
+    def test_iterating_an_election_warns_of_a_host_that_is_behind(self) -> None:
+        behind = {"type": "error", "code": "unavailable", "status": 503, "detail": "is behind"}
+        vacant = {"type": "leader", "leader": None, "revision": 5}
+        client = self.client(stream({**behind, "title": ""}), stream(vacant))
+        with self.assertLogs("quorumd", "WARNING") as logs, client.watch_election("e") as watch:
+            self.assertIsNone(next(watch).leader)
+        self.assertRegex(" ".join(logs.output), "is behind.*has resumed")
+
     def test_half_a_snapshot_is_forgotten_and_novelties_are_ignored(self) -> None:
         snapshot = {"type": "snapshot", "revision": 5, "epoch": 1, "novel": 1}
         synced = {"type": "synced", "revision": 5, "epoch": 1}

@@ -172,7 +172,8 @@ class CoordinationRequests:
     async def watch_election(self, name: Data) -> AsyncWatch[ElectionMessage]:
         """Delivers the current leader, and then each new leader or value, also across restarts.
 
-        Iteration waits while the host is partitioned or behind. `step` returns `Interrupted` then.
+        While the host is partitioned or behind, iteration logs a warning and waits, and `step`
+        returns `Interrupted`.
         """
         return await ElectionWatch(self._daemon, name)._open()
 

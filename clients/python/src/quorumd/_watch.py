@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ._call import Call, Daemon, Lines, pauses
 from ._codec import Data, Duration, Json, deadline_after, decode
-from ._errors import Compacted, Error, TimedOut
+from ._errors import Compacted, Error, Problem, TimedOut
 from ._stream import AsyncStream
 from ._wait import NEVER, DeadlinePassed, now, sleep_until
 from .messages import (
@@ -88,14 +88,25 @@ class AsyncWatch(AsyncStream[T]):
             self._log_interruption(step.error)
         return step
 
+    def _warn_after(self, error: Error) -> float:
+        return _WARN_AFTER
+
     def _log_interruption(self, error: Error) -> None:
         """Warns once about a long interruption, which a loop over the watch would never notice."""
         _log.info("a watch was interrupted and will continue: %s", error)
         self._interrupted_at = min(self._interrupted_at, now())
         lasted = now() - self._interrupted_at
-        if lasted >= _WARN_AFTER and not self._has_warned:
+        if lasted >= self._warn_after(error) and not self._has_warned:
             self._has_warned = True
-            _log.warning("a watch has been interrupted for %.0f s: %s", lasted, error)
+            _log.warning("a watch is interrupted, so its last message may be outdated: %s", error)
+
+    def _log_resumption(self) -> None:
+        if self._interrupted_at != NEVER:
+            # A log that shows the warning must also show its end.
+            level = logging.WARNING if self._has_warned else logging.INFO
+            _log.log(level, "a watch has resumed after %.0f s", now() - self._interrupted_at)
+        self._interrupted_at = NEVER
+        self._has_warned = False
 
     async def _step(self, deadline: float) -> T | Interrupted | None:
         while not self._is_closed:
@@ -116,8 +127,7 @@ class AsyncWatch(AsyncStream[T]):
         while True:
             lines = self._lines or await self._reconnect(deadline)
             await lines.accepted(deadline)
-            self._interrupted_at = NEVER
-            self._has_warned = False
+            self._log_resumption()
 
             connection = lines.response.connection
             try:
@@ -256,6 +266,11 @@ class ElectionWatch(AsyncWatch[ElectionMessage]):
 
     def _call(self) -> Call:
         return self._daemon.call("GET", "/v1/elections/", self._name, watch=True)
+
+    def _warn_after(self, error: Error) -> float:
+        # Before it ends the stream for these reasons, the daemon has already waited for 3 s.
+        is_outdated = isinstance(error, Problem) and error.code in ("no_leader", "unavailable")
+        return 0 if is_outdated else _WARN_AFTER
 
     def _take(self, document: Json) -> ElectionMessage | None:
         if document.get("type") != "leader":
