@@ -312,6 +312,34 @@ fn restarted_voter_learns_the_ages_while_it_lags_and_keeps_them() {
 caught_by!(CatchUpRestartsLeases, restarted_voter_learns_the_ages_while_it_lags_and_keeps_them());
 caught_by!(LaggingVoterLacksAges, restarted_voter_learns_the_ages_while_it_lags_and_keeps_them());
 
+/// A new leader confirms no keepalive before its first commit, which may have to wait for a
+/// snapshot.
+#[test]
+fn renewal_that_is_confirmed_too_late_does_not_prolong_a_lost_lease() {
+    let (mut cluster, leader) = elected(3);
+    let hosts = [third(leader), WITNESS];
+    let short = hosts.map(|host| cluster.grant(host, TTL, Bind::Process));
+    let long = hosts.map(|host| cluster.grant(host, TTL.times(2), Bind::Process));
+
+    cluster.lose = |message| {
+        matches!(message, PeerMessage::Raft(Message { body: Body::AppendRequest { .. }, .. }))
+    };
+    cluster.isolate(leader);
+    cluster.advance(TTL);
+    assert_eq!(cluster.leader(), Some(third(leader)));
+
+    cluster.lose = |_| false;
+    cluster.advance(TTL.divided_by(2));
+    assert_eq!(short.map(|lease| lives(&cluster, lease)), [false; 2]);
+    cluster.advance(TTL.times(2));
+    assert_eq!(long.map(|lease| lives(&cluster, lease)), [true; 2]);
+}
+
+caught_by!(
+    UnusableRenewalCounts,
+    renewal_that_is_confirmed_too_late_does_not_prolong_a_lost_lease()
+);
+
 /// Before format 3, a node revokes the leases that it has reported lost. The holder may still rely
 /// on the deadline that the earlier boot has reported.
 #[test]

@@ -39,7 +39,7 @@ pub(super) mod timed;
 mod timed_test;
 pub(super) mod waiter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use quorumd_base::{
@@ -49,7 +49,7 @@ use quorumd_base::{
 use crate::raft::Role;
 use crate::replica::leases::elections::Vote;
 use crate::replica::leases::entries::{Effect, LeaseEntries};
-use crate::replica::leases::keepalives::SenderState;
+use crate::replica::leases::keepalives::{Renewal, SenderState};
 use crate::replica::leases::latency::RenewalLatency;
 use crate::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::replica::requests::admission::ReceivedKeepalive;
@@ -304,9 +304,12 @@ impl Replica {
         // A lease whose deadline has passed must be marked as lost before a renewal can revive it.
         self.advance_promises(now);
         let shared = self.shared_view();
-        let View { machine, promises, .. } = &mut *Self::view_mut(&shared);
+        let mut view = Self::view_mut(&shared);
+        self.revoke_renewed_too_late(&view, &renewals);
+
+        let View { machine, promises, .. } = &mut *view;
         for renewal in renewals {
-            mutant!(PromiseFromAnswer, let renewal = keepalives::Renewal { sent: now, ..renewal });
+            mutant!(PromiseFromAnswer, let renewal = Renewal { sent: now, ..renewal });
             let outcome = match machine.lease(renewal.lease) {
                 Some(lease) => {
                     self.published.promises.extend(promises.renew(lease, &renewal));
@@ -343,14 +346,41 @@ impl Replica {
         let leases = leases.filter(|&it| {
             !Feature::KeepaliveEntries.is_in(self.format.current) || self.keepalives.is_behind(it)
         });
+        self.revoke_unused(view, leases.collect());
+    }
+
+    /// Revokes the bound leases that were lost while their renewal was under way, for example while
+    /// a new leader could not commit yet. The leader counts a whole time to live from that renewal,
+    /// although the holder has been told to stop.
+    fn revoke_renewed_too_late(&mut self, view: &View, renewals: &[Renewal]) {
+        mutant!(UnusableRenewalCounts, return);
+        // Before format 3, each lease was revoked when it ran out.
+        if !Feature::KeepaliveEntries.is_in(self.format.current) {
+            return;
+        }
+
+        let mut renewed = BTreeSet::new();
+        for renewal in renewals {
+            if self.keepalives.host() == Some(renewal.lease) {
+                let left_out = BTreeSet::from_iter(&renewal.except);
+                renewed.extend(view.promises.lost().filter(|child| !left_out.contains(child)));
+            } else if view.promises.is_lost(renewal.lease) {
+                renewed.insert(renewal.lease);
+            }
+        }
+        self.revoke_unused(view, Vec::from_iter(renewed));
+    }
+
+    /// Revokes those of `leases` on which nobody can rely any more.
+    fn revoke_unused(&mut self, view: &View, mut leases: Vec<LeaseId>) {
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
         let is_over = |&lease: &LeaseId| {
             mutant!(LostLeaseIgnoresRestart, return view.promises.has_run_out(lease));
             view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
         };
-        for part in
-            leases.filter(is_over).collect::<Vec<_>>().chunks(limits::BOUND_LEASES_BATCH_MAX)
-        {
+        leases.retain(is_over);
+
+        for part in leases.chunks(limits::BOUND_LEASES_BATCH_MAX) {
             let operation = Operation::RevokeLeases { leases: part.to_vec(), by: None };
             self.requests.submit_own(operation, self.now);
         }
