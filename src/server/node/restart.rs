@@ -7,11 +7,18 @@ use tokio::time::sleep;
 
 use super::{Clock, Node};
 
+/// After this many election timeouts without a leader, a daemon that stops no longer expects one.
+const LEADERLESS_TIMEOUTS_MAX: u64 = 4;
+
 impl Node {
     /// Announces that this daemon stops, and resolves when it should. A healthy cluster responds
     /// `within` this time, even if it needs an election.
     pub async fn announce_restart(&self, within: Span) -> StopReason {
         let replica = &self.status().replica;
+        // The only voter is silent only while its disk is slow, and the next start needs that disk.
+        let is_majority = replica.membership.is_quorum(|node| node == replica.node);
+        let within = if is_majority && !replica.disk_full { limits::RESTART_TTL } else { within };
+
         let mut restart = PlannedRestart::new(replica.node, replica.boot, within, Clock.instant());
         // Dropping the tasks abandons the announcements that are still pending.
         let mut announcements = JoinSet::new();
@@ -54,10 +61,22 @@ impl Node {
     /// Resolves when leases depend on a quick restart, and the stop would wait for the cluster in
     /// vain. This happens to the last daemons when all hosts restart at once.
     pub(crate) async fn until_stop_is_urgent(&self, stop_reason: StopReason) {
-        // Silent peers keep their links for seconds, so only the announcement has noticed them.
-        let has_no_majority =
-            || stop_reason == StopReason::NoMajority || self.status().is_isolated();
-        while !(has_no_majority() && self.view().awaits_next_boot(Clock.instant())) {
+        let mut leader_seen = Clock.instant();
+        loop {
+            let status = self.status();
+            let now = Clock.instant();
+            if status.replica.leader.is_some() {
+                leader_seen = now;
+            }
+
+            // Silent peers keep their links for seconds, but they elect no leader.
+            let leaderless_max = status.replica.election_timeout.times(LEADERLESS_TIMEOUTS_MAX);
+            let has_no_majority = stop_reason == StopReason::NoMajority
+                || status.is_isolated()
+                || now.since(leader_seen) >= leaderless_max;
+            if has_no_majority && self.view().awaits_next_boot(now) {
+                return;
+            }
             sleep(PlannedRestart::STEP_EVERY.as_duration()).await;
         }
     }

@@ -207,9 +207,19 @@ fn planned_restart_ends_requests_that_have_no_leader() {
 /// Paused peers keep their connections, so only the announcement shows that they are gone.
 #[test]
 fn planned_restart_ends_requests_when_the_peers_are_silent() {
+    stop_with_silent_peers(["10m", "3s"]);
+}
+
+/// Long leases need no announcement, so only the lack of a leader shows that the peers are gone.
+#[test]
+fn planned_restart_with_only_long_leases_does_not_wait_for_silent_peers() {
+    stop_with_silent_peers(["10m", "1m"]);
+}
+
+fn stop_with_silent_peers(ttls: [&str; 2]) {
     let mut cluster = Cluster::start();
     let node = cluster.leader();
-    let _events = ["10m", "3s"].map(|ttl| follow_new_lease(cluster.socket(node), ttl));
+    let _events = ttls.map(|ttl| follow_new_lease(cluster.socket(node), ttl));
     cluster.others(node).iter().for_each(|&other| cluster.nodes[other].signal(Signal::STOP));
 
     let node = &mut cluster.nodes[node];

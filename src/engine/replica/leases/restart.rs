@@ -70,8 +70,9 @@ pub struct PlannedRestart {
     /// Number of announcements that this node has applied.
     accepted: usize,
     first_accepted_at: Option<Instant>,
-    /// Since when the cluster owes the next acceptance.
-    silent_since: Instant,
+    /// When the first announcement since the last acceptance was sent. The time at which it was due
+    /// would blame the cluster for a pause of this daemon.
+    silent_since: Option<Instant>,
 }
 
 impl PlannedRestart {
@@ -89,7 +90,7 @@ impl PlannedRestart {
             announce_at: now,
             accepted: 0,
             first_accepted_at: None,
-            silent_since: now,
+            silent_since: None,
         }
     }
 
@@ -108,6 +109,7 @@ impl PlannedRestart {
         let accepted = self.count_accepted(view);
         if accepted > self.accepted {
             self.accepted = accepted;
+            self.silent_since = None;
             self.plan_next_announcement(view, notice.linger, now);
         }
 
@@ -129,6 +131,7 @@ impl PlannedRestart {
             return RestartStep::Wait;
         }
         self.last_announced_at = now;
+        self.silent_since.get_or_insert(now);
         self.announce_at = now + ANNOUNCE_EVERY;
         mutant!(RestartAnnouncedOnce, self.announce_at = now + limits::RESTART_TTL);
         RestartStep::Announce(Box::new(notice.operation))
@@ -152,8 +155,6 @@ impl PlannedRestart {
         if earliest_stop < self.last_announced_at + age_max {
             self.announce_at = self.announce_at.max(earliest_stop);
         }
-
-        self.silent_since = now.max(self.announce_at);
     }
 
     /// Returns true if each holder that polls knows the deadline of a recent announcement.
@@ -169,7 +170,7 @@ impl PlannedRestart {
     /// Returns true if the cluster accepts nothing, while an extension or a lease runs out. A
     /// cluster with stalled disks still renews leases, so it is worth waiting for.
     fn is_silence_costly(&self, view: &View, now: Instant) -> bool {
-        now.since(self.silent_since) >= self.election
+        self.silent_since.is_some_and(|since| now.since(since) >= self.election)
             && (self.accepted > 0 || !view.restart_notice_can_wait(self.node, now))
     }
 }

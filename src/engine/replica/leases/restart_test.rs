@@ -12,6 +12,8 @@ const NEVER: u64 = u64::MAX;
 struct Stop {
     ttl: Span,
     polls_at: fn(u64) -> bool,
+    /// When the stop gets no CPU time.
+    is_starved_at: fn(u64) -> bool,
     /// From this time on, announcements are lost, but the lease is renewed.
     stalled_at: u64,
     /// From this time on, all messages are lost, but no connection breaks.
@@ -22,6 +24,7 @@ struct Stop {
 const HEALTHY: Stop = Stop {
     ttl: Span::from_secs(3),
     polls_at: |millis| millis.is_multiple_of(300),
+    is_starved_at: |_| false,
     stalled_at: NEVER,
     partitioned_at: NEVER,
     disconnected_at: NEVER,
@@ -61,7 +64,11 @@ impl Stop {
             if (self.polls_at)(millis) {
                 polls.fetch(&view, lease, cluster.now);
             }
-            let step = restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.now);
+            let step = if (self.is_starved_at)(millis) {
+                RestartStep::Wait
+            } else {
+                restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.now)
+            };
             drop(view);
 
             match step {
@@ -109,6 +116,16 @@ fn a_stop_waits_for_a_late_holder_until_that_has_given_up() {
 
     let stuck = Stop { polls_at: |millis| millis == 0, ..HEALTHY };
     assert_eq!(stuck.run(), (StopReason::Ready, 2_850));
+}
+
+#[test]
+fn a_pause_of_the_daemon_does_not_count_as_silence_of_the_cluster() {
+    let starved = Stop {
+        polls_at: |millis| millis.is_multiple_of(2_500),
+        is_starved_at: |millis| (600..1_500).contains(&millis),
+        ..HEALTHY
+    };
+    assert_eq!(starved.run(), (StopReason::Ready, 2_500));
 }
 
 #[test]
