@@ -1,12 +1,13 @@
 //! Tests that members can be added, removed and replaced while callers continue to write.
 
 use std::fs;
+use std::io::BufReader;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::harness::{Cluster, Options, quorumctl, wait_until};
-use crate::support::http::{Stream, ask, get, put};
+use crate::support::http::{Stream, ask, get, put, read_answer, request, send};
 use crate::support::workload::Load;
 
 /// Runs `quorumctl` with the daemon of a node. Returns its exit status, its output and its errors.
@@ -167,6 +168,37 @@ fn removing_the_leader_loses_and_repeats_no_write() {
     }
     eprintln!("{} unknown, {} unavailable", results.unknown, results.unavailable);
     assert_eq!(cluster.nodes[leader].stop().code(), Some(0));
+}
+
+#[test]
+fn change_that_an_election_loses_is_proposed_again() {
+    // Lost writes put the change beyond the end of the next leader's log.
+    for lost_writes in [0, 20] {
+        let cluster = Cluster::with(&Options { proxied: true, ..Options::default() });
+        let network = cluster.network.as_ref().unwrap();
+        let leader = cluster.leader();
+        let rest = cluster.others(leader);
+        let [own, voter, learner] = [leader, rest[0], rest[1]].map(|it| &cluster.nodes[it].name);
+        let body =
+            serde_json::json!({"voters": [own, voter], "learners": [learner], "force": true});
+        let json = [("Accept", "application/json")];
+        let change = request("PUT /v1/members?timeout=1m", &json, body.to_string().as_bytes());
+        let write = request("PUT /v1/kv/a?timeout=100ms", &[], b"");
+
+        network.isolate(leader);
+        let socket = cluster.socket(leader);
+        let _writes = Vec::from_iter((0..lost_writes).map(|_| send(socket, &write).unwrap()));
+        let open = send(socket, &change).unwrap();
+        wait_until("the others have elected a leader", || {
+            let leads = |&node: &usize| cluster.nodes[node].status().unwrap()["role"] == "leader";
+            rest.into_iter().find(leads)
+        });
+        cluster.nodes[rest[0]].put("b", "committed").expect(201);
+        network.heal();
+
+        let done = read_answer(&mut BufReader::new(open), false).unwrap().expect(200).json();
+        assert!(done["learners"][learner].is_string(), "{done}");
+    }
 }
 
 #[test]

@@ -2,37 +2,35 @@
 //! leadership.
 //!
 //! `replica/members/mod.rs` on the leader decides about each change. This file finds the
-//! incarnation for each name, connects to new nodes to identify them, and follows an accepted
-//! change until it is complete.
+//! incarnation for each name, and connects to new nodes to identify them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod change;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::StatusCode;
 use quorumd_base::{Index, NodeId, Span, limits};
 use quorumd_client::messages::{
-    ChangeDone, ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress,
-    MembersAnswer, MembersMessage, MembersRequest, NewcomerView, WantedMember,
+    ChangePhase, Incarnation, LeaderAnswer, LeaderRequest, MemberAddress, MembersAnswer,
+    MembersRequest, NewcomerView, WantedMember,
 };
 use quorumd_engine::replica::RequestError;
 use tokio::time::{Instant, timeout_at};
 
+use self::change::Change;
 use super::http::body;
 use super::http::params::accepts;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
-use super::http::stream::{Body, Framing, MessageSender};
+use super::http::stream::{Body, Framing};
 use super::shared::context::Context;
 use super::shared::views::{member_views, node_name};
-use crate::enroll::{record_added_hosts, record_removals};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
-
-/// Interval between two checks of a change. Some of its progress is visible only on the leader.
-const POLL_INTERVAL: Span = Span::from_millis(500);
 
 /// `GET /v1/members`: returns the members in this node's log.
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
@@ -75,8 +73,8 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 
     // The slot comes first, because a refusal must mean that nothing was changed.
     let slot = if wants_json { None } else { Some(context.stream_slot(request.caller.uid)?) };
-    let report = request_change(context, &status, wanted, timeout).await?;
-    let change = Change { context: context.clone(), goal, index: report.index, warnings };
+    let mut change = Change::begin(context, MembersAction::Change(wanted), goal, timeout).await?;
+    change.warnings = warnings;
 
     if wants_json {
         let done = timeout_at(deadline, change.until_done(None)).await;
@@ -114,36 +112,11 @@ pub(super) async fn edit_members(
     }
 
     let goal = wanted.goal();
-    let index = request_change(context, &status, wanted, timeout).await?.index;
-    let change = Change { context: context.clone(), goal, index, warnings: Vec::new() };
+    let mut change = Change::begin(context, MembersAction::Change(wanted), goal, timeout).await?;
 
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     done.map_err(|_| change.outcome_unknown())??;
     Ok(true)
-}
-
-/// Sends a change to the leader. A change that only takes votes away is in force at once and cannot
-/// be cancelled, so the leader must not rely on a voter that has just failed.
-async fn request_change(
-    context: &Context,
-    status: &NodeStatus,
-    wanted: WantedMembers,
-    timeout: Span,
-) -> Result<ChangeReport, ApiError> {
-    let voters = status.replica.membership.voters();
-    let remaining = wanted.goal().voters;
-    let shrinks = (1..voters.len()).contains(&remaining.len()) && remaining.is_subset(voters);
-    if shrinks && !wanted.force {
-        let probes = context.node.probe_voters(&wanted.voters);
-        tokio::time::timeout(timeout.as_duration(), probes).await.map_err(|_| {
-            ApiError::unavailable(
-                "too few of the remaining voters have responded in time; nothing was changed",
-            )
-        })?;
-    }
-    record_added_hosts(&context.node).await;
-    record_removals(&context.node, &wanted).await;
-    accepted_report(context, context.node.order(MembersAction::Change(wanted), timeout).await?)
 }
 
 /// `POST /v1/members/cancel`
@@ -151,13 +124,10 @@ pub(super) async fn cancel(context: &Arc<Context>, request: ApiRequest) -> ApiRe
     let timeout = request.params(&[])?.timeout()?;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     let (status, base) = leader_members(context, timeout).await?;
-    let reply = context.node.order(MembersAction::Cancel { base }, timeout).await?;
-    let report = accepted_report(context, reply)?;
     let membership = &status.replica.membership;
     let learners = membership.learners().clone();
     let goal = Goal { voters: membership.voters().clone(), learners };
-    let change =
-        Change { context: context.clone(), goal, index: report.index, warnings: Vec::new() };
+    let mut change = Change::begin(context, MembersAction::Cancel { base }, goal, timeout).await?;
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     let done = done.map_err(|_| change.outcome_unknown())??;
     Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())))
@@ -380,155 +350,6 @@ fn warnings(wanted: &WantedMembers, signers: &[String]) -> Vec<String> {
         ));
     }
     warnings
-}
-
-/// An accepted change that is not complete yet.
-struct Change {
-    context: Arc<Context>,
-    goal: Goal,
-    /// The log index of the members when the leader accepted the change.
-    index: Index,
-    warnings: Vec<String>,
-}
-
-/// The progress of a change.
-enum ChangeProgress {
-    CatchingUp,
-    Done(ChangeDone),
-    Joint,
-    /// This node has not received the change yet.
-    NotReceived,
-}
-
-impl Change {
-    async fn run(self, framing: Framing, sender: &MessageSender) {
-        let last = match self.until_done(Some((framing, sender))).await {
-            Ok(done) => MembersMessage::Done(done),
-            Err(failure) => MembersMessage::Error(failure.into_problem()),
-        };
-        sender.send(framing.encode(None, &last)).await;
-    }
-
-    /// Follows the change until it is complete, and sends its progress to `output`.
-    async fn until_done(
-        &self,
-        output: Option<(Framing, &MessageSender)>,
-    ) -> Result<ChangeDone, ApiError> {
-        let mut follower = self.context.node.follow(Topic::Status);
-        let stopped = self.context.stopped();
-        tokio::pin!(stopped);
-        let mut last_message = None;
-        let mut last_sent_at = Instant::now();
-
-        loop {
-            let status = self.context.node.status();
-            let message = match self.step(&status)? {
-                ChangeProgress::CatchingUp => Some(self.catching_up().await),
-                ChangeProgress::Done(done) => return Ok(done),
-                ChangeProgress::Joint => Some(MembersMessage::Joint {
-                    index: status.replica.membership_index.get(),
-                    waits: status.replica.leader.is_none().then(|| {
-                        "no leader yet; an election needs a majority of the voters".to_owned()
-                    }),
-                }),
-                ChangeProgress::NotReceived => None,
-            };
-
-            let is_due = last_sent_at.elapsed() >= limits::PROGRESS_INTERVAL.as_duration();
-            if let (Some(message), Some((framing, sender))) = (message, output)
-                && (is_due || last_message.as_ref() != Some(&message))
-            {
-                sender.send(framing.encode(None, &message)).await;
-                last_message = Some(message);
-                last_sent_at = Instant::now();
-            }
-
-            tokio::select! {
-                () = &mut stopped => return Err(self.outcome_unknown()),
-                () = follower.changed() => {}
-                () = tokio::time::sleep(POLL_INTERVAL.as_duration()) => {}
-            }
-        }
-    }
-
-    fn step(&self, status: &NodeStatus) -> Result<ChangeProgress, ApiError> {
-        let replica = &status.replica;
-        let stays = |node| self.goal.voters.contains(node) || self.goal.learners.contains(node);
-        if replica.removed.is_some() && !stays(&replica.node) {
-            return Ok(ChangeProgress::Done(self.done(status)));
-        }
-        if !knows_members_at(status, self.index) {
-            return Ok(ChangeProgress::NotReceived);
-        }
-
-        let members = &replica.membership;
-        if members.goal() == Some(&self.goal) {
-            return Ok(ChangeProgress::CatchingUp);
-        }
-
-        let is_wanted = members.goal().is_none()
-            && *members.voters() == self.goal.voters
-            && *members.learners() == self.goal.learners;
-        if !is_wanted {
-            let sentence = "this membership change was cancelled, or replaced by another one";
-            return Err(ApiError::conflict(sentence));
-        }
-
-        let is_complete = replica.membership_committed && !members.is_joint();
-        Ok(if is_complete {
-            ChangeProgress::Done(self.done(status))
-        } else {
-            ChangeProgress::Joint
-        })
-    }
-
-    /// Returns the progress of the new voters, as the leader reports it.
-    async fn catching_up(&self) -> MembersMessage {
-        let reply = self.context.node.order(MembersAction::Report, POLL_INTERVAL.times(4)).await;
-        let status = self.context.node.status();
-        let index = status.replica.membership_index.get();
-        match reply {
-            Ok(MembersReply::Report(report)) => MembersMessage::CatchingUp {
-                index,
-                members: newcomer_views(&status, &report),
-                waits: waits_for(&status, &report),
-            },
-            Ok(MembersReply::Refused(refusal)) => MembersMessage::CatchingUp {
-                index,
-                members: Vec::new(),
-                waits: Some(refusal.to_string()),
-            },
-            Err(error) => MembersMessage::CatchingUp {
-                index,
-                members: Vec::new(),
-                waits: Some(error.to_string()),
-            },
-        }
-    }
-
-    fn done(&self, status: &NodeStatus) -> ChangeDone {
-        let named = |nodes: &BTreeSet<NodeId>| -> BTreeMap<String, Incarnation> {
-            let name = |&node: &NodeId| {
-                let name = node_name(status, node).unwrap_or_default();
-                (name, Incarnation(node.get()))
-            };
-            nodes.iter().map(name).collect()
-        };
-        ChangeDone {
-            index: status.replica.membership_index.get(),
-            voters: named(&self.goal.voters),
-            learners: named(&self.goal.learners),
-            warnings: self.warnings.clone(),
-        }
-    }
-
-    /// Returns the error for a caller whose request timed out while the change continues.
-    fn outcome_unknown(&self) -> ApiError {
-        ApiError::outcome_unknown(
-            "the change was accepted and continues; GET /v1/members shows its progress, and POST \
-             /v1/members/cancel cancels it while its new voters catch up",
-        )
-    }
 }
 
 fn stamp_of(status: &NodeStatus) -> StoreVersion {
