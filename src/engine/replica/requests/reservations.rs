@@ -21,6 +21,7 @@ use bytes::Bytes;
 use quorumd_base::{
     KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits, log,
 };
+use serde::{Deserialize, Deserializer};
 
 use crate::state::{
     Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
@@ -41,11 +42,16 @@ pub struct Reservations {
 }
 
 /// The names that one reservation reserves, and for which nodes.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Reservation {
+    #[serde(deserialize_with = "patterns")]
     nodes: Vec<NamePattern>,
+    #[serde(deserialize_with = "patterns")]
     write: Vec<NamePattern>,
+    #[serde(deserialize_with = "patterns")]
     lock: Vec<NamePattern>,
+    #[serde(deserialize_with = "patterns")]
     campaign: Vec<NamePattern>,
     admin: bool,
 }
@@ -354,85 +360,14 @@ impl Reservation {
         name.is_some_and(|name| self.nodes.iter().any(|pattern| pattern.covers(&name)))
     }
 
-    /// Parses the JSON that `api/` writes: no white space, and in strings no escapes except `\"`
-    /// and `\\`.
+    /// Parses the JSON that `api/` has checked and written.
     fn parse(value: &[u8]) -> Option<Self> {
-        let mut text = Reader { rest: std::str::from_utf8(value).ok()? };
-        let mut reservation = Self::default();
-
-        text.take('{')?;
-        loop {
-            let field = text.string()?;
-            text.take(':')?;
-            let list = match field.as_str() {
-                "nodes" => &mut reservation.nodes,
-                "write" => &mut reservation.write,
-                "lock" => &mut reservation.lock,
-                "campaign" => &mut reservation.campaign,
-                "admin" => {
-                    text.rest = text.rest.strip_prefix("true")?;
-                    reservation.admin = true;
-                    if text.take(',').is_some() {
-                        continue;
-                    }
-                    break;
-                }
-                _ => return None,
-            };
-            *list = text.list()?;
-            if text.take(',').is_none() {
-                break;
-            }
-        }
-
-        text.take('}')?;
-        text.rest.is_empty().then_some(reservation)
+        let reservation: Self = serde_json::from_slice(value).ok()?;
+        (!reservation.nodes.is_empty()).then_some(reservation)
     }
 }
 
-struct Reader<'a> {
-    rest: &'a str,
-}
-
-impl Reader<'_> {
-    fn take(&mut self, letter: char) -> Option<()> {
-        self.rest = self.rest.strip_prefix(letter)?;
-        Some(())
-    }
-
-    fn list(&mut self) -> Option<Vec<NamePattern>> {
-        let mut list = Vec::new();
-        self.take('[')?;
-        loop {
-            list.push(NamePattern::parse(&self.string()?).ok()?);
-            if self.take(',').is_none() {
-                break;
-            }
-        }
-        self.take(']')?;
-        Some(list)
-    }
-
-    fn string(&mut self) -> Option<String> {
-        self.take('"')?;
-        let mut text = String::new();
-        let mut letters = self.rest.char_indices();
-        while let Some((at, letter)) = letters.next() {
-            match letter {
-                '"' => {
-                    self.rest = &self.rest[at + 1..];
-                    return Some(text);
-                }
-                '\\' => {
-                    let (_, escaped) = letters.next()?;
-                    if !matches!(escaped, '"' | '\\') {
-                        return None;
-                    }
-                    text.push(escaped);
-                }
-                letter => text.push(letter),
-            }
-        }
-        None
-    }
+fn patterns<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NamePattern>, D::Error> {
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    texts.iter().map(|text| NamePattern::parse(text).map_err(serde::de::Error::custom)).collect()
 }

@@ -358,10 +358,8 @@ fn invalid_reservations_are_ignored() {
         "{\"nodes\":[]}",
         "{\"nodes\":[\"n1\"],\"write\":[\"*\"]",
         "{\"nodes\":[\"n1\"],\"write\":[\"*\"]}x",
-        "{\"nodes\":[\"n1\"], \"write\":[\"*\"]}",
         "{\"nodes\":[\"n1\"],\"wrote\":[\"*\"]}",
         "{\"nodes\":[\"n1\"],\"write\":[\"a*b\"]}",
-        "{\"nodes\":[\"n1\"],\"write\":[\"\\u0041\"]}",
         "{\"nodes\":[\"n1\"],\"write\":\"*\"}",
     ] {
         let store = Store::new(&[("x", value)]);
