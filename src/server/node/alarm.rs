@@ -92,11 +92,13 @@ mod tests {
     #[tokio::test]
     async fn the_alarm_rings_for_each_deadline_even_if_that_has_passed() {
         let mut alarm = Alarm::new().unwrap();
-        for wait in [0, 0, 20, 0].map(Span::from_millis) {
+        for wait in [0, 0, 100, 0].map(Span::from_millis) {
             let now = Clock.instant();
             alarm.set(now + Span::from_secs(3_600), now);
             alarm.set(now + wait, now);
             tokio::time::timeout(Duration::from_secs(60), alarm.ringing()).await.unwrap();
+            // NTP may steer the timer's clock, but not by this much.
+            assert!(Clock.instant().since(now) >= wait.divided_by(2), "it rang early");
         }
     }
 }
