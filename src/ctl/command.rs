@@ -167,7 +167,7 @@ pub(super) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Import keys from JSON, YAML, a directory, or a Consul or etcd dump
+    /// Import keys from JSON, YAML, .env, .properties, a directory, or a Consul or etcd dump
     Import(Import),
     /// Grant, renew, revoke and show leases
     #[command(subcommand)]

@@ -227,14 +227,28 @@ async fn remove(session: &Session, named: NamedMembers) -> Result<u8, Failure> {
 }
 
 async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failure> {
-    let now = session.client.members().await?;
-    let (wanted, how) = match &command {
-        MembersCommand::Set { voters, learners, how } => (set(voters, learners)?, *how),
-        _ => edited_members(&now, &command)?,
+    let client = &session.client;
+    let mut now = client.members().await?;
+    let mut change = loop {
+        let (wanted, how) = match &command {
+            MembersCommand::Set { voters, learners, how } => (set(voters, learners)?, *how),
+            _ => edited_members(&now, &command)?,
+        };
+        confirm_few_voters(&now, &wanted, how)?;
+        let error = match client.change_members(&request(&wanted, &now, how)).await {
+            Err(error) if error.code() == Some(Code::Conflict) => error,
+            begun => break begun?,
+        };
+
+        // A learner that has joined or left meanwhile does not concern a command about others.
+        let before = std::mem::replace(&mut now, client.members().await?);
+        let differs = |role| incarnations(&before, role).ne(incarnations(&now, role));
+        let names_all = matches!(command, MembersCommand::Set { .. });
+        if names_all || differs(MemberRole::Voter) || !differs(MemberRole::Learner) {
+            return Err(error.into());
+        }
     };
-    let request = request(&wanted, &now, how);
-    confirm_few_voters(&now, &wanted, how)?;
-    let mut change = session.client.change_members(&request).await?;
+
     let done = follow(session.output, &mut change).await?;
     if let MembersCommand::Replace { name, .. } = &command {
         check_replaced(&now, &done, name)?;
@@ -243,6 +257,10 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
         session.output.print(&done, done_text(&done))?;
     }
     Ok(SUCCESS)
+}
+
+fn incarnations(all: &MembersAnswer, role: MemberRole) -> impl Iterator<Item = u64> {
+    all.members.iter().filter(move |it| it.role == role).map(|it| it.incarnation.0)
 }
 
 /// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks for

@@ -171,8 +171,7 @@ impl Campaign<'_> {
                 }
                 StepAction::Submit(operation) => {
                     let requester = self.permit.requester(left);
-                    let _claims = self.context.claim_quotas(&requester, &operation).await?;
-                    match node.submit(operation, None, left).await? {
+                    match self.context.submit(&requester, None, operation).await? {
                         // The entry has changed meanwhile, which the next decision sees.
                         Outcome::Refused(Refusal::NotHeld | Refusal::LeaseNotFound { .. }) => {}
                         Outcome::Acquired { lease, .. } => joined = Some(lease),
