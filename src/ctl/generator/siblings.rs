@@ -6,6 +6,8 @@ use std::fs;
 use std::os::unix::process::parent_id;
 use std::time::{Duration, Instant};
 
+use quorumd_support::os::ProcessStat;
+
 use quorumd_support::terminal::print_note;
 
 /// Well below the time after which systemd gives up on all generators.
@@ -32,23 +34,14 @@ pub(super) fn wait_for_other_generators() {
 
 fn is_last_child(parent: u32) -> bool {
     // The parent sleeps only after it has started the last generator.
-    if !matches!(state_and_parent(parent), Some(('S', _))) {
+    if !ProcessStat::read(parent).is_ok_and(|stat| stat.state == 'S') {
         return false;
     }
 
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())
         .filter(|pid| *pid != std::process::id())
-        .filter_map(state_and_parent)
-        .all(|(state, its_parent)| its_parent != parent || state == 'Z')
-}
-
-fn state_and_parent(pid: u32) -> Option<(char, u32)> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-
-    // The name of the process comes before these fields, and may contain anything.
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+        .filter_map(|pid| ProcessStat::read(pid).ok())
+        .all(|stat| stat.parent.cast_unsigned() != parent || stat.has_ended())
 }

@@ -3,7 +3,6 @@
 //! `process.rs` opens and checks processes.
 
 use std::fmt;
-use std::fs;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
@@ -176,8 +175,8 @@ impl HostContext {
 
 /// Returns the boot id of the kernel (random(4)). A hardened unit may hide it (`ProcSubset=pid`).
 fn boot_id() -> Option<String> {
-    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let digits: String = text.trim().chars().filter(|digit| *digit != '-').collect();
+    let text = quorumd_support::os::kernel_boot_id().ok()?;
+    let digits: String = text.chars().filter(|digit| *digit != '-').collect();
     let sound = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     sound.then(|| format!("b{digits}"))
 }

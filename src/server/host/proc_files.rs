@@ -44,11 +44,7 @@ pub(super) fn parent(pid: u32) -> io::Result<u32> {
 
 /// Returns the start time of a process, in clock ticks since the kernel started.
 pub(super) fn start_ticks(pid: u32) -> io::Result<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The second field is the name of the program in brackets, which can contain any character.
-    let (_, fields) = stat.rsplit_once(')').ok_or_else(unexpected)?;
-    let started = fields.split_ascii_whitespace().nth(22 - 3);
-    started.and_then(|ticks| ticks.parse().ok()).ok_or_else(unexpected)
+    Ok(quorumd_support::os::ProcessStat::read(pid)?.start_ticks)
 }
 
 /// Returns the current time on the clock of [`start_ticks`].

@@ -34,9 +34,8 @@ impl DiskWait {
         }
 
         // Without /proc, the disk is the likely cause. FUSE makes a thread wait in the state S.
-        let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat"));
-        let stat = stat.unwrap_or_default();
-        stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['D', 'S']))
+        let stat = quorumd_support::os::ProcessStat::read(format!("self/task/{thread}")).ok();
+        stat.is_none_or(|stat| matches!(stat.state, 'D' | 'S'))
     }
 }
 

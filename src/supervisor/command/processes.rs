@@ -6,58 +6,21 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 
+use quorumd_support::os::ProcessStat;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, pidfd_open, pidfd_send_signal, wait,
 };
 
-/// The properties of a process in /proc/PID/stat (proc_pid_stat(5)).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ProcessStat {
-    parent: i32,
-    group: i32,
-    /// Start time in clock ticks since boot. It distinguishes processes that had the same id.
-    start_ticks: u64,
-    /// True if the process has ended but was not reaped yet.
-    ended: bool,
-    /// True if a signal has stopped the process.
-    stopped: bool,
-}
-
-fn parse_stat(text: &str) -> Option<ProcessStat> {
-    // The second field is the name in brackets, which may contain spaces and brackets itself.
-    let (_, rest) = text.rsplit_once(')')?;
-    let mut fields = rest.split_ascii_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    let group = fields.next()?.parse().ok()?;
-    // `starttime` is field 22; after the name come `state` (3), `ppid` (4) and `pgrp` (5).
-    let start_ticks = fields.nth(16)?.parse().ok()?;
-    Some(ProcessStat {
-        parent,
-        group,
-        start_ticks,
-        ended: matches!(state, "Z" | "X" | "x"),
-        stopped: state == "T",
-    })
-}
-
-fn read_stat(pid: i32) -> Option<ProcessStat> {
-    // One read has all that is needed. This runs for each process of the host.
-    let mut bytes = [0; 1024];
-    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut bytes).ok()?;
-    parse_stat(&String::from_utf8_lossy(&bytes[..length]))
-}
-
 /// Returns true if a signal has stopped the process.
 pub(crate) fn is_stopped(pid: Pid) -> bool {
-    read_stat(pid.as_raw_pid()).is_some_and(|stat| stat.stopped)
+    ProcessStat::read(pid.as_raw_pid()).is_ok_and(|stat| stat.state == 'T')
 }
 
 /// Returns the process group of a process, unless it has no id in this pid namespace.
 pub(crate) fn group_of(pid: Pid) -> Option<Pid> {
-    Pid::from_raw(read_stat(pid.as_raw_pid())?.group.max(0))
+    Pid::from_raw(ProcessStat::read(pid.as_raw_pid()).ok()?.group.max(0))
 }
 
 fn all_processes() -> io::Result<BTreeMap<i32, ProcessStat>> {
@@ -66,7 +29,7 @@ fn all_processes() -> io::Result<BTreeMap<i32, ProcessStat>> {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
         // The process may have ended since the directory was read.
-        if let Some(stat) = read_stat(pid) {
+        if let Ok(stat) = ProcessStat::read(pid) {
             found.insert(pid, stat);
         }
     }
@@ -99,7 +62,7 @@ pub fn descendants(root: Pid) -> io::Result<Vec<Pid>> {
     let found = descendants_of(root.as_raw_pid(), &processes);
     Ok(found
         .into_iter()
-        .filter(|(_, stat)| !stat.ended)
+        .filter(|(_, stat)| !stat.has_ended())
         .filter_map(|(p, _)| Pid::from_raw(p))
         .collect())
 }
@@ -120,7 +83,7 @@ impl Descendants {
     }
 
     pub(crate) fn have_ended(&self) -> bool {
-        self.0.iter().all(|(_, stat)| stat.ended)
+        self.0.iter().all(|(_, stat)| stat.has_ended())
     }
 
     pub(crate) fn terminate(&self) {
@@ -135,7 +98,7 @@ impl Descendants {
             // The id may belong to another process by now. The descriptor always refers to the same
             // process, and if the start time is still the same, it is the right one.
             let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
-            if read_stat(*raw).is_some_and(|now| now.start_ticks == stat.start_ticks) {
+            if ProcessStat::read(*raw).is_ok_and(|now| now.start_ticks == stat.start_ticks) {
                 for signal in signals {
                     // This fails if the process has ended, or belongs to another user. Neither can
                     // be changed here.
@@ -200,26 +163,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_and_spaces_does_not_shift_the_fields() {
-        let text = "7 (a) S 3 (b)) R 42 7 7 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 999 1 2 3";
-        assert_eq!(
-            parse_stat(text),
-            Some(ProcessStat {
-                parent: 42,
-                group: 7,
-                start_ticks: 999,
-                ended: false,
-                stopped: false
-            })
-        );
-        assert_eq!(parse_stat("7 (a) Z 42"), None);
-        assert_eq!(parse_stat(""), None);
-    }
-
-    #[test]
     fn descendants_are_found_at_any_depth_and_strangers_are_not() {
-        let stat =
-            |parent| ProcessStat { parent, group: 1, start_ticks: 1, ended: false, stopped: false };
+        let stat = |parent| ProcessStat { parent, group: 1, start_ticks: 1, state: 'S' };
         let processes =
             BTreeMap::from([(2, stat(1)), (3, stat(2)), (4, stat(3)), (5, stat(1)), (6, stat(6))]);
         let mut found: Vec<i32> =

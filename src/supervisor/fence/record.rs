@@ -10,7 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::SystemTime;
 
 use quorumd_client::ServiceFailure;
-use quorumd_support::os::{millis_since_1970, replace_file};
+use quorumd_support::os::{ProcessStat, kernel_boot_id, millis_since_1970, replace_file};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -57,10 +57,9 @@ fn note_path() -> Option<PathBuf> {
 }
 
 /// Returns a text that differs after each boot. A container keeps the kernel's id, but its first
-/// process has another start time (proc_pid_stat(5), field 22).
+/// process has another start time. The next version compares with this text after an upgrade.
 pub(crate) fn boot_id() -> String {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let stat = read("/proc/1/stat");
-    let started = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19));
-    read("/proc/sys/kernel/random/boot_id") + started.unwrap_or_default()
+    let kernel = kernel_boot_id().map(|id| id + "\n");
+    let started = ProcessStat::read(1).map(|stat| stat.start_ticks.to_string());
+    kernel.unwrap_or_default() + &started.unwrap_or_default()
 }

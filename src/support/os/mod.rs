@@ -4,6 +4,7 @@ mod backoff;
 mod directory;
 #[cfg(feature = "daemon")]
 mod file_lock;
+mod process;
 mod random;
 mod readable;
 mod replace_file;
@@ -15,6 +16,7 @@ pub use backoff::Backoff;
 pub use directory::{create_directories, sync_name};
 #[cfg(feature = "daemon")]
 pub use file_lock::FileLock;
+pub use process::{ProcessStat, kernel_boot_id};
 pub use random::{random_bytes, random_u64};
 pub use readable::watch_readable;
 pub use replace_file::{ReplacedFile, replace_file};
