@@ -65,6 +65,8 @@ features! {
     FairHistory = 5,
     /// A restore that began in format 1 makes the earlier tokens outdated, like any other.
     EveryRestoreOutdates = 5,
+    /// A restore keeps the record of the last reset after a failed stop.
+    RestoreKeepsReset = 5,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -93,6 +95,8 @@ features! {
     InitialRevision = 5,
     /// Join tokens and records of learners that are removed when they stay silent.
     EphemeralLearners = 5,
+    /// A host records the services whose last candidate it was.
+    DepartedServices = 5,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 
+use crate::Feature;
+
 /// The smallest possible reserved key.
 pub const RESERVED_START: &[u8] = b"_a";
 /// The smallest key after all reserved keys.
@@ -14,6 +16,8 @@ pub const RESERVED_END: &[u8] = b"_{";
 pub const JOB_KEY_PREFIX: &str = "quorumd-once/";
 /// The key in which `quorumctl reboot` records the reboot slots.
 pub const REBOOT_KEY: &str = "quorumd-reboot";
+/// The key that records the last host that has reset itself after a failed stop.
+pub const RESET_KEY: &str = "quorumd-reset";
 
 /// The prefix of the keys `NODE/KIND/NAME` in which each node reports on its services.
 pub const SERVICE_REPORT_PREFIX: &str = "_services/";
@@ -24,11 +28,32 @@ pub const MOVE_PREFIX: &str = "_moves/";
 /// The key that lists the drained hosts.
 pub const DRAINED_KEY: &str = "_drained/hosts";
 
-/// Returns true if the key records what runs where, which must go on when a disk is nearly full.
+/// The keys that record what runs where. They can be written to a full store, and are no data to
+/// export. A restore keeps those with a feature from its format on, and reserved keys always.
+pub static ACTIVITY_RECORDS: [(KeyRange, Option<Feature>); 7] = {
+    const fn key(name: &'static str) -> KeyRange {
+        KeyRange::Key(Bytes::from_static(name.as_bytes()))
+    }
+    const fn prefix(name: &'static str) -> KeyRange {
+        KeyRange::Prefix(Bytes::from_static(name.as_bytes()))
+    }
+    [
+        (key(DRAINED_KEY), None),
+        (prefix(MOVE_PREFIX), None),
+        (prefix(PAUSE_PREFIX), None),
+        (prefix(SERVICE_REPORT_PREFIX), None),
+        (prefix(JOB_KEY_PREFIX), Some(Feature::RestoreKeepsActivity)),
+        (key(REBOOT_KEY), Some(Feature::RestoreKeepsActivity)),
+        (key(RESET_KEY), Some(Feature::RestoreKeepsReset)),
+    ]
+};
+
+/// Returns true if the key is one of the [`ACTIVITY_RECORDS`].
 pub fn is_activity_record(key: &[u8]) -> bool {
-    let prefixes = [JOB_KEY_PREFIX, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX];
-    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
-        || [DRAINED_KEY, REBOOT_KEY].iter().any(|whole| key == whole.as_bytes())
+    ACTIVITY_RECORDS.iter().any(|(range, _)| match range {
+        KeyRange::Key(whole) => key == whole,
+        KeyRange::Prefix(prefix) => key.starts_with(prefix),
+    })
 }
 
 /// Describes the names that [`is_node_name`] accepts, for error messages.

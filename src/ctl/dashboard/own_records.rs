@@ -5,11 +5,10 @@
 
 use percent_encoding::percent_decode;
 use quorumd_base::{
-    DRAINED_KEY, JOB_KEY_PREFIX, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, REBOOT_KEY, Revision,
-    SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX, is_reserved,
+    DRAINED_KEY, JOB_KEY_PREFIX, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, REBOOT_KEY, RESET_KEY,
+    Revision, SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
 use quorumd_client::messages::{Drained, Move, Reboot, Reboots};
-use quorumd_supervisor::fence::failed_stop::RESET_KEY;
 use serde_json::Value;
 
 use super::overview::{PREVIEW_CHARS_MAX, preview};
@@ -151,6 +150,12 @@ fn service_report(path: &str, value: &[u8]) -> Option<Sentence> {
     let (node, service) = path.split_once('/')?;
     if service == "behind" {
         return Some(Sentence::new(&format!("node {node}"), "has fallen behind the cluster"));
+    }
+    if service == "departed" {
+        return Some(Sentence::new(
+            &format!("node {node}"),
+            "lists the services that it left last",
+        ));
     }
     if let Some((_, name)) = service.strip_prefix("standby/").and_then(|it| it.split_once('/')) {
         return Some(Sentence::new(

@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorumd_base::{
-    Epoch, Feature, JOB_KEY_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, Revision, WallMillis,
+    ACTIVITY_RECORDS, Epoch, Feature, KeyRange, RESERVED_END, RESERVED_START, Revision, WallMillis,
     is_reserved, limits, mutant,
 };
 
@@ -153,8 +153,7 @@ impl StateMachine {
         let is_complete =
             |staged: &mut Staged| staged.restore.id == id && staged.keys.len() as u64 == keys;
         let leased: usize = self.leases.all().map(|lease| lease.keys.len()).sum();
-        let records = self.kept_activity_records().take(limits::RESTORE_LEASED_KEYS_MAX + 1);
-        if leased + records.count() > limits::RESTORE_LEASED_KEYS_MAX {
+        if leased + self.kept_activity_records().len() > limits::RESTORE_LEASED_KEYS_MAX {
             return Refusal::TooLarge(Limit::RestoreLeasedKeys).into();
         }
         let Some(mut staged) = self.staged.take_if(is_complete) else {
@@ -189,7 +188,8 @@ impl StateMachine {
         let reserved = self.keys.selected(&reserved).map(|(key, _)| key);
         let leased = self.leases.all().flat_map(|lease| &lease.keys);
         let keys = reserved.chain(leased.filter(|key| !is_reserved(key)));
-        let keys = keys.chain(self.kept_activity_records());
+        let activity = self.kept_activity_records();
+        let keys = keys.chain(&activity);
         let newest = |key: &Bytes| {
             let (key, history) = self.keys.history(key).expect("a key that was found exists");
             let newest = history.newest();
@@ -200,16 +200,22 @@ impl StateMachine {
 
     /// Returns the keys of the activity records that a restore keeps, except those that it keeps
     /// because of their lease.
-    fn kept_activity_records(&self) -> impl Iterator<Item = &Bytes> {
-        static RECORDS: [Selection; 2] = [
-            Selection::Prefix(Bytes::from_static(JOB_KEY_PREFIX.as_bytes())),
-            Selection::Key(Bytes::from_static(REBOOT_KEY.as_bytes())),
-        ];
-        let selections: &[Selection] =
-            if Feature::RestoreKeepsActivity.is_in(self.format) { &RECORDS } else { &[] };
-        selections.iter().flat_map(|selection| self.keys.selected(selection)).filter_map(
-            |(key, history)| history.newest().content.as_ref()?.lease.is_none().then_some(key),
-        )
+    fn kept_activity_records(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        for (range, feature) in &ACTIVITY_RECORDS {
+            if feature.is_some_and(|feature| feature.is_in(self.format)) {
+                let selection = match range.clone() {
+                    KeyRange::Key(key) => Selection::Key(key),
+                    KeyRange::Prefix(prefix) => Selection::Prefix(prefix),
+                };
+                let unleased = self.keys.selected(&selection).filter_map(|(key, history)| {
+                    history.newest().content.as_ref()?.lease.is_none().then_some(key)
+                });
+                // More of them make the restore fail.
+                keys.extend(unleased.take(limits::RESTORE_LEASED_KEYS_MAX + 1).cloned());
+            }
+        }
+        keys
     }
 
     /// Gives up an abandoned restore. Also gives a restore up just before the store reaches its

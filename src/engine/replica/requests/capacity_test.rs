@@ -118,7 +118,14 @@ fn a_full_store_refuses_only_data_and_raises_its_format() {
     }
 
     // Released supervisors claim no priority.
-    for key in ["quorumd-reboot", "quorumd-once/job", "_moves/web", "_tokens/1", "_ca/rotation"] {
+    for key in [
+        "quorumd-reboot",
+        "quorumd-reset",
+        "quorumd-once/job",
+        "_moves/web",
+        "_tokens/1",
+        "_ca/rotation",
+    ] {
         pair.run(Application, put(key, "v")).unwrap();
     }
     pair.run(Application, campaign(limits::SMALL_VALUE_BYTES_MAX)).unwrap();
