@@ -44,6 +44,7 @@ pub mod signals;
 mod single_run;
 mod timing;
 pub mod unit;
+pub mod voters;
 mod watchdog;
 
 #[cfg(test)]

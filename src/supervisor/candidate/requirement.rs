@@ -49,7 +49,7 @@ pub fn move_key(id: &ServiceId) -> Bytes {
 
 /// Reads a key with an operator's instruction. An older daemon shows it only to administrators, and
 /// a key that is too long cannot exist.
-pub(super) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Record>, Error> {
+pub(crate) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Record>, Error> {
     match client.get(key).await {
         Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => Ok(None),
         record => record,

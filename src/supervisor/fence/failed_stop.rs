@@ -6,27 +6,18 @@
 
 use std::time::Duration;
 
+use quorumd_base::RESET_KEY;
 use quorumd_client::messages::Reboots;
 use quorumd_client::{
-    CandidateState, Client, DeleteOptions, Error, HexId, MemberRole, PutCondition, PutOptions,
-    ReadOptions, Record, ServiceId, ServiceState, StatusAnswer,
+    CandidateState, Client, DeleteOptions, Error, HexId, PutCondition, PutOptions, ReadOptions,
+    ServiceId, ServiceState,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::candidate::requirement::Requirement;
+use crate::voters::{self, Downtime, LastReset, needed_for_majority, parse};
 
-/// The key that records the last reset of a host.
-pub const RESET_KEY: &str = "quorumd-reset";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// The value of [`RESET_KEY`], which is deleted when the service runs again.
-#[derive(Debug, Serialize, Deserialize)]
-struct LastReset {
-    service: String,
-    host: String,
-    lease: HexId,
-}
 
 /// Why the host is not reset.
 #[derive(Debug, thiserror::Error)]
@@ -74,19 +65,31 @@ pub(crate) async fn claim_reset(
     }
 
     let status = client.status().await?;
-    if !majority_survives(&voters(client, &status).await?) {
-        return Err(Objection::NeededForMajority);
-    }
+    let voters = voters::survey(client, &status).await?;
+    let check_majority = async || {
+        let reboots = client.get(Reboots::KEY).await?.as_ref().and_then(parse).unwrap_or_default();
+        match needed_for_majority(&status.node, Downtime::Reset, &voters, &reboots) {
+            Some(_) => Err(Objection::NeededForMajority),
+            None => Ok(()),
+        }
+    };
+    check_majority().await?;
 
-    let reset = LastReset { service: id.to_string(), host: status.node, lease };
+    let reset = LastReset { service: id.to_string(), host: status.node.clone(), lease };
     let value = serde_json::to_vec(&reset).expect("it consists of texts");
     let condition =
         record.map_or(PutCondition::Absent, |it| PutCondition::Revision(it.mod_revision));
     client.put_with(RESET_KEY, value, &PutOptions { condition, ..PutOptions::default() }).await?;
-    Ok(())
+
+    // A reboot may have got its slot meanwhile, and would wait for this record.
+    let verdict = check_majority().await;
+    if verdict.is_err() {
+        forget_reset(client, id).await;
+    }
+    verdict
 }
 
-/// Allows the next reset, if the last one was for this service, which now runs.
+/// Allows the next reset, if the last one was for this service.
 pub(crate) async fn forget_reset(client: &Client, id: &ServiceId) {
     let attempt = async || {
         let Some(record) = client.get(RESET_KEY).await? else { return Ok(()) };
@@ -100,67 +103,5 @@ pub(crate) async fn forget_reset(client: &Client, id: &ServiceId) {
     };
     while attempt().await.is_err_and(|error| error.is_transient()) {
         sleep(RETRY_PAUSE).await;
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Voter {
-    ThisHost,
-    Up,
-    /// It is down, hangs, or has a reboot slot.
-    Away,
-}
-
-/// Returns the voters, or none if this host is a learner and so cannot cost the majority.
-async fn voters(client: &Client, status: &StatusAnswer) -> Result<Vec<Voter>, Error> {
-    let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
-    let names: Vec<&String> = voters.map(|member| &member.name).collect();
-    if !names.contains(&&status.node) {
-        return Ok(Vec::new());
-    }
-
-    // A voter that hangs keeps its connections, so each one must say that it is ready.
-    let mut ready = client.cluster().await?.members;
-    ready.retain(|member| member.status.as_ref().is_some_and(|status| status.ready));
-    let reboots = client.get(Reboots::KEY).await?;
-    let reboots: Reboots = reboots.as_ref().and_then(parse).unwrap_or_default();
-    ready.retain(|member| reboots.rebooting.iter().all(|slot| slot.node != member.name));
-
-    let classify = |name: &String| {
-        if *name == status.node {
-            Voter::ThisHost
-        } else if ready.iter().any(|member| member.name == *name) {
-            Voter::Up
-        } else {
-            Voter::Away
-        }
-    };
-    Ok(names.into_iter().map(classify).collect())
-}
-
-fn majority_survives(voters: &[Voter]) -> bool {
-    let up = voters.iter().filter(|&&voter| voter == Voter::Up).count();
-    !voters.contains(&Voter::ThisHost) || up > voters.len() / 2
-}
-
-fn parse<T: serde::de::DeserializeOwned>(record: &Record) -> Option<T> {
-    serde_json::from_slice(record.value.as_deref()?).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Voter::{Away, ThisHost, Up};
-    use super::*;
-
-    #[test]
-    fn a_voter_resets_itself_only_if_the_others_are_a_majority() {
-        assert!(majority_survives(&[]));
-        assert!(majority_survives(&[ThisHost, Up, Up]));
-        assert!(majority_survives(&[ThisHost, Up, Up, Up, Away]));
-
-        assert!(!majority_survives(&[ThisHost]));
-        assert!(!majority_survives(&[ThisHost, Up]));
-        assert!(!majority_survives(&[ThisHost, Up, Away]));
-        assert!(!majority_survives(&[ThisHost, Up, Up, Away]));
     }
 }

@@ -9,7 +9,7 @@
 //! and their health checks stay in a sandbox without devices, sysrq or `CAP_SYS_ADMIN`.
 
 pub(super) mod deadlines;
-pub mod failed_stop;
+pub(super) mod failed_stop;
 pub mod fencer;
 mod host;
 pub(super) mod record;

@@ -13,6 +13,7 @@ use quorumd_supervisor::exit::{
 };
 use quorumd_supervisor::retry::{retry_unavailable, unless_signalled};
 use quorumd_supervisor::signals::Signals;
+use quorumd_support::os::kernel_boot_id;
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 use serde_json::json;
@@ -23,7 +24,7 @@ use super::check::HealthCheck;
 use super::departure::Departure;
 use super::fleetlock::FleetLock;
 use super::rules::Decision;
-use super::slots::{self, boot_id, group_name, now_ms};
+use super::slots::{self, group_name, now_ms};
 use super::upgrade::Upgrade;
 use crate::output::table;
 use crate::session::{Session, duration};
@@ -177,7 +178,7 @@ impl Finish {
                 .print(&json!({ "released": false }), "this host has no slot")?);
         };
 
-        if slot.boot == boot_id()? && !self.same_boot {
+        if slot.boot == kernel_boot_id()? && !self.same_boot {
             let message = "this host has not rebooted since it got its slot: add --same-boot to \
                 release the slot anyway";
             return Err(Failure::new(CONDITION_FAILED, message));

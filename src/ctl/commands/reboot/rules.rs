@@ -1,6 +1,7 @@
 //! Decides whether a host may reboot now.
 
 use quorumd_client::messages::{Reboot, Reboots};
+use quorumd_supervisor::voters::{self, Downtime, Voter};
 
 /// A waiting host stays listed for this long after its request. Update agents retry every few
 /// minutes.
@@ -9,12 +10,6 @@ const LISTED_FOR_MS: u64 = 15 * 60_000;
 const RENEWED_AFTER_MS: u64 = LISTED_FOR_MS / 3;
 /// Further hosts wait without being listed, so that the key stays small.
 const LISTED_MAX: usize = 200;
-
-/// A voter, as the requesting host sees it.
-pub(super) struct Voter {
-    pub(super) name: String,
-    pub(super) is_connected: bool,
-}
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Decision {
@@ -72,15 +67,8 @@ fn obstacle(reboots: &Reboots, host: &Reboot, voters: &[Voter]) -> Option<Obstac
 }
 
 fn needed_for_majority(reboots: &Reboots, host: &Reboot, voters: &[Voter]) -> Option<Obstacle> {
-    let is_away = |voter: &&Voter| {
-        !voter.is_connected || reboots.rebooting.iter().any(|other| other.node == voter.name)
-    };
-    let others = voters.iter().filter(|voter| voter.name != host.node);
-    let away: Vec<String> = others.filter(is_away).map(|voter| voter.name.clone()).collect();
-    // One or two voters cannot spare any, but must be able to reboot.
-    let spare = (voters.len().saturating_sub(1) / 2).max(1);
-    let votes = voters.iter().any(|voter| voter.name == host.node);
-    (votes && away.len() >= spare).then_some(Obstacle::VotersAway(away))
+    voters::needed_for_majority(&host.node, Downtime::Reboot, voters, reboots)
+        .map(Obstacle::VotersAway)
 }
 
 #[cfg(test)]
@@ -97,7 +85,7 @@ mod tests {
         for (count, down, granted) in
             [(1, 0, 1), (2, 0, 1), (3, 0, 1), (3, 1, 0), (4, 0, 1), (5, 0, 2), (5, 1, 1)]
         {
-            let voter = |at: usize| Voter { name: at.to_string(), is_connected: at >= down };
+            let voter = |at: usize| Voter { name: at.to_string(), is_up: at >= down };
             let voters: Vec<Voter> = (0..count).map(voter).collect();
             let mut reboots = Reboots::default();
             for Voter { name, .. } in &voters[down..] {
@@ -110,8 +98,7 @@ mod tests {
 
     #[test]
     fn a_voter_that_has_kept_its_slot_waits_for_the_majority_again() {
-        let voters =
-            |down| ["a", "b", "c"].map(|it| Voter { name: it.into(), is_connected: it != down });
+        let voters = |down| ["a", "b", "c"].map(|it| Voter { name: it.into(), is_up: it != down });
         let (mut reboots, host) = (Reboots::default(), host("a", "g", 0));
         assert_eq!(ask(&mut reboots, &host, &voters("")), Decision::Granted);
         let away = Decision::Wait(Obstacle::VotersAway(vec!["c".to_owned()]));

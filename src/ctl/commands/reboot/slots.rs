@@ -1,14 +1,14 @@
 //! Takes and returns slots in the key of the cluster.
 
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
 
+use quorumd_client::Client;
 use quorumd_client::messages::{Reboot, Reboots};
-use quorumd_client::{Client, Code, MemberRole, MemberView, StatusAnswer};
 use quorumd_supervisor::exit::{Failure, UNAVAILABLE};
-use quorumd_support::os::millis_since_1970;
+use quorumd_supervisor::voters::{self, Voter};
+use quorumd_support::os::{kernel_boot_id, millis_since_1970};
 
-use super::rules::{self, Decision, Voter};
+use super::rules::{self, Decision};
 use crate::json_key::JsonKey;
 
 /// Maximum length in bytes of a group or an id.
@@ -31,37 +31,38 @@ pub(super) async fn ask(
         return Err(Failure::new(UNAVAILABLE, "this node is not ready: see `quorumctl status`"));
     }
 
-    let hanging = hanging_members(client, &status).await?;
-    let voter = |member: &MemberView| Voter {
-        name: member.name.clone(),
-        is_connected: status.links.iter().any(|link| link.name == member.name && link.connected)
-            && !hanging.contains(&member.name),
-    };
-    let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
-    let voters: Vec<Voter> = voters.map(voter).collect();
-
+    let mut voters = voters::survey(client, &status).await?;
     let host = Reboot {
         id: id.unwrap_or(&status.node).to_owned(),
         node: status.node.clone(),
         group: group.to_owned(),
-        boot: boot_id()?,
+        boot: kernel_boot_id()?,
         since_ms: now_ms(),
         within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
         no_jobs_until_ms: None,
     };
 
-    let change = |reboots: &mut Reboots| {
+    let change = |reboots: &mut Reboots, voters: &[Voter]| {
         reboots.forget_removed(|name| status.members.iter().any(|member| member.name == name));
-        rules::ask(reboots, &host, &voters)
+        rules::ask(reboots, &host, voters)
     };
-    key(client).update(change).await
+    let decision = key(client).update(|reboots| change(reboots, &voters)).await?;
+
+    // This is read after the slot was written, so that no reset can begin unnoticed.
+    if decision == Decision::Granted
+        && let Some(resetting) = voters::resetting_host(client).await?
+    {
+        voters.iter_mut().for_each(|voter| voter.is_up &= voter.name != resetting);
+        return key(client).update(|reboots| change(reboots, &voters)).await;
+    }
+    Ok(decision)
 }
 
 /// Returns true if this host is about to reboot, and must leave jobs to the others.
 pub(crate) async fn is_about_to_reboot(client: &Client) -> Result<bool, Failure> {
     // The user of a job may have no right to this key.
     let Ok(Reboots { mut rebooting, .. }) = key(client).read().await else { return Ok(false) };
-    let boot = boot_id()?;
+    let boot = kernel_boot_id()?;
 
     // A time that is further ahead was written under a wrong clock.
     let now = now_ms();
@@ -72,22 +73,6 @@ pub(crate) async fn is_about_to_reboot(client: &Client) -> Result<bool, Failure>
     }
     let node = client.status().await?.node;
     Ok(rebooting.iter().any(|it| it.node == node))
-}
-
-/// Returns the members that do not say that they are ready, because one that hangs keeps its
-/// connections. Only a voter needs to know them, and only an administrator may.
-async fn hanging_members(client: &Client, status: &StatusAnswer) -> Result<Vec<String>, Failure> {
-    if status.members.iter().any(|it| it.name == status.node && it.role == MemberRole::Learner) {
-        return Ok(Vec::new());
-    }
-    let mut members = match client.cluster().await {
-        Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
-            Vec::new()
-        }
-        cluster => cluster?.members,
-    };
-    members.retain(|member| !member.status.as_ref().is_some_and(|status| status.ready));
-    Ok(members.into_iter().map(|member| member.name).collect())
 }
 
 /// Returns the slot that this host has under an id as in [`ask`].
@@ -120,10 +105,6 @@ pub(super) fn group_name(text: &str) -> Result<String, String> {
         ));
     }
     Ok(text.to_owned())
-}
-
-pub(super) fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
 pub(super) fn now_ms() -> u64 {
