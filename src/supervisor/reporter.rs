@@ -7,6 +7,8 @@ use std::io::Write as _;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use quorumd_support::logging::journal_reads_stderr;
+
 /// Lines that wait for the thread. More are dropped.
 const LINES_MAX: usize = 64;
 /// How long to wait for the last lines at the end.
@@ -15,6 +17,7 @@ const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 pub struct Reporter {
     lines: Option<SyncSender<String>>,
     finished: Receiver<()>,
+    has_journal: bool,
 }
 
 impl Reporter {
@@ -27,13 +30,29 @@ impl Reporter {
             inbox.iter().for_each(|line| drop(std::io::stderr().lock().write_all(line.as_bytes())));
             let _ = done.send(());
         });
-        Self { lines: Some(lines), finished }
+        Self { lines: Some(lines), finished, has_journal: journal_reads_stderr() }
     }
 
     /// Writes a line, unless too many wait.
     pub fn print_note(&self, line: &str) {
+        self.send("", line);
+    }
+
+    /// Does the same, and marks the line for `journalctl -p warning` (sd-daemon(3)).
+    pub(crate) fn print_warning(&self, line: &str) {
+        self.send(if self.has_journal { "<4>" } else { "" }, line);
+    }
+
+    /// Adds a warning to the journal about an event that other lines already tell a terminal.
+    pub(crate) fn warn_journal(&self, line: &str) {
+        if self.has_journal {
+            self.print_warning(line);
+        }
+    }
+
+    fn send(&self, priority: &str, line: &str) {
         if let Some(lines) = &self.lines {
-            let _ = lines.try_send(format!("quorumctl: {line}\n"));
+            let _ = lines.try_send(format!("{priority}quorumctl: {line}\n"));
         }
     }
 }

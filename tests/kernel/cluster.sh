@@ -71,13 +71,17 @@ build_joined() {
     cp --sparse=always "$DISK" "$JOINED"
 }
 
-# To vm1, it looks as if the voter and the iSCSI target had restarted.
-resume_cluster() {
+resume_outside() {
     prepare_host
     cp -a "$JOINED"/{voter,disk} "$RUN"
     mount --bind "$RUN/voter" "$VOTER"
     start_voter
     start_iscsi_target
+}
+
+# To vm1, it looks as if the voter and the iSCSI target had restarted.
+resume_cluster() {
+    resume_outside
     resume vm1 "$JOINED"
     on vm1 'dd if=/dev/sda of=/dev/null bs=4k count=1 iflag=direct status=none'
     await 120 "vm1 has reconnected" on vm1 'quorumctl get ready'

@@ -32,7 +32,7 @@ const STACK_BYTES: usize = 256 * 1024;
 /// What wakes the main thread.
 enum Event {
     DeadlineChanged,
-    /// Arm this watchdog unless one is armed, and respond when it has been fed.
+    /// Arm this watchdog in place of any other, and respond when it has been fed.
     Arm(Watchdog, Sender<Response>),
 }
 
@@ -102,14 +102,30 @@ impl Fencer {
             let _ = sysrq.write_all(b"b");
         }
         if let Err(error) = reboot_unless_watched() {
-            self.reporter.print_note(&format!("cannot reset this host: {error}"));
+            self.reporter.print_warning(&format!("cannot reset this host: {error}"));
         }
     }
 
-    fn arm(&mut self, watchdog: Watchdog, deadlines: &[Deadline]) -> io::Result<()> {
-        if self.armed.is_none() {
-            watchdog.claim()?;
-            self.armed = Some(watchdog);
+    fn arm(&mut self, mut watchdog: Watchdog, deadlines: &[Deadline]) -> io::Result<()> {
+        match &mut self.armed {
+            None => {
+                watchdog.claim()?;
+                self.armed = Some(watchdog);
+            }
+            // The faster device must run before the other one is turned off.
+            Some(armed) if armed.name != watchdog.name => {
+                if schedule::feeding(BootInstant::now(), deadlines, watchdog.timeout)
+                    != Feeding::Feed
+                {
+                    return Err(io::Error::other("a lease is about to end"));
+                }
+                if let Err(error) = watchdog.apply(Feeding::Feed).and_then(|()| watchdog.claim()) {
+                    watchdog.apply(Feeding::Disarm)?;
+                    return Err(error);
+                }
+                std::mem::replace(armed, watchdog).apply(Feeding::Disarm)?;
+            }
+            Some(_) => {}
         }
         match self.feed(deadlines)? {
             Feeding::Feed | Feeding::FeedAndClose => Ok(()),
@@ -119,7 +135,7 @@ impl Fencer {
 
     fn feed_or_report(&mut self, deadlines: &[Deadline]) {
         if let Err(error) = self.feed(deadlines) {
-            self.reporter.print_note(&format!("cannot write to the watchdog: {error}"));
+            self.reporter.print_warning(&format!("cannot write to the watchdog: {error}"));
         }
     }
 

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use quorumd_client::DurationText;
@@ -17,13 +18,16 @@ use super::schedule::{Feeding, least_ttl};
 pub(super) const WANTED_TIMEOUT: Duration = Duration::from_secs(5);
 const SET_UP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CLASS: &str = "/sys/class/watchdog";
+/// The identities of two drivers.
+const INTEL: &str = "iTCO_wdt";
+const SOFTDOG: &str = "Software Watchdog";
 
 /// A watchdog device.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     machine: WholeMachine,
     /// Such as `watchdog0`.
-    name: PathBuf,
+    pub(super) name: PathBuf,
     /// As the driver reports it, which may have rounded or refused the wanted one.
     pub(super) timeout: Duration,
     file: Option<File>,
@@ -34,7 +38,7 @@ impl Watchdog {
         let mut timeout = Duration::from_secs(attribute(&name, "timeout")?.parse().ok()?);
 
         // On some boards, and in QEMU, Intel's timer resets only when it expires a second time.
-        if attribute(&name, "identity")? == "iTCO_wdt" {
+        if attribute(&name, "identity")? == INTEL {
             timeout *= 2;
         }
         Some(Self { machine, name, timeout, file: None })
@@ -47,7 +51,12 @@ impl Watchdog {
 
     /// Records the choice of this device, so that a restarted fencer continues to feed it.
     pub(super) fn claim(&self) -> io::Result<()> {
-        symlink(&self.name, armed_link())
+        let new = armed_link().with_extension("new");
+        // It exists only after a crash.
+        let _ = fs::remove_file(&new);
+
+        symlink(&self.name, &new)?;
+        fs::rename(new, armed_link())
     }
 
     pub(super) fn apply(&mut self, feeding: Feeding) -> io::Result<()> {
@@ -60,7 +69,7 @@ impl Watchdog {
         };
         self.file = None;
 
-        if feeding == Feeding::Disarm {
+        if feeding == Feeding::Disarm && fs::read_link(armed_link())? == self.name {
             fs::remove_file(armed_link())?;
         }
         result
@@ -93,39 +102,57 @@ pub(super) struct Chooser {
     prepared: BTreeMap<PathBuf, Duration>,
     /// When and why the set-up of a device has last failed.
     refused: BTreeMap<PathBuf, (Instant, String)>,
+    /// When softdog was last loaded in place of a device that may be unable to reset.
+    loaded_at: Option<Instant>,
 }
 
 impl Chooser {
-    /// Returns the fastest usable device, if it suits this time to live. The choice must not depend
-    /// on the service, because all services share the device.
+    /// Returns a device that suits this time to live: the armed one, or else hardware, which also
+    /// resets a frozen kernel. All services share the device, so only a faster one may replace it.
     pub(super) fn choose(&mut self, ttl: Duration) -> Result<Watchdog, String> {
         let machine = WholeMachine::detect().ok_or(
             "a watchdog would reset the host of this container: use `fence: reboot` instead",
         )?;
-        if let Some(armed) = Watchdog::armed(machine) {
-            return armed.for_ttl(ttl);
-        }
+        let is_too_slow = |watchdog: &Watchdog| ttl < least_ttl(watchdog.timeout);
+        let mut usable = match Watchdog::armed(machine) {
+            Some(armed) if !is_too_slow(&armed) => return Ok(armed),
+            armed => Vec::from_iter(armed),
+        };
+        let armed_name = usable.first().map(|armed| armed.name.clone());
 
-        let entries = fs::read_dir(CLASS).into_iter().flatten().flatten();
-        let mut names: Vec<PathBuf> = entries.map(|entry| entry.file_name().into()).collect();
-        names.sort();
-
-        let mut usable = Vec::new();
+        self.load_substitute();
         let mut reasons = Vec::new();
-        for name in names {
+        for name in devices().into_iter().filter(|name| Some(name) != armed_name.as_ref()) {
             match self.prepare(machine, &name) {
                 Ok(watchdog) => usable.push(watchdog),
                 Err(reason) => reasons.push(format!("{} {reason}", device(&name).display())),
             }
         }
-        if let Some(fastest) = usable.into_iter().min_by_key(|watchdog| watchdog.timeout) {
-            return fastest.for_ttl(ttl);
+        let rank = |it: &Watchdog| (is_too_slow(it) || is_softdog(&it.name), it.timeout);
+        if let Some(best) = usable.into_iter().min_by_key(rank) {
+            return best.for_ttl(ttl);
         }
 
         if !Path::new("/sys/module/softdog").exists() {
             reasons.push("`modprobe softdog` adds one".to_owned());
         }
         Err(format!("there is no usable watchdog: {}", reasons.join("; ")))
+    }
+
+    /// Earlier versions have accepted a device that may not reset, so its host must stay fit.
+    fn load_substitute(&mut self) {
+        let devices = devices();
+        if self.loaded_at.is_none_or(|at| at.elapsed() >= SET_UP_AGAIN_AFTER)
+            && !devices.iter().any(|name| is_softdog(name))
+            && devices.iter().any(|name| may_not_reset(name))
+        {
+            self.loaded_at = Some(Instant::now());
+
+            // This process may not load modules. A failure shows as the lack of a device.
+            let unit =
+                ["--collect", "--property=Type=oneshot", "--property=DefaultDependencies=no"];
+            let _ = Command::new("systemd-run").args(unit).args(["modprobe", "softdog"]).output();
+        }
     }
 
     fn prepare(&mut self, machine: WholeMachine, name: &Path) -> Result<Watchdog, String> {
@@ -135,6 +162,9 @@ impl Chooser {
         };
         let watchdog = read()?;
 
+        if may_not_reset(name) {
+            return Err("may be unable to reset this virtual machine".to_owned());
+        }
         // Such a device would reset the host in the middle of an orderly shutdown.
         if attribute(name, "nowayout").as_deref() != Some("0") {
             return Err("cannot be turned off (nowayout)".to_owned());
@@ -170,8 +200,7 @@ fn set_up(name: &Path) -> Result<(), String> {
     let output = wdctl.output().map_err(|error| format!("needs wdctl: {error}"))?;
 
     // A new wdctl shows no flags on an old kernel, but softdog has always had this one.
-    let is_softdog = attribute(name, "identity").as_deref() == Some("Software Watchdog");
-    let is_ready = if is_softdog {
+    let is_ready = if is_softdog(name) {
         attribute(name, "timeout") == Some(WANTED_TIMEOUT.as_secs().to_string())
     } else {
         String::from_utf8_lossy(&output.stdout).contains("MAGICCLOSE")
@@ -183,6 +212,32 @@ fn set_up(name: &Path) -> Result<(), String> {
         "" => Err("may stop if its process dies (wdctl shows no MAGICCLOSE)".to_owned()),
         error => Err(format!("cannot be set up: {error}")),
     }
+}
+
+fn devices() -> Vec<PathBuf> {
+    let entries = fs::read_dir(CLASS).into_iter().flatten().flatten();
+    let mut names: Vec<PathBuf> = entries.map(|entry| entry.file_name().into()).collect();
+    names.sort();
+    names
+}
+
+fn is_softdog(name: &Path) -> bool {
+    attribute(name, "identity").as_deref() == Some(SOFTDOG)
+}
+
+/// Before QEMU's machine type 8.0, the chipset's timer is wired not to reset, and the driver cannot
+/// see that. Other hypervisors, and vendors' own machine types, do not tell.
+fn may_not_reset(name: &Path) -> bool {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let q35_version = || {
+        let machine = read("/sys/class/dmi/id/product_version");
+        machine.strip_prefix("pc-q35-")?.split('.').next()?.parse::<u32>().ok()
+    };
+    static IS_VIRTUAL: OnceLock<bool> = OnceLock::new();
+
+    attribute(name, "identity").as_deref() == Some(INTEL)
+        && *IS_VIRTUAL.get_or_init(|| read("/proc/cpuinfo").contains(" hypervisor"))
+        && q35_version().is_none_or(|version| version < 8)
 }
 
 pub(super) fn is_armed() -> bool {

@@ -190,7 +190,7 @@ fn journal() -> io::Result<Journal> {
 
 /// Returns true if the journal reads this process's standard error. The variable alone does not
 /// prove it, because a child process whose streams were redirected inherits the variable too.
-fn journal_reads_stderr() -> bool {
+pub fn journal_reads_stderr() -> bool {
     let named = std::env::var(JOURNAL_VARIABLE).ok();
     let stderr = std::fs::metadata("/proc/self/fd/2").ok();
     match (named, stderr) {

@@ -30,6 +30,45 @@ unusable_device() {
     shown "db starts when another device appears, and arms only that one"
 }
 
+# boot_q35 VERSION: boots vm1 as a machine whose only watchdog is that of Intel's chipset.
+boot_q35() {
+    resume_outside
+    start_qemu vm1 "$JOINED/root.qcow2" -machine "pc-q35-$1"
+    boot vm1
+    on vm1 'udevadm settle; rmmod i6300esb; systemctl start quorumd; quorumctl status --wait >/dev/null'
+    is iTCO_wdt "on vm1 'cat /sys/class/watchdog/*/identity'"
+    put_file vm1 idle@.service '[Service]' 'ExecStart=sleep infinity'
+}
+armed_watchdogs() {
+    on vm1 'for device in /sys/class/watchdog/*; do [ $(<$device/state) = inactive ] || cat $device/identity; done'
+}
+
+# On this machine type, the chipset's watchdog expires without a reset.
+chipset_watchdog() {
+    boot_q35 7.2
+    UNITS=idle@db supervise vm1 watchdog
+    await 120 "db runs on vm1" listed '^vm1 +running'
+    add_standby
+    break_quorumd STOP 'exec sleep infinity'
+    takeover_after_reset
+}
+
+hardware_watchdog_first() {
+    boot_q35 8.0
+    on vm1 'modprobe softdog'
+    UNITS=idle@db supervise vm1 watchdog
+    await 120 "db runs on vm1" listed '^vm1 +running'
+    is iTCO_wdt armed_watchdogs
+
+    put_file vm1 /etc/quorumd/services/fast.yaml 'units: [idle@fast]' 'fence: watchdog' 'ttl: 25s'
+    on vm1 'systemctl start quorumd-service@fast'
+    await 120 "a second service runs" prints '^vm1 +running' ctl services fast
+    is 'Software Watchdog' armed_watchdogs
+    throughout $WATCHDOG_WINDOW "the first device does not fire" is_up vm1
+    listed '^vm1 +running'
+    shown "hardware is armed, until a service with a shorter lease needs the faster device"
+}
+
 # start_fencer [WRAPPER]: runs the fencer without a sandbox, with a distant deadline. Sets `fencer`
 # to its directory.
 start_fencer() {

@@ -29,16 +29,20 @@ hung_root_disk() {
     safe_takeover
 }
 
-# disable_quorumd SIGNAL CODE: signals all its processes. What systemd starts next runs CODE instead.
-disable_quorumd() {
-    resume_cluster
-    run_service watchdog
+# break_quorumd SIGNAL CODE: signals all its processes. What systemd starts next runs CODE instead.
+break_quorumd() {
     put_file vm1 /opt/broken '#!/bin/sh' "$2"
     on vm1 "processes=\$(pidof quorumd quorumctl)
         install /opt/broken /usr/bin/quorumd
         install /opt/broken /usr/bin/quorumctl
         kill -STOP \$processes
         kill -$1 \$processes"
+}
+
+disable_quorumd() {
+    resume_cluster
+    run_service watchdog
+    break_quorumd "$@"
     safe_takeover
     is 'reset by watchdog' power_at_takeover
 }
