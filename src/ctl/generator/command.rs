@@ -8,8 +8,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_client::ServiceKind;
 use quorumd_supervisor::exit::{FAILED, SUCCESS};
+use quorumd_supervisor::fence::Fence;
 use quorumd_supervisor::service::claimed::{Claims, FILES, STATES};
+use quorumd_supervisor::service::file::load;
 use quorumd_support::terminal::print_note;
 
 use super::drop_ins::{Host, drop_ins};
@@ -75,7 +78,18 @@ impl Generator {
             let copy = self.normal.join(format!("quorumd-service@{name}.service.d/service.yaml"));
             let copied = fs::read(&file).and_then(|content| write(&copy, 0o600, &content));
 
-            let units = Claims::new(&name).guarded_units(&copied.map_or(file, |()| copy));
+            let drop_in = copy.with_file_name("quorumd-units.conf");
+            let file = copied.map_or(file, |()| copy);
+            let units = Claims::new(&name).guarded_units(&file);
+
+            // The supervisor cannot reload. The reference only keeps systemd from forgetting a
+            // stopped unit, and with it how its ExecStop= has ended.
+            if load(&file, ServiceKind::Service).is_ok_and(|(it, _)| it.fence != Fence::None) {
+                let text = format!("[Unit]\nPropagatesReloadTo={}\n", units.join(" "));
+                if let Err(error) = write(&drop_in, 0o644, text.as_bytes()) {
+                    print_note(&format!("cannot write {}: {error}", drop_in.display()));
+                }
+            }
             host.services.insert(name, units);
         }
 

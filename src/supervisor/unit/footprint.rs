@@ -3,7 +3,7 @@
 //! systemd forgets both when a unit stops, which is just when the kernel must be asked about them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorumd_support::terminal::print_note;
@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
+use super::lifecycle::SILENCE;
 use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::Leftovers;
-use super::systemctl;
+use super::{stop_command, systemctl};
+use crate::fence::Fence;
 use crate::fence::requests::release_disk;
 use crate::kernel::cgroup::{BlockedThread, Cgroup};
 use crate::kernel::disk::Disk;
@@ -29,12 +31,16 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) struct Resources {
     cgroups: BTreeMap<String, Cgroup>,
     disks: BTreeMap<String, Disk>,
+    /// Under a fence, the units that have run, and whose `ExecStop=` was not judged since.
+    #[serde(default)]
+    unjudged: BTreeSet<String>,
 }
 
 /// The resources of the units under one lease.
 #[derive(Debug)]
 pub(super) struct Footprint {
     notes: RuntimeDir,
+    fence: Fence,
     resources: RefCell<Resources>,
     /// What the last sweep has found.
     leftover: RefCell<Option<String>>,
@@ -52,10 +58,11 @@ pub(super) struct Sweeps {
 
 impl Footprint {
     /// Begins with what an earlier process has recorded under the same lease.
-    pub(super) fn load(notes: &RuntimeDir) -> Self {
+    pub(super) fn load(notes: &RuntimeDir, fence: Fence) -> Self {
         let resources = RefCell::new(notes.read_resources());
         Self {
             notes: notes.clone(),
+            fence,
             resources,
             leftover: RefCell::default(),
             is_probing: Cell::default(),
@@ -67,6 +74,9 @@ impl Footprint {
         let mut resources = self.resources.borrow_mut();
         let before = resources.clone();
         for unit in units {
+            if self.fence != Fence::None && unit.runs() {
+                resources.unjudged.insert(unit.id.clone());
+            }
             if !unit.control_group.is_empty() {
                 resources.cgroups.insert(unit.id.clone(), Cgroup(unit.control_group.clone()));
             }
@@ -78,6 +88,7 @@ impl Footprint {
         }
 
         // Otherwise the instances of a socket with `Accept=yes` would pile up.
+        resources.unjudged.retain(|name| units.iter().any(|unit| unit.id == *name));
         resources.cgroups.retain(|name, cgroup| {
             units.iter().any(|unit| unit.id == *name) || cgroup.is_populated()
         });
@@ -90,8 +101,8 @@ impl Footprint {
     /// Clears what is left of the units that systemd counts as stopped.
     pub(super) async fn sweep(&self, units: &[UnitState], sweeps: &mut Sweeps) -> Leftovers {
         let has_stopped = |name: &str| units.iter().all(|it| it.id != name || it.is_at_rest());
-        let Resources { cgroups, disks } = self.resources.borrow().clone();
-        let mut leftover = None;
+        let Resources { cgroups, disks, .. } = self.resources.borrow().clone();
+        let mut leftover = self.judge_stop_commands(units).await;
 
         for (name, cgroup) in cgroups {
             if has_stopped(&name) && cgroup.is_populated() {
@@ -113,6 +124,31 @@ impl Footprint {
         let found = if leftover.is_some() { Leftovers::Remain } else { Leftovers::Gone };
         self.leftover.replace(leftover);
         found
+    }
+
+    /// Returns what a failed `ExecStop=` may have left. systemd forgets that when it reloads.
+    async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
+        let unjudged = self.resources.borrow().unjudged.clone();
+        for unit in units.iter().filter(|unit| unit.is_at_rest() && unjudged.contains(&unit.id)) {
+            if unit.was_stopped_alive() {
+                let Some(commands) = systemctl::stop_commands(&unit.id).await else {
+                    return Some(SILENCE.to_owned());
+                };
+                if let Some(failure) = stop_command::failure(unit, &commands) {
+                    if !self.notes.add_failed_stop(&failure) {
+                        return Some(format!("{failure}: reset that host"));
+                    }
+                    let line = self.notes.failed_stop().unwrap_or(failure);
+                    spawn_blocking(move || print_note(&line));
+                }
+            }
+
+            // Without the file, the guard would only report the same failure again.
+            let mut resources = self.resources.borrow_mut();
+            resources.unjudged.remove(&unit.id);
+            let _ = self.notes.write_resources(&resources);
+        }
+        self.notes.failed_stop()
     }
 
     pub(super) fn leftover(&self) -> Option<String> {

@@ -166,7 +166,7 @@ impl UnitGroup {
 
     /// Records what the units use from now on, so that [`stop`](Self::stop) can verify its result.
     pub(super) fn begin_lease(&self, notes: &RuntimeDir) {
-        self.footprint.replace(Some(Rc::new(Footprint::load(notes))));
+        self.footprint.replace(Some(Rc::new(Footprint::load(notes, self.fence()))));
     }
 
     pub(super) fn end_lease(&self) {

@@ -16,6 +16,7 @@ mod script_test;
 pub(super) mod single_run;
 mod stale_mounts;
 pub(super) mod state;
+mod stop_command;
 mod stop_monitor;
 mod stop_order;
 mod supervision;

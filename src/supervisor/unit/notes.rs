@@ -21,6 +21,8 @@ const NOTE: &str = "held.json";
 pub(crate) const ENVIRONMENT: &str = "environment";
 const STOPPING: &str = "stopping";
 const RESOURCES: &str = "resources.json";
+/// Describes the stop commands that have failed, until the operator removes it.
+const FAILED_STOP: &str = "failed-stop";
 
 /// What `unit-stop` must know.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,6 +70,25 @@ impl RuntimeDir {
         self.replace(RESOURCES, &serde_json::to_vec(resources)?)
     }
 
+    /// Returns true if the failure was recorded.
+    pub(super) fn add_failed_stop(&self, failure: &str) -> bool {
+        let Some(directory) = self.path() else { return false };
+        let earlier = fs::read_to_string(directory.join(FAILED_STOP)).unwrap_or_default();
+        self.replace(FAILED_STOP, format!("{earlier}{failure}\n").as_bytes()).is_ok()
+    }
+
+    /// Returns the recorded failures, with the way to end them.
+    pub(super) fn failed_stop(&self) -> Option<String> {
+        let path = self.path()?.join(FAILED_STOP);
+        let failures = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) => format!("an ExecStop= may have failed ({error})"),
+            Ok(lines) => lines.trim_end().replace('\n', ", and "),
+        };
+        let path = path.display();
+        Some(format!("{failures}: complete that stop by hand, then run `rm {path}` on that host"))
+    }
+
     pub(crate) fn allow_starts(&self, token: u64, lease: HexId) -> io::Result<()> {
         if let Some(directory) = &self.0 {
             // A lock unit makes this file whenever it stops. It is usually missing.
@@ -102,7 +123,7 @@ impl RuntimeDir {
     pub(crate) fn remove(&self) {
         if let Some(directory) = &self.0 {
             // In this order no start is allowed in between, and a guard finishes the removal.
-            for name in [ENVIRONMENT, STOPPING, RESOURCES, NOTE] {
+            for name in [ENVIRONMENT, STOPPING, FAILED_STOP, RESOURCES, NOTE] {
                 // A file may be missing.
                 let _ = fs::remove_file(directory.join(name));
             }

@@ -8,7 +8,8 @@ use quorumd_base::Span;
 pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,Job,Result,\
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
-    InactiveExitTimestampMonotonic,ControlGroup,What,Requires";
+    InactiveExitTimestampMonotonic,ControlGroup,What,Requires,ActiveExitTimestampMonotonic,\
+    ExecMainExitTimestampMonotonic,RemainAfterExit";
 
 /// `ActiveState=`, as systemctl(1) lists its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +57,10 @@ pub struct UnitState {
     checked_at: u64,
     /// When the last start began, or zero likewise.
     pub(super) started_at: u64,
+    /// When the last stop began, and when the main process ended. Zero if there was none.
+    stopped_at: u64,
+    main_ended_at: u64,
+    remains_after_exit: bool,
     result: String,
     /// How often systemd has restarted the unit since somebody started it.
     pub(crate) restarts: u32,
@@ -109,6 +114,11 @@ impl UnitState {
                     "InactiveExitTimestampMonotonic" => {
                         state.started_at = value.parse().unwrap_or(0);
                     }
+                    "ActiveExitTimestampMonotonic" => state.stopped_at = value.parse().unwrap_or(0),
+                    "ExecMainExitTimestampMonotonic" => {
+                        state.main_ended_at = value.parse().unwrap_or(0);
+                    }
+                    "RemainAfterExit" => state.remains_after_exit = value == "yes",
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
                     "MainPID" | "ControlPID" => state.is_own |= value == own,
@@ -155,6 +165,17 @@ impl UnitState {
     /// waits for `RestartSec=`. A stop or restart that somebody has requested has a job.
     pub(super) fn has_died(&self) -> bool {
         (self.is_deactivating() && !self.has_job) || self.sub_state.starts_with("auto-restart")
+    }
+
+    /// Returns true if the last stop of a service began while its main process lived, or if the
+    /// service needs none. After a crash, many an `ExecStop=` fails for lack of a process.
+    pub(super) fn was_stopped_alive(&self) -> bool {
+        let had_ended = (1..=self.stopped_at).contains(&self.main_ended_at);
+        self.kind() == "service" && self.stopped_at > 0 && (self.remains_after_exit || !had_ended)
+    }
+
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.result == "timeout"
     }
 
     /// Describes a unit that [has died](Self::has_died).

@@ -73,12 +73,17 @@ impl StopMonitor<'_> {
         // A slow stop after a failure prolongs an outage, even if it makes progress.
         let prefix = if self.units.has_failed.get() { ServiceReport::NOT_WORKING } else { "" };
         let reason = format!("{prefix}{reason}");
+        let mut has_warned = false;
         let mut shown = reason.clone();
         loop {
             sleep(SAMPLE_EVERY).await;
 
             let detail = match self.obstacle(&mut sample) {
                 Some(obstacle) if progress_at.elapsed() >= FAILED_AFTER => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        let name = self.units.name();
+                        self.reporter.warn_journal(&format!("cannot stop {name}: {obstacle}"));
+                    }
                     let remedy = self.escalate(progress_at.elapsed()).await;
                     format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
                 }

@@ -136,3 +136,32 @@ storage_outage() {
     await 120 "vm2 is reset" is_reset vm2
     shown "after db has run again, a failed stop resets vm2"
 }
+
+# run_pool STOP_COMMAND: runs db with a unit that attaches the disk itself, as for ZFS or DRBD.
+run_pool() {
+    resume_cluster
+    put_file vm1 pool.service '[Service]' Type=oneshot RemainAfterExit=yes \
+        'ExecStart=mount /dev/mapper/data /mnt' "ExecStop=$1"
+    put_file vm1 writer.service.d/pool.conf '[Service]' Environment=FILE=/mnt/log
+    UNITS='pool, writer' run_service reboot
+}
+
+failed_stop_command() {
+    run_pool 'umount /mnt'
+    on vm1 'systemd-run --quiet --unit=shell sh -c "cd /mnt && exec sleep infinity"
+        systemctl stop --no-block quorumd-service@db'
+    await_obstacle 'ExecStop= of pool.service has exited with 32.*rm /run/quorumd-service/db/failed-stop'
+
+    on vm1 'systemctl reset-failed; systemctl daemon-reload
+        systemctl kill --signal=KILL --kill-whom=main quorumd-service@db'
+    throughout "$TTL" "the guard keeps the lease, although systemd has forgotten" keeps_lease
+    on vm1 'systemctl stop shell; umount /mnt; rm /run/quorumd-service/db/failed-stop'
+    takeover_without_reset
+}
+
+# Because of the prefix, systemd counts this stop as a success.
+killed_stop_command() {
+    run_pool '-sleep infinity'
+    pull_cable vm1
+    takeover_after_reset
+}

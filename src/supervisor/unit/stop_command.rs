@@ -1,0 +1,88 @@
+//! Decides whether the `ExecStop=` of a unit has failed to undo what the unit has started.
+//!
+//! A pool, a replicated disk or a container is outside the unit's control group, so the kernel has
+//! no evidence about it. systemd calls such a unit stopped whatever its `ExecStop=` has achieved.
+
+#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
+
+use super::state::UnitState;
+
+const DAY_SECONDS: u64 = 86_400;
+
+/// Says how a command has failed. `shown` is the property `ExecStop` of a unit that is at rest.
+pub(super) fn failure(unit: &UnitState, shown: &str) -> Option<String> {
+    // The arguments come before these fields, and may contain anything.
+    let mut commands = shown.split(" ; ignore_errors=").skip(1);
+    let outcome = commands.find_map(|fields| command_failure(unit, fields))?;
+    Some(format!("the ExecStop= of {} {outcome}", unit.id))
+}
+
+/// `fields` is like `no ; start_time=[…] ; stop_time=[…] ; pid=7 ; code=exited ; status=1 }`.
+fn command_failure(unit: &UnitState, fields: &str) -> Option<String> {
+    let (fields, _) = fields.split_once(" }")?;
+    let field = |name| fields.split(" ; ").find_map(|field| field.strip_prefix(name));
+    if field("pid=")? == "0" {
+        return None;
+    }
+
+    // A command may catch the signal that ends its time, and exit with 0.
+    let times = second_of_day(field("start_time=")?).zip(second_of_day(field("stop_time=")?));
+    let seconds = times.map(|(start, stop)| (stop + DAY_SECONDS - start) % DAY_SECONDS);
+    let used_all = seconds.zip(unit.stop_timeout).is_some_and(|(used, max)| used >= max.as_secs());
+
+    // The unit's result takes `SuccessExitStatus=` into account.
+    let counts_errors = fields.starts_with("no") && !unit.has_succeeded();
+    match (field("code=")?, field("status=")?) {
+        _ if unit.has_timed_out() && used_all => Some("has timed out".to_owned()),
+        ("exited", "0") => None,
+        ("exited", status) => counts_errors.then(|| format!("has exited with {status}")),
+        _ => Some("was killed".to_owned()),
+    }
+}
+
+/// Reads a time such as `[Fri 2027-01-01 03:00:07 UTC]`.
+fn second_of_day(time: &str) -> Option<u64> {
+    let mut numbers = time.split(' ').nth(2)?.split(':');
+    numbers
+        .try_fold(0, |seconds, number| Some(seconds * 60 + u64::from(number.parse::<u8>().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_excuses_only_an_exit_status() {
+        for (result, ignores, end, status, wanted) in [
+            ("success", "no", 0, "7 ; code=exited ; status=0", None),
+            ("success", "no", 0, "7 ; code=exited ; status=3", None),
+            ("signal", "no", 0, "0 ; code=(null) ; status=0/0", None),
+            ("timeout", "yes", 0, "7 ; code=exited ; status=1", None),
+            ("exit-code", "no", 0, "7 ; code=exited ; status=32", Some("has exited with 32")),
+            ("success", "yes", 0, "7 ; code=killed ; status=9/KILL", Some("was killed")),
+            ("timeout", "yes", 4, "7 ; code=exited ; status=0", Some("has timed out")),
+        ] {
+            let unit = UnitState::read(&format!("Id=u\nResult={result}\nTimeoutStopUSec=5s"));
+            let shown = format!(
+                "{{ path=sh ; argv[]=sh -c {{ a ; pid=0 }}\n\nb ; ignore_errors={ignores} ; \
+                 start_time=[Thu 2026-12-31 23:59:59 UTC] ; \
+                 stop_time=[Fri 2027-01-01 00:00:0{end} UTC] ; pid={status} }}"
+            );
+            let wanted = wanted.map(|outcome| format!("the ExecStop= of u {outcome}"));
+            assert_eq!(failure(&unit[0], &shown), wanted, "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_runs_after_a_crash_is_not_judged() {
+        let is_judged = |main_end: u64, remains: &str| {
+            let shown = format!(
+                "Id=u.service\nActiveExitTimestampMonotonic=5\nRemainAfterExit={remains}\n\
+                 ExecMainExitTimestampMonotonic={main_end}"
+            );
+            UnitState::read(&shown)[0].was_stopped_alive()
+        };
+        assert!(!is_judged(4, "no"));
+        assert!(is_judged(6, "no") && is_judged(0, "no") && is_judged(4, "yes"));
+    }
+}
