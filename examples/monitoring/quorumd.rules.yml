@@ -11,6 +11,7 @@ groups:
           summary: "The daemon at {{ $labels.instance }} is not responding"
           runbook: docs/troubleshooting.md#quorumddown
 
+      # Covers no_leader.
       - alert: QuorumdNoLeader
         expr: quorumd_raft_leader_known == 0
         for: 1m
@@ -19,6 +20,7 @@ groups:
           summary: "{{ $labels.instance }} has no leader, so its clients cannot write"
           runbook: docs/troubleshooting.md#quorumdnoleader
 
+      # Covers behind, not_ready.
       - alert: QuorumdNotReady
         expr: quorumd_ready == 0 and quorumd_raft_leader_known == 1
         for: 5m
@@ -42,6 +44,7 @@ groups:
           summary: "{{ $labels.peer }} lags by {{ $value }} log entries"
           runbook: docs/troubleshooting.md#quorumdmemberlags
 
+      # Covers disk_full.
       - alert: QuorumdDiskFull
         expr: quorumd_storage_full == 1
         for: 1m
@@ -50,6 +53,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is too full for writes"
           runbook: docs/troubleshooting.md#quorumddiskfull
 
+      # Covers disk_slow.
       - alert: QuorumdDiskSlow
         expr: >-
           histogram_quantile(0.99, rate(quorumd_storage_write_duration_seconds_bucket[5m])) > 0.2
@@ -68,6 +72,7 @@ groups:
           summary: "Requests at {{ $labels.instance }} fail with status {{ $labels.code }}"
           runbook: docs/troubleshooting.md#quorumdrequestsfail
 
+      # Covers store_nearly_full.
       - alert: QuorumdStoreNearlyFull
         expr: quorumd_store_live_bytes / quorumd_store_max_bytes > 0.8
         for: 5m
@@ -81,6 +86,8 @@ groups:
           runbook: docs/troubleshooting.md#quorumdstorenearlyfull
 
       # Older daemons do not export `quorumd_limit_used_ratio`.
+      # Covers connections_nearly_full, idempotency_nearly_full, leases_nearly_full.
+      # Covers limit_nearly_reached, queue_nearly_full, reports_nearly_full.
       - alert: QuorumdLimitNearlyReached
         expr: >-
           quorumd_limit_used_ratio{limit!="store bytes"} > 0.8
@@ -106,6 +113,7 @@ groups:
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
       # Every node exports the problems of all services. A node that is not ready may be stale.
+      # Covers service_down.
       - alert: QuorumdServiceDown
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="down"}
@@ -116,6 +124,7 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} is not running on any host"
           runbook: docs/troubleshooting.md#quorumdservicedown
 
+      # Covers service_no_standby.
       - alert: QuorumdServiceNoStandby
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="no_standby"}
@@ -126,6 +135,7 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} has no host that could take over"
           runbook: docs/troubleshooting.md#quorumdservicenostandby
 
+      # Covers service_flapping.
       - alert: QuorumdServiceFlapping
         expr: >-
           max by (job, kind, service) (quorumd_service_recent_failovers
@@ -137,6 +147,7 @@ groups:
             {{ $labels.kind }}/{{ $labels.service }} has failed over {{ $value }} times in an hour
           runbook: docs/troubleshooting.md#quorumdserviceflapping
 
+      # Covers address_conflict.
       - alert: QuorumdAddressConflict
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="address_conflict"}
@@ -148,6 +159,7 @@ groups:
             Another machine answers for a virtual IP of {{ $labels.kind }}/{{ $labels.service }}
           runbook: docs/troubleshooting.md#quorumdaddressconflict
 
+      # Covers service_outdated, service_unmanaged, work_not_done.
       - alert: QuorumdServiceFailed
         expr: >-
           max by (job, kind, service) (quorumd_service_problem{problem="failed"}
@@ -178,6 +190,7 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} is overdue"
           runbook: docs/troubleshooting.md#quorumdjoboverdue
 
+      # Covers reboot_overdue.
       - alert: QuorumdRebootOverdue
         expr: max by (job) (quorumd_reboots_overdue) > 0
         for: 1m
@@ -186,6 +199,7 @@ groups:
           summary: "A host is not healthy again after its reboot, and blocks further reboots"
           runbook: docs/troubleshooting.md#quorumdrebootoverdue
 
+      # Covers ca_expires, certificate_expires.
       - alert: QuorumdCertificateExpires
         expr: quorumd_certificate_expires_in_seconds < 14 * 86400
         for: 1h
@@ -194,3 +208,18 @@ groups:
           summary: >-
             The certificate of {{ $labels.subject }} expires in {{ $value | humanizeDuration }}
           runbook: docs/troubleshooting.md#quorumdcertificateexpires
+
+      # Every problem that has no alert above, including those that later versions add.
+      - alert: QuorumdProblem
+        expr: >-
+          count by (job, code) (quorumd_problems{
+          code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
+          code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
+          code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",
+          code!~"reports_nearly_full|service_down|service_flapping|service_no_standby",
+          code!~"service_outdated|service_unmanaged|store_nearly_full|work_not_done"})
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} hosts report the problem {{ $labels.code }}"
+          runbook: docs/troubleshooting.md#quorumdproblem

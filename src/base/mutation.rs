@@ -190,6 +190,8 @@ mutations! {
     OutdatedSnapshotInstalled,
     /// A step or a timed lock is granted with a token from before a recovery or restore.
     OutdatedTokenGranted,
+    /// After `unmanage`, a holder turns its fence off without pinning its lease.
+    PinSkipped,
     /// Supervisors ignore drains and moves.
     PlacementIgnored,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).

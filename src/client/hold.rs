@@ -184,10 +184,10 @@ impl Hold {
         self.state.borrow().valid_until
     }
 
-    /// Returns a flag. While it is true, dropping this guard does not release the lock.
+    /// Stops renewing the lease, without releasing the lock.
     #[doc(hidden)]
-    pub fn keep_flag(&self) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
-        self.lease.is_kept.clone()
+    pub fn abandon(mut self) {
+        self.lease.revokes_on_drop = false;
     }
 
     /// Returns what another process needs to take over this lock.

@@ -1,6 +1,5 @@
 //! The requests with which `quorumctl` unmanages a service, and manages it again.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hyper::Method;
@@ -47,8 +46,7 @@ impl Client {
         self.json(&call).await.map(|_: IgnoredAny| ())
     }
 
-    /// Renews the pinned lease of a service, and follows its queue entry again. The result has its
-    /// [`keep_flag`](Hold::keep_flag) set, because the service runs whatever the caller does next.
+    /// Renews the pinned lease of a service, and follows its queue entry again.
     #[doc(hidden)]
     pub async fn adopt_pinned(
         &self,
@@ -67,9 +65,7 @@ impl Client {
 
         let lease = OwnLease::adopt(self, lease, ttl);
         let place = Some((call, lines));
-        let hold = Hold::follow(self.clone(), name.into(), token, lease, valid_until, place);
-        hold.keep_flag().store(true, Ordering::Relaxed);
-        Ok(hold)
+        Ok(Hold::follow(self.clone(), name.into(), token, lease, valid_until, place))
     }
 }
 

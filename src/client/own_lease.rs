@@ -1,7 +1,6 @@
 //! The lease under which this process holds a lock or an election, or waits for one.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -33,9 +32,7 @@ const SLOW_KEEPALIVE: Duration = Duration::from_millis(50);
 pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
-    is_revoked: bool,
-    /// While this is true, dropping does not revoke the lease.
-    pub(super) is_kept: Arc<AtomicBool>,
+    pub(super) revokes_on_drop: bool,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
 }
@@ -112,13 +109,7 @@ impl OwnLease {
     }
 
     fn new(lease: Lease) -> Self {
-        Self {
-            lease,
-            runtime: Handle::current(),
-            is_revoked: false,
-            is_kept: Arc::default(),
-            tether: None,
-        }
+        Self { lease, runtime: Handle::current(), revokes_on_drop: true, tether: None }
     }
 
     pub(super) fn lease(&self) -> &Lease {
@@ -132,7 +123,7 @@ impl OwnLease {
             Revoker::Owner => (None, cause),
             Revoker::Background { key, response } => match response.get() {
                 Some(response) => {
-                    self.is_revoked = true;
+                    self.revokes_on_drop = false;
                     return Ok(*response);
                 }
                 None => (Some(key.clone()), None),
@@ -146,14 +137,14 @@ impl OwnLease {
         {
             revoked = client.revoke_lease(*id, &options).await;
         }
-        self.is_revoked = revoked.is_ok();
+        self.revokes_on_drop = revoked.is_err();
         revoked
     }
 }
 
 impl Drop for OwnLease {
     fn drop(&mut self) {
-        if self.is_revoked || self.is_kept.load(Ordering::Relaxed) {
+        if !self.revokes_on_drop {
             return;
         }
         let Lease { client, id, .. } = self.lease.clone();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorumd_client::messages::{FileReport, FullReport};
+use quorumd_client::messages::{FileReport, FullReport, Remark};
 use quorumd_client::{
     CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId, ServiceReport,
 };
@@ -43,6 +43,8 @@ struct Shared {
     impairment: watch::Sender<Option<ServiceFailure>>,
     /// The time to live of the lease, and what runs under it.
     timing: watch::Sender<Option<(Duration, WorkKind)>>,
+    /// Says that the running work has another time to live than its file.
+    outdated_ttl: watch::Sender<Option<ServiceFailure>>,
     /// How long an election would delay a renewal, according to the last response.
     renewal_delay: watch::Sender<Option<Duration>>,
     /// Why the file makes this host unfit.
@@ -106,6 +108,18 @@ impl Listing {
         replace(&self.0.timing, ttl.map(|ttl| (ttl, kind)));
     }
 
+    /// Lets the reports say that the work keeps `ttl` from before a maintenance.
+    pub(crate) fn set_outdated_ttl(&self, ttl: Option<Duration>) {
+        let edit = ttl.map(|ttl| ServiceFailure {
+            at_ms: millis_since_1970(SystemTime::now()),
+            detail: format!(
+                "its lease keeps the earlier `ttl: {}`: move it, or restart its supervisor",
+                DurationText(ttl)
+            ),
+        });
+        replace(&self.0.outdated_ttl, edit);
+    }
+
     /// Describes the service file in all further reports.
     pub(crate) fn set_file(&self, file: FileReport) {
         replace(&self.0.file, Some(file));
@@ -127,7 +141,7 @@ impl Listing {
         let mut report = self.0.report.borrow().clone()?;
         if let Some(impairment) = self.0.impairment.borrow().clone()
             && matches!(report.state, CandidateState::Running | CandidateState::Starting)
-            && !report.detail.starts_with(ServiceReport::NOT_WORKING)
+            && !matches!(Remark::read(&report.detail), Remark::NotWorking(_))
         {
             report.state = CandidateState::Starting;
             report.since_ms = impairment.at_ms;
@@ -136,7 +150,10 @@ impl Listing {
 
         let measured = self.0.timing.borrow().zip(*self.0.renewal_delay.borrow());
         let needed = measured.and_then(|((ttl, kind), delay)| needed_ttl(ttl, kind, delay));
-        let file = self.0.file.borrow().clone();
+        let mut file = self.0.file.borrow().clone();
+        if let Some(FileReport { edit: edit @ None, .. }) = &mut file {
+            edit.clone_from(&self.0.outdated_ttl.borrow());
+        }
         Some(FullReport::new(report, file, needed.map(DurationText)))
     }
 

@@ -16,7 +16,7 @@ use super::candidate::{Candidate, next_turn};
 use super::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use super::listing::Listing;
 use super::machine::{Event, Supervisor};
-use super::management::Memory;
+use super::management::Held;
 use super::policy::{
     Input, Notice, Observation, Preference, Restart, Rounds, Settings, Step, Tenure,
 };
@@ -61,6 +61,22 @@ pub(super) trait Task: Work {
     fn released(&mut self) {}
 }
 
+/// Why the rounds have returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Exit(u8),
+    /// `management/` carries out [`Step::HandsOff`], and then calls again with a new task.
+    HandsOff,
+}
+
+impl Ending {
+    /// Returns the exit status of work without a service file, which nobody can unmanage.
+    pub(super) fn status(self) -> u8 {
+        let Self::Exit(status) = self else { unreachable!("only `management/` ends supervision") };
+        status
+    }
+}
+
 /// Why a step has no result of its own.
 enum Interruption {
     Failed(Failure),
@@ -76,12 +92,11 @@ impl<E: Into<Failure>> From<E> for Interruption {
 
 impl Runner<'_> {
     /// Runs rounds until `task` or a signal ends them, and keeps a service in the list meanwhile.
-    /// Returns the exit status.
     pub(super) async fn run_rounds(
         &mut self,
         candidate: Candidate,
         task: &mut impl Task,
-    ) -> Result<u8, Failure> {
+    ) -> Result<Ending, Failure> {
         // A candidate without a preference is not a service, so it is not listed.
         if candidate.preference.is_none() {
             return self.repeat(candidate, task).await;
@@ -91,8 +106,12 @@ impl Runner<'_> {
         let publisher = self.listing.publish(self.client, id);
         let result = self.repeat(candidate, task).await;
 
+        if let Ok(Ending::HandsOff) = result {
+            return result;
+        }
+
         // Nothing would start a command again, but systemd restarts the other supervisors.
-        if task.kind() == WorkKind::Command || matches!(result, Ok(SUCCESS)) {
+        if task.kind() == WorkKind::Command || matches!(result, Ok(Ending::Exit(SUCCESS))) {
             publisher.withdraw().await;
         } else {
             let error = result.as_ref().err().map(|failure| &*failure.message);
@@ -103,18 +122,23 @@ impl Runner<'_> {
     }
 
     /// Carries out each step of the policy, and passes the result back as its next input.
-    async fn repeat(&mut self, candidate: Candidate, task: &mut impl Task) -> Result<u8, Failure> {
-        let mut rounds = Rounds::new(Settings {
-            restart: task.restart(),
-            preference: candidate.preference,
-            wait: candidate.request.wait(),
-            has_addresses: task.has_addresses(),
+    async fn repeat(
+        &mut self,
+        candidate: Candidate,
+        task: &mut impl Task,
+    ) -> Result<Ending, Failure> {
+        let mut rounds = self.suspended.take().unwrap_or_else(|| {
+            Rounds::new(Settings {
+                restart: task.restart(),
+                preference: candidate.preference,
+                wait: candidate.request.wait(),
+                has_addresses: task.has_addresses(),
+            })
         });
-        let Memory { preference, was_moved_here } = *self.held.memory.borrow();
-        rounds.recall(preference, was_moved_here);
+        let management = self.management.clone();
 
         let mut round = Round {
-            hold: self.resumed.take(),
+            hold: None,
             runner: self,
             candidate: &candidate,
             task,
@@ -126,16 +150,23 @@ impl Runner<'_> {
         let mut input = round.resume();
         let mut last_failure = None;
         loop {
-            let step = rounds.step(BootInstant::now(), input);
-            let (preference, was_moved_here) = rounds.memory();
-            round.runner.held.memory.send_replace(Memory { preference, was_moved_here });
-
-            let result = match step {
-                Step::Exit(status) => return Ok(status),
+            let result = match rounds.step(BootInstant::now(), input) {
+                Step::Exit(status) => return Ok(Ending::Exit(status)),
                 Step::Fail => return Err(last_failure.expect("only an error leads to this step")),
-                // After this error the work may still run, so only the guard may release the lock.
-                Step::Supervise(tenure) => Ok(round.supervise(tenure).await?),
-                step => round.carry_out(step).await,
+                Step::HandsOff => {
+                    round.abandon_work();
+                    round.runner.suspended = Some(rounds);
+                    return Ok(Ending::HandsOff);
+                }
+                Step::Supervise(tenure) => {
+                    let held = round.hold.as_ref().map(|hold| Held::of(hold, &rounds));
+                    management.held.send_replace(held);
+
+                    // After this error the work may still run.
+                    let result = management.unless_unmanaged(round.supervise(tenure)).await;
+                    Ok(result.inspect_err(|_| round.abandon_work())?)
+                }
+                step => management.unless_unmanaged(round.carry_out(step)).await,
             };
 
             // The failure is kept here for `Step::Fail`, because the policy learns only its kind.
@@ -193,10 +224,19 @@ struct Round<'a, 'r, T> {
 impl<T: Task> Round<'_, '_, T> {
     /// Returns the first input, which says whether the work runs already.
     fn resume(&mut self) -> Input {
-        let Some(hold) = &self.hold else { return Input::Done };
+        let Some((hold, adopted)) = self.runner.resumed.take() else { return Input::Done };
         let supervisor = self.supervisor.insert(Supervisor::new(self.task.kind()));
-        supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(hold)));
-        Input::Started
+        supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
+        self.hold = Some(hold);
+        adopted
+    }
+
+    /// Keeps the lock of running work, which only the guard or a later round may release.
+    fn abandon_work(&mut self) {
+        self.runner.watch_lease(None);
+        if self.runner.management.held.send_replace(None).is_some() {
+            self.hold.take().expect("work runs under a lock").abandon();
+        }
     }
 
     async fn carry_out(&mut self, step: Step) -> Result<Input, Interruption> {
@@ -226,13 +266,18 @@ impl<T: Task> Round<'_, '_, T> {
             Step::Start => return self.start(),
             Step::Release(cause) => self.release(cause).await,
             Step::List(state, detail) => self.runner.listing.set(state, &detail),
-            Step::ListFailure(detail) => self.runner.listing.note_failure(&detail),
+            Step::ListFailure(detail) => {
+                self.runner.reporter.warn_journal(&format!("failed on this host: {detail}"));
+                self.runner.listing.note_failure(&detail);
+            }
             Step::Say(notice) => self.task.report(notice),
             Step::Sleep(pause) => {
                 let end = BootInstant::now() + pause;
                 self.runner.idle_until(end.reached(), self.task).await?;
             }
-            Step::Supervise(_) | Step::Exit(_) | Step::Fail => unreachable!("see the caller"),
+            Step::Supervise(_) | Step::HandsOff | Step::Exit(_) | Step::Fail => {
+                unreachable!("see the caller")
+            }
         }
         Ok(Input::Done)
     }
@@ -358,8 +403,8 @@ impl<T: Task> Round<'_, '_, T> {
 
     /// Supervises the running work until it has ended. The lock is kept for `Step::Release`.
     async fn supervise(&mut self, mut tenure: Box<Tenure>) -> io::Result<Input> {
-        let hold = self.hold.take().expect("the lock was acquired");
-        let supervisor = self.supervisor.take().expect("the work was started");
+        let hold = self.hold.as_mut().expect("the lock was acquired");
+        let mut supervisor = self.supervisor.take().expect("the work was started");
 
         // Watching the cluster can only make the holder yield. The lease deadline is enforced by
         // `Runner::supervise`, which does not depend on these futures.
@@ -376,10 +421,10 @@ impl<T: Task> Round<'_, '_, T> {
             }
         };
 
-        let (hold, outcome) =
-            self.runner.supervise(supervisor, hold, self.task, must_yield).await?;
+        let outcome = self.runner.run(&mut supervisor, hold, self.task, must_yield).await?;
 
-        self.hold = Some(hold);
+        self.runner.management.held.send_replace(None);
+        self.runner.listing.set_outdated_ttl(None);
         self.runner.listing.set_impairment(None);
         Ok(Input::Ended(outcome, self.task.own_end(), tenure))
     }

@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use super::exit::SUCCESS;
 use super::listing::{Listing, clipped};
 use super::machine::{Action, Cause, Event, Outcome, Supervisor};
-use super::management::HeldLease;
+use super::management::Link;
+use super::policy::{Input, Rounds};
 use super::reporter::Reporter;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
@@ -56,9 +57,11 @@ pub(super) struct Runner<'a> {
     pub(super) watchdog: Option<Watchdog>,
     /// The lease deadline and the kind of the running work.
     pub(super) lease: watch::Sender<Option<(Validity, WorkKind)>>,
-    pub(super) held: HeldLease,
-    /// The lock of work that already runs when the first round begins.
-    pub(super) resumed: Option<Hold>,
+    pub(super) management: Link,
+    /// The rounds while their step is `HandsOff`.
+    pub(super) suspended: Option<Rounds>,
+    /// The lock of work that already runs when the rounds continue, and their input.
+    pub(super) resumed: Option<(Hold, Input)>,
 }
 
 impl<'a> Runner<'a> {
@@ -70,7 +73,8 @@ impl<'a> Runner<'a> {
             signals: Signals::listen()?,
             watchdog: None,
             lease: watch::Sender::new(None),
-            held: HeldLease::default(),
+            management: Link::default(),
+            suspended: None,
             resumed: None,
         })
     }
@@ -84,17 +88,14 @@ impl<'a> Runner<'a> {
         work: &mut impl Work,
         interruption: impl Future<Output = Event>,
     ) -> io::Result<(Hold, Outcome)> {
-        self.held.set(Some(&hold));
         let result = self.run(&mut supervisor, &mut hold, work, interruption).await;
-        self.held.set(None);
-        self.watch_lease(None);
 
         match result {
             Ok(outcome) => Ok((hold, outcome)),
             Err(error) => {
                 // The work may still run, and dropping the `Hold` would release the lock. This
                 // process ends with the error, which leaves both to the guard.
-                std::mem::forget(hold);
+                hold.abandon();
                 Err(error)
             }
         }
@@ -118,7 +119,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Passes events to the supervisor and carries out its actions, until the work has ended.
-    async fn run(
+    pub(super) async fn run(
         &mut self,
         supervisor: &mut Supervisor,
         hold: &mut Hold,
@@ -140,6 +141,9 @@ impl<'a> Runner<'a> {
                     Action::Forward(signal) => work.forward(signal)?,
                     Action::Terminate(cause) => {
                         self.listing.set(CandidateState::Stopping, &cause.to_string());
+                        if matches!(cause, Cause::LeaseEnding) {
+                            self.reporter.warn_journal(&cause.to_string());
+                        }
                         work.terminate(cause)?;
                     }
                     Action::Fence => work.fence(),
@@ -150,7 +154,10 @@ impl<'a> Runner<'a> {
                         }
                         has_killed = true;
                     }
-                    Action::Release(outcome) => return Ok(outcome),
+                    Action::Release(outcome) => {
+                        self.watch_lease(None);
+                        return Ok(outcome);
+                    }
                     other => unreachable!("{other:?} while the work runs"),
                 }
             }
@@ -183,7 +190,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    fn watch_lease(&self, lease: Option<(Validity, WorkKind)>) {
+    pub(super) fn watch_lease(&self, lease: Option<(Validity, WorkKind)>) {
         self.lease.send_replace(lease);
         if let Some(watchdog) = &self.watchdog {
             watchdog.follow(lease);

@@ -90,6 +90,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::LostLeaseRenewed, Lean::Leases),
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),
     (Mutation::OutdatedTokenGranted, Lean::Steps),
+    (Mutation::PinSkipped, Lean::Services),
     (Mutation::PlacementIgnored, Lean::Supervisors),
     (Mutation::RecoveryKeepsRevision, Lean::Lives),
     (Mutation::ReleaseBeforeWorkEnded, Lean::Supervisors),

@@ -27,6 +27,11 @@ impl Cluster {
             true => Operation::Put { key, value, lease: None, condition },
             false => Operation::Delete { selection: Selection::Key(key), condition },
         };
+        self.submit_as_operator(node, operation);
+    }
+
+    /// Submits a request whose sender reads the result from the store.
+    pub(crate) fn submit_as_operator(&mut self, node: usize, operation: Operation) {
         self.workload.last_number += 1;
         let (ticket, deadline) = (Ticket(self.workload.last_number), self.deadline(node));
         let Some(process) = &mut self.nodes[node].process else { return };

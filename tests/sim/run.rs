@@ -10,6 +10,7 @@ use quorumd_engine::wire::FORMAT;
 use crate::cluster::Cluster;
 use crate::invariants::histories::Requested;
 use crate::node::Node;
+use crate::supervisors::MAINTENANCE_SEEDS;
 use crate::trace::Trace;
 use crate::upgrades::Upgrade;
 use crate::workload::{Purpose, read};
@@ -216,6 +217,8 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
     } else if plan.lean == Lean::Failover {
         cluster.fail_over();
         report.count("failovers timed", 1);
+    } else if plan.lean == Lean::Services && MAINTENANCE_SEEDS.contains(&(plan.seed % 101)) {
+        cluster.maintain_service();
     } else if plan.lean == Lean::Services {
         cluster.keep_service_up();
     } else if plan.lean == Lean::Damage {

@@ -52,11 +52,14 @@ const PURE: &[&str] = &[
     "src/ctl/generator/settings.rs",
     "src/ctl/generator/units.rs",
     "src/engine/",
+    "src/supervisor/fence/schedule.rs",
     "src/supervisor/machine.rs",
-    "src/supervisor/management/step.rs",
     "src/supervisor/timing.rs",
     "src/supervisor/policy/",
     "src/supervisor/service/health.rs",
+    "src/supervisor/unit/lifecycle.rs",
+    "src/supervisor/unit/stop_command.rs",
+    "src/supervisor/unit/stop_order.rs",
 ];
 
 /// The programs outside of the library, and what they may import from it.

@@ -13,6 +13,8 @@
 mod access;
 mod barrier;
 mod ca;
+#[doc(hidden)]
+pub mod health;
 mod history;
 mod key_log;
 mod kv;
@@ -26,6 +28,7 @@ mod problem;
 mod queue;
 #[doc(hidden)]
 mod reboots;
+mod remark;
 mod service_reports;
 mod services;
 mod text;
@@ -63,7 +66,7 @@ pub use node::{
     NodeRole, NodeState, ReloadAnswer, SilentMember, SnapshotView, StatusAnswer, StorageView,
 };
 #[doc(hidden)]
-pub use placement::{Drained, Move};
+pub use placement::{Drained, Exclusion, Move};
 pub use problem::{Applied, Code, Problem};
 pub use queue::{
     AcquireRequest, Bind, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
@@ -73,6 +76,8 @@ pub use queue::{
 };
 #[doc(hidden)]
 pub use reboots::{Reboot, Reboots};
+#[doc(hidden)]
+pub use remark::Remark;
 pub use service_reports::{FileReport, FullReport, FullReportAnswer};
 pub use services::{
     CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,

@@ -49,44 +49,21 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HealthNote {
-    /// The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`,
-    /// `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`,
-    /// `cannot_rejoin`, `certificate_expires`, `change_waits`, `clock_behind`,
-    /// `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`,
-    /// `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`,
-    /// `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`,
-    /// `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `secret_outdated`,
-    /// `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write`
-    /// or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`,
-    /// `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`,
-    /// `reboot_waits` and `shared_id`. Later versions may add more.
+    /// The kind of the problem, such as `no_leader`: `docs/troubleshooting.md` lists them. Notes
+    /// also have the kinds `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`,
+    /// `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,
 }
 
 impl HealthNote {
-    /// The problem of a node that has stopped applying changes.
-    #[doc(hidden)]
-    pub const BEHIND: &str = "behind";
-    /// A note of such a node: one of its services was paused, drained or moved.
+    /// A note of a node that is behind: one of its services was paused, drained or moved.
     #[doc(hidden)]
     pub const HANDOVER_ORDERED: &str = "handover_ordered";
     /// A note of such a node: another host waits for one of its services.
     #[doc(hidden)]
     pub const HANDOVER_WANTED: &str = "handover_wanted";
-    /// A note: a holder on this node has a token from before a restore or a recovery.
-    #[doc(hidden)]
-    pub const OUTDATED_TOKEN: &str = "outdated_token";
-    /// A note: several programs on this node take steps as one candidate.
-    #[doc(hidden)]
-    pub const SHARED_ID: &str = "shared_id";
-
-    /// Returns how the detail of a note about this service begins.
-    #[doc(hidden)]
-    pub fn prefix_of(service: &super::ServiceId) -> String {
-        format!("{:?}: ", service.to_string())
-    }
 }
 
 /// The disk space and the memory that this node uses.

@@ -26,3 +26,37 @@ pub struct Move {
     /// The only host that may run the service meanwhile.
     pub to: String,
 }
+
+/// Why operators keep a service from a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exclusion<'a> {
+    /// Since when and why the service is paused.
+    Paused(&'a str),
+    /// This host is drained.
+    Drained(&'a str),
+    /// The service moves to this other host.
+    MovesTo(&'a str),
+}
+
+impl<'a> Exclusion<'a> {
+    /// Returns the broadest instruction that applies to `host`.
+    pub fn of(
+        host: &'a str,
+        pause: Option<&'a str>,
+        drained: &Drained,
+        moves_to: Option<&'a str>,
+    ) -> Option<Self> {
+        let drain = drained.hosts.contains_key(host).then_some(Self::Drained(host));
+        let moving = moves_to.filter(|target| *target != host).map(Self::MovesTo);
+        pause.map(Self::Paused).or(drain).or(moving)
+    }
+
+    /// Returns a sentence that calls the service `subject`.
+    pub fn describe(self, subject: &str) -> String {
+        match self {
+            Self::Paused(note) => format!("{subject} is paused {note}"),
+            Self::Drained(host) => format!("{host} is drained"),
+            Self::MovesTo(target) => format!("{subject} is moved to {target}"),
+        }
+    }
+}

@@ -5,7 +5,7 @@ use std::fmt;
 use quorumd_base::age_ms;
 use serde::{Deserialize, Serialize};
 
-use super::{EndReason, PastHolder};
+use super::{EndReason, PastHolder, Remark};
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ pub enum ServiceState {
     Interrupted,
     /// A job should have run again by now.
     Overdue,
-    /// A value that this program does not know.
+    /// This node receives no changes and so cannot know, or this program does not know the value.
     #[serde(other)]
     Unknown,
 }
@@ -119,7 +119,7 @@ pub enum ServiceProblemCode {
     /// Another machine answers for a virtual IP of a service.
     AddressConflict,
     /// A job has failed, a file cannot be rendered, the rollout of a service file is incomplete,
-    /// or the host of a service receives no changes.
+    /// the host of a service receives no changes, or a service has been unmanaged for a day.
     Failed,
     /// A job was interrupted.
     Interrupted,
@@ -291,7 +291,7 @@ impl ServiceReport {
 
     /// Returns true if the daemon has written this for the candidates of `POST /v1/lead`.
     pub fn is_of_application(&self) -> bool {
-        self.state != CandidateState::Unfit && self.detail.starts_with(Self::APPLICATION)
+        self.state != CandidateState::Unfit && Remark::read(&self.detail) == Remark::Application
     }
 }
 
@@ -311,29 +311,31 @@ impl ServiceView {
     pub fn leading_application(&self) -> Option<&CandidateView> {
         let leader =
             self.candidates.iter().find(|candidate| self.hosts.contains(&candidate.host))?;
-        leader.detail.starts_with(ServiceReport::APPLICATION).then_some(leader)
+        (Remark::read(&leader.detail) == Remark::Application).then_some(leader)
     }
 
     /// Returns true if its state is `paused` because of `quorumctl unmanage`, so that it may run.
     pub fn is_unmanaged(&self) -> bool {
         self.state == ServiceState::Paused
-            && self.note.as_ref().is_some_and(|note| note.starts_with("unmanaged"))
+            && self.note.as_deref().map(Remark::read) == Some(Remark::Unmanaged)
     }
 
     /// Returns how often a failure has ended it on its host in the hour before `now_ms`, as far as
     /// the history goes. Moves, drains, pauses, preemption and orderly stops do not count.
     pub fn failovers_in_last_hour(&self, now_ms: u64) -> usize {
-        if !self.kind.fails_over() {
-            return 0;
-        }
+        self.failovers().filter(|past| age_ms(past.until_ms, now_ms) < 3_600_000).count()
+    }
 
-        let is_recent = |past: &&PastHolder| age_ms(past.until_ms, now_ms) < 3_600_000;
-        let is_failure = |past: &&PastHolder| match past.end {
-            EndReason::Released => past.cause.as_deref() == Some(Self::RENEWED_LATE),
+    /// Returns the past holders that a failure has ended, the newest first.
+    pub fn failovers(&self) -> impl Iterator<Item = &PastHolder> {
+        self.history.iter().filter(|past| match past.end {
+            _ if !self.kind.fails_over() => false,
+            EndReason::Released => {
+                past.cause.as_deref().map(Remark::read) == Some(Remark::RenewedLate)
+            }
             EndReason::Revoked => false,
             _ => true,
-        };
-        self.history.iter().filter(is_recent).filter(is_failure).count()
+        })
     }
 
     /// Returns the newest failure on any host, and that host.

@@ -1,5 +1,6 @@
 //! `quorumctl status --cluster`: shows one line for each member.
 
+use quorumd_client::messages::health::{Severity, problems};
 use quorumd_client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer};
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::escaped;
@@ -39,14 +40,19 @@ fn cluster_page(cluster: &ClusterAnswer) -> String {
     page
 }
 
+/// Returns the codes of a member's own problems, without notices.
+pub(crate) fn problem_codes(status: &StatusAnswer) -> impl Iterator<Item = String> {
+    let faults = problems(status, &[]).into_iter().filter(|it| it.severity != Severity::Notice);
+    faults.map(|problem| problem.code.kind().name.to_owned())
+}
+
 /// Returns the row of a member that has responded. `newest` is the highest committed index of all
 /// members.
 fn row(member: &ClusterMemberView, status: &StatusAnswer, newest: u64) -> Vec<String> {
     let text = |text: &str| escaped(text.as_bytes());
     let own = status.certificates.iter().find(|certificate| certificate.own);
-    let problems = status.health.iter().map(|note| text(&note.code));
     let broken = status.links.iter().map(|link| format!("no link to {}", text(&link.name)));
-    let problems: Vec<String> = problems.chain(broken).collect();
+    let problems: Vec<String> = problem_codes(status).chain(broken).collect();
     vec![
         member.name.clone(),
         role_name(status.role).to_owned(),

@@ -3,11 +3,13 @@
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
+use quorumd_client::messages::health::{HealthCode, HealthProblem, Severity, problems};
 use quorumd_client::{
     Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
 };
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
+use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -27,6 +29,7 @@ struct Status {
     paused: Option<Vec<Paused>>,
     services: Option<Vec<ServiceView>>,
     drained: Option<Vec<String>>,
+    problems: Vec<HealthProblem>,
 }
 
 pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
@@ -40,10 +43,18 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let has_tables = services_page.is_some() || addresses_page.is_some();
     let warning =
         (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());
-    let parts = [warning, services_page, Some(status_page(&node)), addresses_page];
+    let problems = problems(&node, all.as_ref().map_or(&[], |all| &all.services));
+    let parts = [warning, services_page, Some(status_page(&node, &problems)), addresses_page];
     let mut parts: Vec<String> = parts.into_iter().flatten().collect();
     let (services, drained) = all.ok().map(|all| (all.services, all.drained)).unzip();
-    let status = Status { node, addresses: addresses.ok(), paused: paused.ok(), services, drained };
+    let status = Status {
+        node,
+        addresses: addresses.ok(),
+        paused: paused.ok(),
+        services,
+        drained,
+        problems,
+    };
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)
@@ -109,7 +120,7 @@ pub(crate) fn size(bytes: u64) -> String {
     if unit == 1 { format!("{bytes} B") } else { format!("{}.{tenths} {name}", bytes / unit) }
 }
 
-fn status_page(status: &StatusAnswer) -> String {
+fn status_page(status: &StatusAnswer, problems: &[HealthProblem]) -> String {
     let leader = status.leader.as_deref().unwrap_or("none known");
     let ready = match status.state {
         NodeState::Removed => "removed from the cluster",
@@ -172,18 +183,23 @@ fn status_page(status: &StatusAnswer) -> String {
         }
     }
 
-    if status.health.is_empty() {
-        page.push_str("\n\nhealth: ok");
-    } else {
-        page.push_str("\n\nhealth:");
-        for note in &status.health {
-            page.push_str(&format!("\n  {}: {}", note.code, note.detail));
-        }
+    page + "\n\n" + &health_lines(status, problems)
+}
+
+pub(crate) fn health_lines(status: &StatusAnswer, problems: &[HealthProblem]) -> String {
+    let (notices, faults): (Vec<_>, Vec<_>) =
+        problems.iter().partition(|problem| problem.severity == Severity::Notice);
+
+    let mut lines = vec![if faults.is_empty() { "health: ok" } else { "health:" }.to_owned()];
+    for problem in faults {
+        lines.push(format!("  {}: {}", problem.code.kind().name, problem.detail));
+        lines.extend(problem.symptoms.iter().map(|it| format!("    {}: {}", it.code, it.detail)));
     }
-    for note in &status.notes {
-        page.push_str(&format!("\nnote: {}", note.detail));
-    }
-    page
+
+    let others = status.notes.iter().filter(|note| HealthCode::of(note) == HealthCode::Unknown);
+    let notes = notices.iter().map(|it| &it.detail).chain(others.map(|it| &it.detail));
+    lines.extend(notes.map(|detail| format!("note: {detail}")));
+    lines.iter().map(|line| escaped(line.as_bytes())).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -213,7 +229,8 @@ mod tests {
                 {"member":"f00","outgoing":true,"phase":"waiting","index":0,
                 "rows":0,"rows_done":0}],
             "health":[{"code":"no_leader","detail":"no leader for 5 s"}]}"#;
-        let page = status_page(&serde_json::from_str(json).unwrap());
+        let status = serde_json::from_str(json).unwrap();
+        let page = status_page(&status, &problems(&status, &[]));
         assert!(!page.contains("free 0 B"), "a daemon that starts has not looked at its disk");
         assert!(!page.contains("f00"), "it is no member");
         for wanted in [

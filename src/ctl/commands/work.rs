@@ -107,7 +107,7 @@ Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
   ExecStop=-/usr/bin/quorumctl unit-stop --main $MAINPID
   ExecStopPost=/usr/bin/quorumctl unit-stop")]
 pub(crate) struct UnitStop {
-    /// For ExecStop=: only tell this main process to exit, and wait until it has
+    /// For ExecStop=: only tell this main process to exit, and wait for it [default: $MAINPID]
     #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
     main: Option<Option<i32>>,
     /// For quorumd-fence.service: reset this host whenever units outlive their lease
@@ -125,7 +125,9 @@ impl UnitStop {
         let Some(main) = self.main else {
             return guard_unit(&session.client, self.notes.notes).await;
         };
-        // systemd leaves $MAINPID out if that process has ended.
+        // systemd leaves $MAINPID out if that process has ended, and warns if a unit names it then.
+        let main =
+            main.or_else(|| std::env::var("MAINPID").ok()?.parse().ok().filter(|it| *it > 0));
         if let Some(supervisor) = main.and_then(Pid::from_raw) {
             stop_supervisor(supervisor, self.notes.notes)?;
         }

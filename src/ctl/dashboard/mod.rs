@@ -6,7 +6,7 @@
 //!
 //! The views may be on a shared screen, so both hide values until the user requests them.
 
-mod overview;
+pub(super) mod overview;
 mod overview_reader;
 mod own_records;
 mod screen;

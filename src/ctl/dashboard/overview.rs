@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use quorumd_client::messages::health::{HealthProblem, Severity, problems};
 use quorumd_client::{
     ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
-    Place, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
+    Place, ServiceView, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
 };
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
@@ -20,6 +21,8 @@ use crate::session::ADDRESS_PREFIX;
 
 /// Maximum number of events that are remembered.
 const EVENTS_MAX: usize = 50;
+/// Further problems would push the lists off the screen.
+const PROBLEMS_MAX: usize = 5;
 /// Maximum number of characters of a value or a description that are shown.
 pub const PREVIEW_CHARS_MAX: usize = 120;
 
@@ -58,7 +61,7 @@ pub struct Overview {
     pub leases_at_risk: Vec<LeaseRow>,
     /// The newest event is the first.
     pub events: Vec<EventRow>,
-    /// Problems of the node, and lists that this user may not read.
+    /// Problems of the node and the services, and lists that this user may not read.
     pub problems: Vec<String>,
 }
 
@@ -178,7 +181,8 @@ impl Observations {
 
     /// Returns the state of the cluster after these responses, and remembers what has changed.
     pub fn overview(&mut self, responses: Responses, now: Instant) -> Overview {
-        let mut overview = status_overview(&responses.status);
+        let services = responses.services.as_ref().map_or(&[][..], |all| &all.services);
+        let mut overview = status_overview(&responses.status, services);
         let mut problem = |what: &str, error: Error| {
             overview.problems.push(format!("the {what} cannot be shown: {error}"));
         };
@@ -321,8 +325,18 @@ impl Observations {
     }
 }
 
-/// Returns an overview with everything that the status of the node contains.
-fn status_overview(status: &StatusAnswer) -> Overview {
+/// Returns an overview with the status of the node, and with all problems.
+pub(crate) fn status_overview(status: &StatusAnswer, services: &[ServiceView]) -> Overview {
+    let (notices, faults): (Vec<_>, Vec<_>) =
+        problems(status, services).into_iter().partition(|it| it.severity == Severity::Notice);
+    let lines = |problems: Vec<HealthProblem>| {
+        let shown = problems.iter().take(PROBLEMS_MAX).map(|it| escaped(it.detail.as_bytes()));
+        let more = problems.len().saturating_sub(PROBLEMS_MAX);
+        shown
+            .chain((more > 0).then(|| format!("and {more} more: see `quorumctl doctor`")))
+            .collect()
+    };
+
     let mut members: Vec<MemberRow> =
         status.members.iter().map(|member| member_row(status, member)).collect();
     members.sort_by_key(|member| member.role == "learner");
@@ -334,7 +348,8 @@ fn status_overview(status: &StatusAnswer) -> Overview {
         revision: status.revision,
         outdated: (!status.ready).then_some(OUT_OF_DATE),
         members,
-        problems: status.health.iter().map(|note| note.detail.clone()).collect(),
+        problems: lines(faults),
+        notes: lines(notices),
         ..Overview::default()
     }
 }

@@ -35,6 +35,7 @@ use tokio::sync::watch;
 use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
 use super::own_records::describe;
+use crate::commands::cluster::problem_codes;
 use crate::commands::node::size;
 use crate::http_server::serve;
 use crate::session::Session;
@@ -241,7 +242,7 @@ impl MemberDetails {
             version: status.version.clone(),
             free_disk: size(status.storage.free_bytes),
             certificate_ms: own.map(|own| own.not_after_ms.saturating_sub(status.time_ms)),
-            problems: status.health.iter().map(|note| note.code.clone()).collect(),
+            problems: problem_codes(status).collect(),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Span, limits};
+use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{
     ClusterAnswer, ClusterMemberView, FullClusterAnswer, Incarnation, MemberView, StatusAnswer,
 };
@@ -25,7 +26,7 @@ use super::shared::context::Context;
 use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
-use super::status::status_of;
+use super::status::{own_status, status_of};
 use crate::enroll::Enrolment;
 use crate::node::NodeStatus;
 
@@ -58,7 +59,7 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let mut requests = JoinSet::new();
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
-            let own = shorten(status_of(&context.services));
+            let own = shorten(own_status(&context.services));
             let silences = silences(&status);
             requests.spawn(async { (view(member, Ok((own, 0))), silences) });
             continue;
@@ -178,7 +179,7 @@ fn shorten(mut status: StatusAnswer) -> StatusAnswer {
     status.members.clear();
     status.links.retain(|link| !link.connected);
     status.links.truncate(limits::MEMBER_STATUS_LINKS_MAX);
-    status.health.retain(|note| note.code != "peer_unreachable");
+    status.health.retain(|note| HealthCode::of(note) != HealthCode::PeerUnreachable);
     for note in status.health.iter_mut().chain(&mut status.notes) {
         let end = note.detail.floor_char_boundary(limits::MEMBER_STATUS_DETAIL_BYTES_MAX);
         note.detail.truncate(end);

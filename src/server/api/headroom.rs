@@ -9,6 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_base::limits;
 use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::StateMachine;
 
 use super::services::room;
@@ -25,7 +26,7 @@ struct Reading {
     /// The label in the metrics.
     name: String,
     /// The code of the problem in the status.
-    code: &'static str,
+    code: HealthCode,
     usage: Usage,
 }
 
@@ -36,7 +37,7 @@ pub(super) fn health(services: &Services) -> Vec<HealthNote> {
         if usage.used > 0 && usage.used * 100 >= usage.max * WARNING_PERCENT {
             let detail =
                 if name == usage.limit { usage.to_string() } else { format!("{name}: {usage}") };
-            notes.push(HealthNote { code: code.to_owned(), detail });
+            notes.push(code.note(detail));
         }
     }
 
@@ -65,9 +66,10 @@ fn readings(services: &Services) -> Vec<Reading> {
     let host = &services.host;
     let node = services.host.node();
     let reading = |code, usage: Usage| Reading { name: usage.limit.to_owned(), code, usage };
-    let local = host.usage().into_iter().map(|usage| reading("connections_nearly_full", usage));
+    let local =
+        host.usage().into_iter().map(|usage| reading(HealthCode::ConnectionsNearlyFull, usage));
     let mut readings: Vec<_> = local.collect();
-    readings.push(reading("reports_nearly_full", room::usage(node)));
+    readings.push(reading(HealthCode::ReportsNearlyFull, room::usage(node)));
 
     let rules = host.access();
     let store_bytes_max = node.status().store_bytes_max;
@@ -80,20 +82,20 @@ fn readings(services: &Services) -> Vec<Reading> {
 
     let used = machine.lease_count() as u64;
     let largest = machine.leases_by_user().largest();
-    add("leases_nearly_full", "leases", used, limits::LEASES_MAX as u64, largest);
+    add(HealthCode::LeasesNearlyFull, "leases", used, limits::LEASES_MAX as u64, largest);
     let used = machine.live_bytes();
     let largest = machine.bytes_by_user().largest();
-    add("store_nearly_full", "store bytes", used, store_bytes_max, largest);
+    add(HealthCode::StoreNearlyFull, "store bytes", used, store_bytes_max, largest);
     let (used, largest) = machine.longest_queue();
     add(
-        "queue_nearly_full",
+        HealthCode::QueueNearlyFull,
         "entries of one queue",
         used,
         limits::QUEUE_LENGTH_MAX as u64,
         largest,
     );
     let (used, max, largest) = machine.idempotency_usage();
-    add("idempotency_nearly_full", "idempotency keys", used, max, largest);
+    add(HealthCode::IdempotencyNearlyFull, "idempotency keys", used, max, largest);
 
     for quota in rules.quotas() {
         readings.push(of_quota(quota, &rules, machine));
@@ -103,9 +105,11 @@ fn readings(services: &Services) -> Vec<Reading> {
 
 fn of_quota(quota: &Quota, rules: &AccessRules, machine: &StateMachine) -> Reading {
     let (suffix, code, limit) = match quota.counted {
-        Counted::Bytes(_) => ("", "limit_nearly_reached", "bytes"),
-        Counted::ElectionValues => (" for election values", "limit_nearly_reached", "bytes"),
-        Counted::Leases => ("", "leases_nearly_full", "leases"),
+        Counted::Bytes(_) => ("", HealthCode::LimitNearlyReached, "bytes"),
+        Counted::ElectionValues => {
+            (" for election values", HealthCode::LimitNearlyReached, "bytes")
+        }
+        Counted::Leases => ("", HealthCode::LeasesNearlyFull, "leases"),
     };
     let (used, uid) = quota.highest_use(machine, |uid| rules.names_administrator(uid));
     let largest = uid.map(|uid| Consumer { uid, process: None, used });

@@ -2,15 +2,13 @@
 
 use quorumd_base::Token;
 use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::{Lease, QueueKind, QueueName};
 
 use crate::host::Host;
 
 /// A status must fit into one message to another member.
 const NAMED_MAX: usize = 8;
-
-/// The codes of these notes, which reveal the names of locks.
-pub(super) const CODES: [&str; 2] = [HealthNote::OUTDATED_TOKEN, HealthNote::SHARED_ID];
 
 struct Holder<'a> {
     queue: &'a QueueName,
@@ -32,14 +30,14 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
         .filter_map(|(queue, token)| holder(queue, token))
         .filter(|holder| holder.lease.node == own && keeps_token(holder.lease));
     let mut notes = describe(
-        HealthNote::OUTDATED_TOKEN,
+        HealthCode::OutdatedToken,
         outdated,
         "the token is from before a restore or a recovery, so a database that has seen a later one \
          refuses it: restart or move the holder",
     );
 
     notes.extend(describe(
-        HealthNote::SHARED_ID,
+        HealthCode::SharedId,
         shared.into_iter().filter_map(|token| holder(&machine.hold(token)?.queue, token)),
         "several processes or containers use the same `id` in turns, so all of them lead: give \
          each copy a random `id`",
@@ -48,7 +46,7 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
 }
 
 fn describe<'a>(
-    code: &str,
+    code: HealthCode,
     mut holders: impl Iterator<Item = Holder<'a>>,
     text: &str,
 ) -> Vec<HealthNote> {
@@ -57,7 +55,7 @@ fn describe<'a>(
         subjects.push(format!("{more} further holders"));
     }
 
-    let note = |subject| HealthNote { code: code.to_owned(), detail: format!("{subject}: {text}") };
+    let note = |subject| code.note(format!("{subject}: {text}"));
     subjects.into_iter().map(note).collect()
 }
 

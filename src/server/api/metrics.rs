@@ -2,14 +2,15 @@
 
 use http::HeaderValue;
 use prometheus_client::metrics::gauge::ConstGauge;
+use quorumd_client::messages::health::problems;
 
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
 use super::http::response::text;
 use super::shared::context::Context;
 use super::shared::reboots::RebootReport;
-use super::{headroom, services};
-use crate::enroll::split_block;
+use super::status::own_status;
+use super::{headroom, health, services};
 use crate::node::NodeStatus;
 use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 
@@ -18,12 +19,15 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
     let node = &context.node;
     let mut status = NodeStatus::clone(&node.status());
-    status.replica.ready &= split_block(node).is_none();
+    let own = own_status(&context.services);
+    let views = services::views(node);
+    status.replica.ready = own.ready;
 
     let body = render(&status, node.timings(), |registry| {
         context.metrics.register(registry);
         RebootReport::of(node).register(registry);
-        services::register_metrics(node, registry);
+        health::register_metrics(&problems(&own, &views), registry);
+        services::register_metrics(views, own.time_ms, registry);
         headroom::register_metrics(&context.services, registry);
         for (name, help, value) in [
             (

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Epoch, NodeId, Revision};
+use quorumd_client::messages::health::{HealthCode, Severity};
 use quorumd_client::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
     SnapshotView, StatusAnswer, StorageView,
@@ -13,32 +14,32 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
-use super::etcd::alarm_note;
+use super::health::{check_ready, symptoms};
+use super::holder_notes;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
-use super::members::change_waits;
-use super::services::behind;
+use super::services::{behind, departed};
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
 use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
-use super::{headroom, holder_notes};
 use crate::enroll::split_block;
 use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let mut view = status_of(&context.services);
+    let mut view = own_status(&context.services);
     view.notes.extend(behind::notes(context, &request.subject));
     // Digests from before and after a write would confirm a guess of the written value.
     if !context.may(&request.subject, read_prefix(&Bytes::new())) {
         view.digest = HexId(0);
     }
     if !context.may_use_all_leases(&request.subject) {
-        view.notes.retain(|note| !holder_notes::CODES.contains(&note.code.as_str()));
+        // Notices reveal the names of locks and elections.
+        view.notes.retain(|note| HealthCode::of(note).kind().severity != Severity::Notice);
     }
     let store_version =
         StoreVersion { revision: Revision(view.revision), epoch: Epoch(view.epoch) };
@@ -47,38 +48,24 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 
 /// Returns the status of this node.
 pub(super) fn status_of(services: &Services) -> StatusAnswer {
-    let Services { host, enrolment, reload_refused, .. } = services;
-    let mut view = status_view(&host.node().current_status());
+    let Services { host, enrolment, .. } = services;
+    let status = host.node().current_status();
+    let mut view = status_view(&status);
+    view.bound_processes = host.bindings().processes() as u64;
+    view.ready &= split_block(host.node()).is_none();
+    view.health = symptoms::of_host(services, &status);
 
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
-    view.health.extend(enrolment.health().into_iter().map(note));
     view.notes.extend(enrolment.notes().map(note));
     view.notes.extend(holder_notes::notes(host));
     RebootReport::of(host.node()).add_to(&mut view);
-    view.health.extend(alarm_note(host.node()));
-    if view.state != NodeState::Removed {
-        view.health.extend(headroom::health(services));
-    }
-    view.bound_processes = host.bindings().processes() as u64;
+    view
+}
 
-    view.health.extend(
-        host.access().empty_section().map(|warning| HealthNote {
-            code: "access_empty".to_owned(),
-            detail: warning.to_owned(),
-        }),
-    );
-    let rules = host.access();
-    let unknown = rules.list().filter_map(|rule| rule.unknown.clone());
-    view.health.extend(unknown.map(|detail| note(("access_unknown", detail))));
-
-    view.health.extend(split_block(host.node()).map(|detail| note(("split_cluster", detail))));
-    view.health.extend(reload_refused.borrow().as_ref().map(|reasons| HealthNote {
-        code: "reload_failed".to_owned(),
-        detail: format!(
-            "configuration not reloaded, still using the previous one: {}",
-            reasons.replace('\n', "; ")
-        ),
-    }));
+/// Like [`status_of`], with the notes about the whole cluster, which other members know themselves.
+pub(super) fn own_status(services: &Services) -> StatusAnswer {
+    let mut view = status_of(services);
+    view.notes.extend(departed::notes(services.host.node()));
     view
 }
 
@@ -122,7 +109,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         compact_revision: status.compact_revision.get(),
         epoch: status.epoch.get(),
         format: replica.format,
-        ready: replica.ready && !status.draining && !status.replaces_voter(),
+        ready: check_ready(status).is_ok(),
         uptime_ms: status.uptime.as_millis(),
         leases: status.leases,
         bound_processes: 0,
@@ -131,7 +118,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         members: member_views(status),
         links: links(status).map(link_view).collect(),
         snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
-        health: health(status),
+        health: Vec::new(),
         notes: Vec::new(),
         storage: StorageView {
             data_dir: status.storage.data_dir.clone(),
@@ -158,7 +145,7 @@ fn certificate_view(certificate: &Expiry) -> CertificateView {
 }
 
 /// Returns the links, without those to nodes whose replacement is this node or is connected.
-fn links(status: &NodeStatus) -> impl Iterator<Item = &PeerStatus> {
+pub(super) fn links(status: &NodeStatus) -> impl Iterator<Item = &PeerStatus> {
     let is_there = |name: &str| {
         name == status.name
             || status.links.iter().any(|it| it.connected.is_some() && it.name == name)
@@ -200,10 +187,10 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
         | StartPhase::EmptyVoter(_)
         | StartPhase::Joining { .. }
         | StartPhase::WaitingToBeAdded { .. } => {
-            (NodeState::WaitingToBeAdded, "waiting_to_be_added")
+            (NodeState::WaitingToBeAdded, HealthCode::WaitingToBeAdded)
         }
         StartPhase::FirstBoot { .. } | StartPhase::Listening | StartPhase::Loading => {
-            (NodeState::Starting, "starting")
+            (NodeState::Starting, HealthCode::Starting)
         }
     };
     StatusAnswer {
@@ -231,103 +218,10 @@ pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
         members: Vec::new(),
         links: Vec::new(),
         snapshots: Vec::new(),
-        health: vec![HealthNote { code: code.to_owned(), detail: starting.phase.sentence() }],
+        health: vec![code.note(starting.phase.sentence())],
         notes: Vec::new(),
         storage: StorageView::default(),
         certificates: Vec::new(),
         time_ms: millis_since_1970(SystemTime::now()),
     }
-}
-
-fn full_disk_consequence(status: &NodeStatus) -> &'static str {
-    match status.replica.role {
-        quorumd_engine::replica::Role::Leader => "new data is refused until then",
-        _ if status.replica.falls_behind => "this host receives no changes until then",
-        _ => "this host should not lead, and stops receiving changes when its log cannot grow",
-    }
-}
-
-/// Says why this node is not ready, unless it is behind, which has a note of its own.
-fn why_not_ready(status: &NodeStatus) -> Option<String> {
-    if status.replica.leader.is_none() {
-        Some("this node is not ready without a leader".to_owned())
-    } else if status.replica.disk_hangs {
-        Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
-    } else if !status.replica.ready && status.replica.why_behind().is_none() {
-        Some("this node has not caught up with the leader".to_owned())
-    } else if status.replaces_voter() {
-        Some("this node does not vote in place of its predecessor yet".to_owned())
-    } else {
-        None
-    }
-}
-
-/// Returns the problems that an operator should know about. Empty if there are none.
-fn health(status: &NodeStatus) -> Vec<HealthNote> {
-    let mut notes = Vec::new();
-    let mut note = |code: &str, detail: String| {
-        notes.push(HealthNote { code: code.to_owned(), detail });
-    };
-
-    let storage = &status.storage;
-    if status.draining {
-        note("draining", "this daemon is stopping and accepts no new connections".to_owned());
-    }
-    if let Some(removal) = status.replica.removed {
-        note("removed", removal.to_string());
-        return notes;
-    }
-
-    for snapshot in &status.replica.snapshots {
-        let Some(refusal) = snapshot.refusal else { continue };
-        let member = node_name(status, snapshot.member);
-        let member = member.unwrap_or_else(|| snapshot.member.to_string());
-        let way = if snapshot.outgoing { "to" } else { "from" };
-        note("snapshot_refused", format!("a snapshot {way} {member} was refused: {refusal}"));
-    }
-
-    if status.replica.leader.is_none() {
-        let detail = "no leader is known: writes and linearizable reads wait, local reads work";
-        note("no_leader", detail.to_owned());
-    }
-    if let Some(reason) = why_not_ready(status) {
-        note("not_ready", reason);
-    }
-    if let Some(reason) = status.replica.behind {
-        note(HealthNote::BEHIND, reason.to_string());
-    }
-    if let Some(waits) = change_waits(status) {
-        note("change_waits", waits);
-    }
-
-    if status.replica.disk_full {
-        let consequence = full_disk_consequence(status);
-        let detail = format!(
-            "{} bytes are free on the disk of {}, but {} are required: free some space, because \
-             {consequence}",
-            storage.free_bytes, storage.data_dir, storage.reserve_bytes
-        );
-        note("disk_full", detail);
-    } else if storage.free_bytes < storage.reserve_bytes.saturating_mul(2) {
-        let detail = format!("only {} bytes are free at {}", storage.free_bytes, storage.data_dir);
-        note("disk_low", detail);
-    }
-    for member in status.replica.cannot_write.iter().filter_map(|it| node_name(status, *it)) {
-        let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
-        note("voter_cannot_write", detail);
-    }
-
-    for certificate in &status.certificates {
-        let code =
-            if certificate.kind == ExpiryKind::Own { "certificate_expires" } else { "ca_expires" };
-        if certificate.urgency(SystemTime::now()) > 0 {
-            note(code, certificate.to_string());
-        }
-    }
-
-    for link in links(status).filter(|link| link.connected.is_none()) {
-        let reason = link.last_error.map_or("not connected yet".to_owned(), |it| it.to_string());
-        note("peer_unreachable", format!("{}: {reason}", link.name));
-    }
-    notes
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use quorumd_base::{Span, log};
 use quorumd_client::messages::SilentMember;
+use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::{MemberStatus, Seed};
 use quorumd_engine::wire::{FORMAT, JoinAnswer, JoinRequest};
 use tokio::sync::watch;
@@ -261,25 +262,33 @@ impl Enrolment {
     }
 
     /// Returns the problems that an operator should know about, each with a code and a message.
-    pub fn health(&self) -> Vec<(&'static str, String)> {
+    pub fn health(&self) -> Vec<(HealthCode, String)> {
         let rejoin = self.rejoin_failure.borrow().clone();
-        let mut notes = Vec::from_iter(rejoin.map(|reason| ("cannot_rejoin", reason)));
+        let mut notes = Vec::from_iter(rejoin.map(|reason| (HealthCode::CannotRejoin, reason)));
         let options = self.options.borrow().clone();
 
         let signer = self.keyring.load();
         if let Err(error) = &signer {
-            notes.push(("ca_unusable", format!("cannot use the key of the authority: {error}")));
+            notes.push((
+                HealthCode::CaUnusable,
+                format!("cannot use the key of the authority: {error}"),
+            ));
         }
         notes.extend(
-            options.guarded.exposures().into_iter().map(|warning| ("key_exposed", warning)),
+            options
+                .guarded
+                .exposures()
+                .into_iter()
+                .map(|warning| (HealthCode::KeyExposed, warning)),
         );
 
         let status = self.node.status();
-        notes.extend(member_file::warning(&options, &status).map(|it| ("member_file", it)));
+        notes
+            .extend(member_file::warning(&options, &status).map(|it| (HealthCode::MemberFile, it)));
 
         if let Some(file) = &options.secret_file {
             let warning = block_in_place(|| secret::warning(file, &self.node.tls().credentials()));
-            notes.extend(warning.map(|it| ("secret_outdated", it)));
+            notes.extend(warning.map(|it| (HealthCode::SecretOutdated, it)));
         }
 
         if let Ok(early) =
@@ -290,14 +299,14 @@ impl Enrolment {
                  node connects by itself when the clock is right",
                 early.as_secs()
             );
-            notes.push(("clock_behind", sentence));
+            notes.push((HealthCode::ClockBehind, sentence));
         }
 
         if find::<RotationRecord>(&self.node, ROTATION).is_some()
             && let Some(reason) = &*self.rotation_failure.borrow()
         {
             let sentence = format!("the rotation of the authority waits for this host: {reason}");
-            notes.push(("ca_rotation_stuck", sentence));
+            notes.push((HealthCode::CaRotationStuck, sentence));
         }
 
         let Ok(Some(signer)) = signer else {
@@ -307,7 +316,7 @@ impl Enrolment {
                                 quorumd.yaml, add `ca: {dir: ca}` to that file, and run \
                                 `quorumctl reload`; if the key is lost, run \
                                 `quorumd new-authority` on a voter";
-                notes.push(("ca_missing", sentence.to_owned()));
+                notes.push((HealthCode::CaMissing, sentence.to_owned()));
             }
             return notes;
         };
@@ -319,13 +328,13 @@ impl Enrolment {
                             (`ca`): once `quorumctl ca status` on a voter lists another holder, \
                             remove the key and the `ca` setting from this host, and run \
                             `quorumctl reload`";
-            notes.push(("ca_on_learner", sentence.to_owned()));
+            notes.push((HealthCode::CaOnLearner, sentence.to_owned()));
         }
 
         if options.secret_file.is_none() && signer.is_outdated(&self.node) {
             let sentence = "the authority was rotated, but this host has the old key (`ca`): copy \
                             the new one from a holder that `quorumctl ca status` lists";
-            notes.push(("ca_outdated", sentence.to_owned()));
+            notes.push((HealthCode::CaOutdated, sentence.to_owned()));
         }
         notes
     }

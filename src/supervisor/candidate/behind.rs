@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use quorumd_base::DRAINED_KEY;
-use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
+use quorumd_client::messages::{HealthNote, Remark};
 use quorumd_client::{Client, Error, ServiceId, StatusAnswer, Target};
 use tokio::time::sleep;
 
@@ -44,7 +45,6 @@ pub(crate) async fn must_yield(
         note.code == HealthNote::HANDOVER_ORDERED
             || (follows && note.code == HealthNote::HANDOVER_WANTED)
     };
-    let prefix = HealthNote::prefix_of(id);
 
     loop {
         changed(client, None).await;
@@ -52,7 +52,7 @@ pub(crate) async fn must_yield(
             && reason_in(&status).is_some()
         {
             let mut notes = status.notes.iter().filter(applies);
-            if let Some(cause) = notes.find_map(|note| note.detail.strip_prefix(&prefix)) {
+            if let Some(cause) = notes.find_map(|note| Remark::read(&note.detail).text_about(id)) {
                 return cause.to_owned();
             }
             sleep(CHECK_EVERY).await;
@@ -61,6 +61,6 @@ pub(crate) async fn must_yield(
 }
 
 fn reason_in(status: &StatusAnswer) -> Option<&str> {
-    let note = status.health.iter().find(|note| note.code == HealthNote::BEHIND)?;
+    let note = status.health.iter().find(|note| HealthCode::of(note) == HealthCode::Behind)?;
     Some(&note.detail)
 }

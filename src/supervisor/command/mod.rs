@@ -62,7 +62,7 @@ pub async fn run_command(
     let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
     let mut task = CommandTask { restart, ..CommandTask::new(&runner, own, name, command)? };
-    runner.run_rounds(candidate, &mut task).await
+    Ok(runner.run_rounds(candidate, &mut task).await?.status())
 }
 
 pub(super) struct CommandTask<'a> {

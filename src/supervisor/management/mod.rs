@@ -1,6 +1,6 @@
 //! Suspends the supervision of a service between `quorumctl unmanage` and `quorumctl manage`.
 //!
-//! This is a layer around the rounds, which it drops and begins anew. `step.rs` decides when.
+//! `policy/maintenance.rs` decides each action, and meanwhile the rounds are in `Step::HandsOff`.
 //!
 //! At every moment, either the store pins the lease or this host enforces the lease deadline. So
 //! the holder pins before it disarms, and arms before it unpins.
@@ -9,28 +9,28 @@ mod marker;
 mod parts;
 #[cfg(test)]
 mod script_test;
-mod step;
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorumd_base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
 use quorumd_client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 use tokio::sync::watch;
+use tokio::task::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use self::marker::{LeftWork, Marker, MarkerFile};
 use self::parts::Parts;
-use self::step::{Action, Mode};
 use super::candidate::queue::watch_until;
 use super::exit::{Failure, SUCCESS};
 use super::fence::record::boot_id;
 use super::fence::requests::until_disarmed;
-use super::policy::Preference;
+use super::policy::maintenance::{self, Action, Mode};
+use super::policy::{Input, Rounds};
 use super::reporter::Reporter;
+use super::rounds::Ending;
 use super::runner::{Runner, revoke};
 use super::service::file::ServiceOptions;
 use super::signals::asks_to_end;
@@ -44,52 +44,54 @@ const FIRST_READ_WITHIN: Duration = Duration::from_secs(1);
 /// How long a standby waits for its disk.
 const STANDBY_WRITE_WITHIN: Duration = Duration::from_secs(2);
 
-/// The lease under which the rounds supervise work. Clones share it.
+/// Connects the rounds with the maintenance, which runs beside them. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HeldLease {
-    current: watch::Sender<Option<Held>>,
-    pub(super) memory: watch::Sender<Memory>,
+pub(super) struct Link {
+    /// Present while the rounds supervise work.
+    pub(super) held: watch::Sender<Option<Held>>,
+    is_unmanaged: watch::Sender<bool>,
 }
 
-/// What the rounds must still know after `manage`, so that no host preempts because of it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Memory {
-    /// A host on which the work has failed no longer preempts.
-    pub(super) preference: Option<Preference>,
-    pub(super) was_moved_here: bool,
-}
-
-#[derive(Clone, Debug)]
-struct Held {
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
     lease: HexId,
     token: u64,
     ttl: Duration,
-    keep_flag: Arc<AtomicBool>,
+    was_moved_here: bool,
 }
 
-impl HeldLease {
-    pub(super) fn set(&self, hold: Option<&Hold>) {
-        let held = hold.map(|hold| {
-            let keep_flag = hold.keep_flag();
-            keep_flag.store(false, Ordering::Relaxed);
-            Held { lease: hold.lease(), token: hold.token(), ttl: hold.ttl(), keep_flag }
-        });
-        self.current.send_replace(held);
+impl Held {
+    pub(super) fn of(hold: &Hold, rounds: &Rounds) -> Self {
+        let was_moved_here = rounds.was_moved_here();
+        Self { lease: hold.lease(), token: hold.token(), ttl: hold.ttl(), was_moved_here }
     }
+}
 
-    fn get(&self) -> Option<Held> {
-        self.current.borrow().clone()
+impl Link {
+    /// Carries out a step of the rounds, unless `unmanage` interrupts it.
+    pub(super) async fn unless_unmanaged<E>(
+        &self,
+        step: impl Future<Output = Result<Input, E>>,
+    ) -> Result<Input, E> {
+        // The step must not continue just because this task has used up tokio's budget.
+        let mut changes = self.is_unmanaged.subscribe();
+        let unmanaged = unconstrained(changes.wait_for(|is_unmanaged| *is_unmanaged));
+        tokio::select! {
+            biased;
+            _ = unmanaged => Ok(Input::Unmanaged),
+            result = step => result,
+        }
     }
 
     fn mode(&self) -> Mode {
-        self.get().map_or(Mode::Waiting, |held| Mode::Running(LeaseId(held.lease.0)))
+        self.held.borrow().map_or(Mode::Waiting, |held| Mode::Running(LeaseId(held.lease.0)))
     }
 }
 
 /// What ends the time without supervision.
 enum Return {
     AsCandidate,
-    AsHolder(Hold),
+    AsHolder(Box<Hold>, Input),
     Signalled,
 }
 
@@ -100,7 +102,9 @@ pub(super) struct Management<'a> {
     id: &'a ServiceId,
     notes: &'a RuntimeDir,
     parts: Parts,
-    held: HeldLease,
+    /// As in the file that this supervisor has read.
+    ttl: Option<Duration>,
+    link: Link,
     file: MarkerFile,
     marker: Marker,
 }
@@ -119,7 +123,8 @@ impl<'a> Management<'a> {
             id,
             notes,
             parts: Parts::of(options),
-            held: runner.held.clone(),
+            ttl: options.ttl,
+            link: runner.management.clone(),
             marker: file.read()?,
             file,
         })
@@ -129,7 +134,7 @@ impl<'a> Management<'a> {
     pub(super) async fn run(
         mut self,
         runner: &mut Runner<'a>,
-        supervise: impl AsyncFn(&mut Runner<'a>) -> Result<u8, Failure>,
+        supervise: impl AsyncFn(&mut Runner<'a>) -> Result<Ending, Failure>,
     ) -> Result<u8, Failure> {
         if !self.marker.is_hands_off
             && let Ok(Ok(record)) =
@@ -143,40 +148,44 @@ impl<'a> Management<'a> {
             if self.marker.is_hands_off {
                 match self.keep_hands_off(runner).await? {
                     Return::AsCandidate => {}
-                    Return::AsHolder(hold) => runner.resumed = Some(hold),
+                    Return::AsHolder(hold, adopted) => runner.resumed = Some((*hold, adopted)),
                     Return::Signalled => return Ok(SUCCESS),
                 }
             }
 
+            self.link.is_unmanaged.send_replace(false);
             let ending = runner.signals.until_ending();
-            let unmanaged = async {
+            let following = async {
                 tokio::select! {
                     biased;
                     // The rounds have taken the signal, so only they can complete the stop.
-                    () = ending => pending().await,
-                    () = self.until_unmanaged() => {}
+                    () = ending => {}
+                    () = self.until_unmanaged() => {
+                        self.link.is_unmanaged.send_replace(true);
+                    }
                 }
+                pending::<Infallible>().await
             };
-            let ended = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                () = unmanaged => None,
-                result = supervise(runner) => Some(result),
+                never = following => match never {},
+                result = supervise(runner) => result,
             };
-            match (ended, runner.resumed.take()) {
-                (None, _) => {}
-                // The rounds have not taken the work over, so it stays unmanaged.
-                (Some(Err(failure)), Some(_)) => {
-                    self.disarm()?;
-                    self.pause_after(Err(failure)).await;
-                }
-                (Some(result), _) => return result,
+
+            // The rounds have not taken the work over, so it stays unmanaged.
+            if let Some((hold, _)) = runner.resumed.take() {
+                hold.abandon();
+                self.disarm()?;
+                self.pause_after(result.map(drop)).await;
+            } else if let Ending::Exit(status) = result? {
+                return Ok(status);
             }
         }
     }
 
-    /// Runs beside the rounds, and returns when they must be dropped.
+    /// Runs beside the rounds, and returns when they must keep their hands off.
     async fn until_unmanaged(&mut self) {
-        let mut held = self.held.current.subscribe();
+        let mut held = self.link.held.subscribe();
         if self.marker.is_hands_off {
             // The rounds take adopted work over only when it is armed.
             held.changed().await.expect("this layer has the sender");
@@ -185,7 +194,7 @@ impl<'a> Management<'a> {
         loop {
             let record = until_record(self.client, self.id, |_| true).await;
             held.mark_unchanged();
-            let result = match self.next(self.held.mode(), record.as_ref()) {
+            let result = match self.next(self.link.mode(), record.as_ref()) {
                 Action::Leave => match self.leave().await {
                     Ok(()) => return,
                     failed => failed,
@@ -203,24 +212,20 @@ impl<'a> Management<'a> {
         }
     }
 
-    /// Prepares for the end of the rounds, which the caller must not poll again.
+    /// Records the end of the supervision. The rounds must learn of it before they continue.
     async fn leave(&mut self) -> Result<(), Failure> {
-        let work = self.held.get().map(|Held { token, ttl, .. }| LeftWork {
-            boot: boot_id(),
-            token,
-            ttl,
-            parts: self.parts.clone(),
-            was_moved_here: self.held.memory.borrow().was_moved_here,
+        let work = self.link.held.borrow().map(|Held { token, ttl, was_moved_here, .. }| {
+            LeftWork { boot: boot_id(), token, ttl, parts: self.parts.clone(), was_moved_here }
         });
         let mut marker = Marker { lease: self.marker.lease, is_hands_off: true, work };
-        let mode = self.held.mode();
+        let mode = self.link.mode();
         self.store(&marker).await?;
 
         // The write may have taken any time.
-        match self.held.get() {
-            None => marker.work = None,
-            Some(held) if self.held.mode() == mode => held.keep_flag.store(true, Ordering::Relaxed),
-            Some(_) => {
+        match self.link.mode() {
+            Mode::Waiting => marker.work = None,
+            current if current == mode => {}
+            _ => {
                 self.marker = marker;
                 return Err(io::Error::other("the service has started meanwhile").into());
             }
@@ -230,15 +235,12 @@ impl<'a> Management<'a> {
     }
 
     async fn keep_hands_off(&mut self, runner: &mut Runner<'_>) -> Result<Return, Failure> {
-        self.held.set(None);
         self.disarm()?;
-        if let Some(watchdog) = &runner.watchdog {
-            watchdog.follow(None);
-        }
 
         report(self.reporter, &format!("unmanaged, until `quorumctl manage {}`", self.id));
         runner.listing.set(CandidateState::Standby, UNMANAGED_DETAIL);
         runner.listing.set_impairment(None);
+        runner.listing.set_outdated_ttl(None);
         runner.listing.update(|report| report.conflict = None);
         let publisher = runner.listing.publish(self.client, self.id.clone());
 
@@ -248,9 +250,13 @@ impl<'a> Management<'a> {
             () = signalled => Return::Signalled,
             end = self.until_managed() => end,
         };
-        match end {
+        match &end {
             Return::AsCandidate => runner.listing.set(CandidateState::Standby, ""),
-            Return::AsHolder(_) => runner.listing.set(CandidateState::Starting, ""),
+            Return::AsHolder(hold, _) => {
+                let is_outdated = self.ttl.is_some_and(|ttl| ttl != hold.ttl());
+                runner.listing.set_outdated_ttl(is_outdated.then(|| hold.ttl()));
+                runner.listing.set(CandidateState::Starting, "");
+            }
             Return::Signalled => {
                 // systemd would stop the units too, but only after it has removed their token.
                 if let Some(work) = self.marker.running_work()
@@ -273,7 +279,7 @@ impl<'a> Management<'a> {
             let record = until_record(self.client, self.id, has_action).await;
             let result = match self.next(mode, record.as_ref()) {
                 Action::Submit(step) => self.submit(step, record).await.map(|()| None),
-                Action::Adopt => self.adopt().await.map(|hold| Some(Return::AsHolder(hold))),
+                Action::Adopt => self.adopt().await.map(Some),
                 Action::Clear => self.clear().await.map(|()| Some(Return::AsCandidate)),
                 other => unreachable!("{other:?} without rounds"),
             };
@@ -295,13 +301,12 @@ impl<'a> Management<'a> {
         }
     }
 
-    async fn adopt(&self) -> Result<Hold, Failure> {
+    async fn adopt(&self) -> Result<Return, Failure> {
         let left = self.marker.lease.zip(self.marker.work.as_ref());
         let (lease, work) = left.expect("only work under an owned lease is left running");
-        self.held.memory.send_modify(|memory| memory.was_moved_here = work.was_moved_here);
         let hold = self.client.adopt_pinned(self.id, lease, work.token, work.ttl).await?;
         report(self.reporter, "the maintenance ends; supervising the service again");
-        Ok(hold)
+        Ok(Return::AsHolder(hold.into(), Input::Adopted { was_moved_here: work.was_moved_here }))
     }
 
     async fn clear(&mut self) -> Result<(), Failure> {
@@ -332,7 +337,7 @@ impl<'a> Management<'a> {
 
         // Nothing runs under the lease, so the next host need not wait for its expiry. But a
         // supervisor that has crashed without a guard leaves its addresses until then.
-        if let (ManageStep::Resume, Mode::Waiting) = (step, self.held.mode())
+        if let (ManageStep::Resume, Mode::Waiting) = (step, self.link.mode())
             && let Some(lease) = self.marker.lease
             && self.parts.are_addresses_absent()
         {
@@ -364,7 +369,7 @@ impl<'a> Management<'a> {
     }
 
     fn next(&self, mode: Mode, record: Option<&Maintenance>) -> Action {
-        step::next(mode, self.marker.lease.map(|lease| LeaseId(lease.0)), record)
+        maintenance::next(mode, self.marker.lease.map(|lease| LeaseId(lease.0)), record)
     }
 
     async fn pause_after(&self, result: Result<(), Failure>) {

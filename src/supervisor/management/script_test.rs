@@ -9,7 +9,7 @@ use quorumd_engine::state::{
 };
 use quorumd_testkit::scripts::run_all;
 
-use super::step::{Action, Mode, next};
+use crate::policy::maintenance::{Action, Mode, next};
 
 const NAME: &str = "service/db";
 

@@ -7,13 +7,15 @@
 //! | `restart.rs` | what follows the end of each kind of work, and after which pause |
 //! | `preference.rs` | which candidate yields to which |
 //! | `placement.rs` | which hosts a drain or a move excludes |
+//! | `maintenance.rs` | when `unmanage` and `manage` turn the supervision off and on |
 //!
 //! `supervisor/rounds.rs` carries the steps out. `testscripts/` shows them for several hosts, and
-//! `tests/sim/supervisors/` runs them against a simulated cluster. A wrong decision here can cause
-//! an outage, but never a second holder: the lock and `machine.rs` prevent that.
+//! `tests/sim/supervisors/` runs them against a simulated cluster. Except in `maintenance.rs`, a
+//! wrong decision can cause only an outage: the lock and `machine.rs` prevent a second holder.
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+pub mod maintenance;
 mod placement;
 mod preference;
 mod restart;

@@ -5,7 +5,7 @@
 
 use quorumd_base::mutant;
 use quorumd_client::ServiceKind;
-use quorumd_client::messages::{Drained, Move};
+use quorumd_client::messages::{Drained, Exclusion, Move};
 
 /// What operators have ordered about the hosts of one service.
 #[derive(Debug, Default)]
@@ -27,9 +27,6 @@ impl Placement {
     /// Returns why the service may not run on `host`.
     pub fn obstacle(&self, host: &str) -> Option<String> {
         mutant!(PlacementIgnored, return None);
-        if self.drained.hosts.contains_key(host) {
-            return Some(format!("{host} is drained"));
-        }
-        self.moves_to.as_ref().filter(|to| *to != host).map(|to| format!("it is moved to {to}"))
+        Some(Exclusion::of(host, None, &self.drained, self.moves_to.as_deref())?.describe("it"))
     }
 }

@@ -66,6 +66,9 @@ pub enum Step {
     Start,
     /// Supervise the work, and stop it when the tenure says so. Results in `Ended`.
     Supervise(Box<Tenure>),
+    /// Leave running work and its lease alone, or else leave the queue, until the service is
+    /// managed again. Results in `Adopted` if that work still runs then.
+    HandsOff,
     /// Revoke the lease, if there is one. Nothing runs under it.
     Release(Option<StopCause>),
     /// Report this state and detail for the list of services.
@@ -120,6 +123,10 @@ pub enum Input {
     Surveyed(Survey),
     /// The work runs.
     Started,
+    /// `maintenance.rs` has decided to end the supervision. This can interrupt any step.
+    Unmanaged,
+    /// The work of an unmanaged service runs, and its lease deadline is enforced again.
+    Adopted { was_moved_here: bool },
     /// The work was not started, because the lease is about to end.
     TooLate,
     /// Nothing of the work runs any more. It has a cause if it has ended by itself.
@@ -190,15 +197,9 @@ impl Rounds {
         }
     }
 
-    /// Continues from rounds that `quorumctl unmanage` has ended.
-    pub(crate) fn recall(&mut self, preference: Option<Preference>, was_moved_here: bool) {
-        self.settings.preference = preference.or(self.settings.preference);
-        self.wait.survey.was_moved_here = was_moved_here;
-    }
-
-    /// Returns the arguments for [`recall`](Self::recall).
-    pub(crate) fn memory(&self) -> (Option<Preference>, bool) {
-        (self.settings.preference, self.wait.survey.was_moved_here)
+    /// Returns true if an operator has moved the current work here, so that nobody preempts it.
+    pub(crate) fn was_moved_here(&self) -> bool {
+        self.wait.survey.was_moved_here
     }
 
     /// Takes the result of the last step, and returns the next step.
@@ -252,6 +253,15 @@ impl Rounds {
             Input::Started => {
                 self.started_at = now;
                 vec![Step::Supervise(Box::new(Tenure::new(now, &self.settings, self.wait.survey)))]
+            }
+            // The settings stay, so that a host whose work has failed does not preempt again.
+            Input::Unmanaged => {
+                *self = Self::new(self.settings);
+                vec![Step::HandsOff]
+            }
+            Input::Adopted { was_moved_here } => {
+                self.wait.survey.was_moved_here = was_moved_here;
+                return self.plan_after(now, Input::Started);
             }
             Input::TooLate => {
                 self.must_probe = true;

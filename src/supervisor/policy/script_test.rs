@@ -135,6 +135,7 @@ impl Host {
                 let has_started = self.supervisor.poll(world.now()) == [Action::Start];
                 return Some(if has_started { Input::Started } else { Input::TooLate });
             }
+            Step::HandsOff => unreachable!("no script unmanages its service"),
             Step::Exit(_) | Step::Fail => unreachable!("see the caller"),
         }
         Some(Input::Done)

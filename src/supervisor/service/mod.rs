@@ -33,6 +33,7 @@ use super::fence::{self, Fence, WATCHDOG_TTL};
 use super::management::Management;
 use super::policy::{Preference, Restart};
 use super::reporter::Reporter;
+use super::rounds::Ending;
 use super::runner::Runner;
 use super::unit::group::Job;
 use super::unit::notes::RuntimeDir;
@@ -99,7 +100,7 @@ async fn prepare_fence(runner: &Runner<'_>, options: &ServiceOptions, candidate:
         candidate.requirements.insert(0, Requirement::Healthy(verdict));
     }
     if let Some(report) = fence::record::last_reset() {
-        runner.reporter.print_note(&report.detail);
+        runner.reporter.print_warning(&report.detail);
         runner.listing.update(|listed| listed.failure = Some(report));
     }
 }
@@ -119,12 +120,12 @@ impl<'a> Service<'a> {
         AddressTask::new(&self.id.name, assigned, self.notes.path(), runner)
     }
 
-    /// Runs the rounds. Dropping this future ends the checks, and stops nothing.
+    /// Runs the rounds and the checks, until the supervisor ends or the service is unmanaged.
     async fn supervise(
         &self,
         runner: &mut Runner<'a>,
         mut candidate: Candidate,
-    ) -> Result<u8, Failure> {
+    ) -> Result<Ending, Failure> {
         let options = self.options;
         let check = self.check.clone();
         let mut addresses = self.addresses(runner)?;
@@ -140,7 +141,7 @@ impl<'a> Service<'a> {
 
         let mut verdict = check.map(Check::watch_host);
         addresses.is_whole_service = true;
-        if let Some(hold) = &runner.resumed {
+        if let Some((hold, _)) = &runner.resumed {
             // The holder would yield because of a check that has not run yet.
             if let Some(verdict) = &mut verdict {
                 verdict.changed().await.expect("the check runs while it has a receiver");

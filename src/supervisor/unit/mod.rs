@@ -44,6 +44,7 @@ use super::exit::{Failure, SUCCESS, UNAVAILABLE};
 use super::machine::{Event, Supervisor};
 use super::policy::Restart;
 use super::reporter::Reporter;
+use super::rounds::Ending;
 use super::runner::Runner;
 use super::service::check::Check;
 use super::watchdog::Watchdog;
@@ -89,7 +90,7 @@ pub async fn run_unit(
     }
 
     let options = UnitOptions { job, restart, addresses: None, check: None };
-    run_units(&mut runner, candidate, &notes, options).await
+    Ok(run_units(&mut runner, candidate, &notes, options).await?.status())
 }
 
 pub(super) fn announce_start(reporter: &Reporter, notes: &RuntimeDir) {
@@ -104,7 +105,7 @@ pub(super) async fn run_units(
     mut candidate: Candidate,
     notes: &RuntimeDir,
     UnitOptions { job, restart, addresses, check }: UnitOptions<'_>,
-) -> Result<u8, Failure> {
+) -> Result<Ending, Failure> {
     let mut units = UnitGroup::new(job);
     units.id.clone_from(&candidate.id);
 
@@ -119,7 +120,7 @@ pub(super) async fn run_units(
     let mut task = UnitTask::new(&units, notes, runner, restart);
     task.addresses = addresses;
     task.check = check;
-    if let Some(hold) = &runner.resumed {
+    if let Some((hold, _)) = &runner.resumed {
         // This host would yield, and the next one would mount the disk too.
         refuse_stale_mounts(&units).await?;
         units.read_stop_time().await;

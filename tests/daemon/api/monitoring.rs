@@ -214,6 +214,9 @@ fn prometheus_reads_the_examples() {
     wait_until("the alert about the killed node fires", || {
         prometheus.alerts()?.contains(&expected).then_some(())
     });
+    wait_until("the general alert reports it as unreachable", || {
+        prometheus.alerts()?.into_iter().find(|(name, _)| name == "QuorumdProblem")
+    });
     wait_until("the alert about its reboot slot fires", || {
         prometheus.alerts()?.into_iter().find(|(name, _)| name == "QuorumdRebootOverdue")
     });

@@ -2,6 +2,7 @@
 //! has its own `systemctl`, which represents running units by files. `.ci/systemd` tests the same
 //! with a real systemd.
 
+mod health;
 mod unmanaged;
 
 use std::fs;

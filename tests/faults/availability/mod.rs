@@ -11,6 +11,7 @@ mod report;
 mod round;
 mod runaway;
 mod scenario;
+mod views;
 
 use std::fs;
 use std::path::Path;
@@ -22,12 +23,15 @@ use quorumd::base::Rng;
 use serde_json::Value;
 
 use self::inject::{inject, put};
-use self::judge::{RECOVERY_TIME, judge};
+use self::judge::{Finding, RECOVERY_TIME, judge};
 use self::observers::{Observers, listed_services, monitor_addresses};
 use self::report::Report;
 use self::round::{Round, carry_over, holder, leader};
 pub use self::scenario::scenarios;
-use self::scenario::{CANDIDATES, FOLLOWED_KEY, FOLLOWER, OBSERVER, SERVICES, Scenario, Target};
+use self::scenario::{
+    CANDIDATES, FOLLOWED_KEY, FOLLOWER, Fault, OBSERVER, SERVICES, Scenario, Target,
+};
+use self::views::Views;
 use crate::checks::{self, Violation};
 use crate::cluster::{Cluster, query, repeat_until};
 use crate::history::{self, Event, MILLISECOND, Record, SECOND, Tail, Time, now};
@@ -197,26 +201,34 @@ impl Run<'_> {
         // The fault hits at a random point between two renewals.
         self.observers.victim.store(victim.index, Ordering::Relaxed);
         pause(self.rng.below(1_000).cast_signed() * MILLISECOND);
+        let views = Views::before_fault(self.cluster);
         let began = now();
         let detail = format!("at {}", jiff::Timestamp::now());
         victim.recorder.record(Event::Fault { kind: scenario.to_string(), detail });
         let heal = inject(self.cluster, fault, victim, &mut self.rng);
 
         // If the key goes on naming the victim, the follower cannot recover, and must be reported.
-        if fault.length().is_none() && held.contains(&&FOLLOWER) && self.rng.chance(2, 3) {
+        // The key is an application's, so a store that a runaway has filled refuses to change it.
+        let can_switch = fault.length().is_none() && fault != Fault::BesideRunaway;
+        if can_switch && held.contains(&&FOLLOWER) && self.rng.chance(2, 3) {
             self.switch_over(victim.index)?;
         }
 
         // An outage may begin some seconds after the fault, and its deadline must pass too.
         let longest_ttl = held.iter().map(|service| service.ttl).max().unwrap_or(0);
         pause(fault.length().unwrap_or(longest_ttl + RECOVERY_TIME + 7 * SECOND));
+        let shown = views.check_lasting(fault, victim);
         let healed = now();
         heal();
         victim.recorder.record_at(healed, Event::Healed);
         let settled = self.settle();
 
         let round = Round { fault, victim: &victim.name, began, healed, history: &self.history };
-        let findings = judge(&round);
+        let mut findings = judge(&round);
+        if let Err(detail) = shown.and(views.check_routine(fault)) {
+            let violation = Violation { at: healed, check: "views_tell_the_truth", detail };
+            findings.push(Finding { violation, broken_assumption: None });
+        }
         eprintln!("{}", self.report.add(scenario, &round, &findings));
         self.violations.extend(findings.into_iter().map(|finding| finding.violation));
         settled

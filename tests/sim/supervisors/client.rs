@@ -10,7 +10,7 @@ use quorumd_engine::state::{QueueEntry, QueueKind, QueueName};
 use quorumd_supervisor::Event;
 use quorumd_supervisor::policy::QueueEntries;
 
-use super::Role;
+use super::{Role, WORK};
 use crate::cluster::{Cluster, SimEvent};
 use crate::lockers::{Lock, enter};
 use crate::workload::read;
@@ -48,12 +48,14 @@ enum Call {
     Submit(Operation),
 }
 
-fn lock() -> Lock {
-    let queue = QueueName { kind: QueueKind::Lock, name: "work".into() };
-    Lock { queue, slots: 1, mode: Mode::Exclusive }
-}
-
 impl Cluster {
+    /// Only an election can be unmanaged.
+    fn work_lock(&self) -> Lock {
+        let kind =
+            if self.supervisors.markers.is_empty() { QueueKind::Lock } else { QueueKind::Election };
+        Lock { queue: QueueName { kind, name: WORK.into() }, slots: 1, mode: Mode::Exclusive }
+    }
+
     /// Returns the queue as the daemon of a host knows it, and the lease of that host.
     pub(super) fn queue_entries(&self, node: usize) -> Option<(QueueEntries, HexId)> {
         let own = self.supervisors.hosts[&node].client.lease?;
@@ -73,7 +75,7 @@ impl Cluster {
             mode: None,
             since_ms: None,
         };
-        let queue = view.machine.queue(&lock().queue)?;
+        let queue = view.machine.queue(&self.work_lock().queue)?;
         let holders = queue.holders.iter().map(place).collect();
         let waiters = queue.waiters.iter().map(place).collect();
         Some((QueueEntries { holders, waiters }, HexId(own.get())))
@@ -93,7 +95,7 @@ impl Cluster {
             return self.request(node, role, Call::Submit(Operation::GrantLease(lease)));
         };
         if host.client.wants_lock && host.client.token.is_none() {
-            let acquire = enter(&lock(), Holder::Existing(lease), WaitPolicy::Wait);
+            let acquire = enter(&self.work_lock(), Holder::Existing(lease), WaitPolicy::Wait);
             self.request(node, role, Call::Submit(acquire));
         }
         self.request(node, role, Call::Keepalive(lease));

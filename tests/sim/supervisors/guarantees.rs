@@ -17,7 +17,7 @@ use crate::many;
 use crate::run::{Lean, Plan};
 use crate::trace::{Keep, Trace};
 
-const SECOND: u64 = 1_000 * MILLISECOND;
+pub(super) const SECOND: u64 = 1_000 * MILLISECOND;
 const CHECK_INTERVAL: u64 = 2 * SECOND;
 
 /// Each kind of work with its TTL, and a stall that leaves it the time to stop even if an election
@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     /// Starts a supervisor on each host, and returns the holder, which often preempts.
-    fn start_service(&mut self, service: Service) -> usize {
+    pub(super) fn start_service(&mut self, service: Service) -> usize {
         self.run_until(self.now + 3 * SECOND);
         let holder = self.rng.below(self.nodes.len() as u64) as usize;
         let preference = Preference { priority: 9, preempts: self.rng.chance(1, 2) };
@@ -135,7 +135,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(|&other| other != node).collect()
     }
 
-    fn runs_service(&self, node: usize) -> bool {
+    pub(super) fn runs_service(&self, node: usize) -> bool {
         self.supervisors.hosts.get(&node).is_some_and(|host| {
             let has_address = !host.service.has_address || self.now < host.address_expires_at;
             host.work_runs(self.now) && !host.is_stopping && has_address
@@ -227,7 +227,7 @@ impl Cluster {
         lasts
     }
 
-    fn isolate_for(&mut self, node: usize, time: u64) {
+    pub(super) fn isolate_for(&mut self, node: usize, time: u64) {
         let others = self.hosts_except(node).into_iter();
         let links: Vec<_> = others.flat_map(|other| [(node, other), (other, node)]).collect();
         links.iter().for_each(|&(from, to)| self.network.cut(from, to));

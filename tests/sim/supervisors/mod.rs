@@ -3,15 +3,18 @@
 //! [`Supervisor`] and [`Lifecycle`] in `work.rs`. `client.rs` sends their requests.
 //!
 //! No work may run after its lease has ended, under the random faults of `faults.rs` and of the
-//! cluster. `guarantees.rs` checks that the work does run during a single fault.
+//! cluster. `guarantees.rs` checks that the work does run during a single fault, and
+//! `maintenance.rs` adds `unmanage` and `manage`.
 
 mod client;
 mod faults;
 mod guarantees;
+mod maintenance;
 mod steps;
 mod work;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use quorumd_base::LeaseId;
@@ -23,7 +26,13 @@ use quorumd_supervisor::{Event, Lifecycle, Outcome, Supervisor, Validity, WorkKi
 use self::client::{Client, Request};
 use crate::cluster::{Cluster, SimEvent};
 
+/// These of every 101 seeds for services have an operator who unmanages them. The period is prime,
+/// so the other seeds still combine every fault with every kind of work.
+pub const MAINTENANCE_SEEDS: Range<u64> = 24..44;
+
 const MILLISECOND: u64 = 1_000;
+/// The name of the lock or election.
+const WORK: &str = "work";
 const NEVER: u64 = u64::MAX;
 /// How often a supervisor looks at the state of its daemon, in place of watches.
 const TICK: u64 = 20 * MILLISECOND;
@@ -35,6 +44,8 @@ pub struct Supervisors {
     requests: BTreeMap<Ticket, Request>,
     /// The service file of each host in a quiet run. Other runs draw one for each supervisor.
     files: BTreeMap<usize, Service>,
+    /// What each host stores about `unmanage`. Empty in runs without maintenance.
+    markers: BTreeMap<usize, maintenance::Marker>,
     /// How often each action was carried out.
     pub counts: BTreeMap<&'static str, u64>,
 }
@@ -237,6 +248,7 @@ impl Cluster {
         if now >= host.watchdog_at || (is_over && !host.has_work()) {
             host.kill_supervisor(now);
         }
+        self.follow_maintenance(node);
         for role in [Role::Supervisor, Role::Guard, Role::Supervisor] {
             self.run_process(node, role);
             self.take_steps(node);

@@ -77,6 +77,7 @@ impl Cluster {
                 self.forget_requests(node);
                 self.host(node).client = Client::default();
             }
+            Step::HandsOff => return None,
             Step::List(..) | Step::Say(_) => {}
             Step::ListFailure(_) => self.count_supervised("work failed"),
             Step::Sleep(pause) => return (local >= host.step_began + pause).then_some(Input::Done),

@@ -38,7 +38,14 @@ impl Host {
         events
     }
 
-    fn inform_guard(&mut self) {
+    pub(super) fn watch_units(&mut self) {
+        let interval = self.service.check_interval;
+        let check = CheckPolicy { interval, failures: CHECK_FAILURES, grace: Duration::ZERO };
+        let units = vec!["app.service".to_owned()];
+        self.lifecycle = Some(Lifecycle::new(units, CleanEnd::Fails, Some(check)));
+    }
+
+    pub(super) fn inform_guard(&mut self) {
         let note = self.supervisor.machine.as_ref().map(Supervisor::validity);
         let is_new = std::mem::replace(&mut self.note, note) != note;
         if is_new && self.guard.machine.is_some() {
@@ -66,10 +73,7 @@ impl Cluster {
             host.guard = Process::new(Supervisor::guard());
             host.work = Work::Ordered;
         } else if host.service.kind.is_units() {
-            let interval = host.service.check_interval;
-            let check = CheckPolicy { interval, failures: CHECK_FAILURES, grace: Duration::ZERO };
-            let units = vec!["app.service".to_owned()];
-            host.lifecycle = Some(Lifecycle::new(units, CleanEnd::Fails, Some(check)));
+            host.watch_units();
         }
         host.inform_guard();
         self.maybe_outlast_the_lease(node);

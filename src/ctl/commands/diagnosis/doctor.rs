@@ -61,7 +61,7 @@ impl Doctor {
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
         let mut notes = notes::collect(&session.client, &facts.services).await;
-        notes.extend(facts.cluster.iter().flat_map(notes::about_holders));
+        notes.extend(notes::notices(&facts));
         session.output.print(&Report { findings, notes: &notes }, text)?;
         for note in &notes {
             print_note(note);

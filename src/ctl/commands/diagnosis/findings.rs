@@ -1,5 +1,5 @@
-//! The rules of `quorumctl doctor`. Each rule looks at the collected facts and returns the problems
-//! that it finds.
+//! The findings of `quorumctl doctor`: the problems of all members (`client/messages/health/`), and
+//! what only a comparison of the members shows.
 //!
 //! `doctor.rs` collects the facts.
 
@@ -9,20 +9,17 @@ use std::time::Duration;
 
 use quorumd_base::Span;
 use quorumd_client::messages::SilentMember;
+use quorumd_client::messages::health::{HealthCode, HealthProblem, RunOn, Severity, problems};
 use quorumd_client::{
-    ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceProblemCode, ServiceView,
-    StatusAnswer,
+    ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceView, StatusAnswer,
 };
-use quorumd_support::terminal::escaped;
+use quorumd_support::terminal::{escaped, for_terminal};
 use quorumd_support::yaml::values::duration_text;
 use serde::Serialize;
 
 /// Clocks that differ by less than this are not reported. A member has three seconds to respond, so
 /// the difference is known exactly enough.
 const CLOCK_DIFFERENCE_MS: i64 = 2_000;
-/// A disk is slow if its last write took at least this time. Disks of servers take a few
-/// milliseconds, and the default election timeout is a second.
-const SLOW_WRITE_MS: u64 = 200;
 /// A daemon that has run for less than this may not have its connections yet.
 const JUST_STARTED_MS: u64 = 5_000;
 /// Longest list of names in one sentence.
@@ -77,146 +74,61 @@ impl Finding {
 
 type Rule = fn(&Facts) -> Vec<Finding>;
 
-const RULES: &[Rule] = &[
-    silent_daemon,
-    errors,
-    silent_members,
-    restarts,
-    links,
-    clocks,
-    versions,
-    slow_disks,
-    health,
-    services,
-];
+const RULES: &[Rule] =
+    &[silent_daemon, errors, silent_members, restarts, links, clocks, versions, health];
 
 /// Returns all problems in the facts. A healthy cluster has none.
 pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
     RULES.iter().flat_map(|rule| rule(facts)).collect()
 }
 
-/// Where to run the command of a health code.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RunOn {
-    /// On every host.
-    Any,
-    /// On the host that has the problem.
-    There,
-}
-
-/// Each code in the health of a node, except `peer_unreachable`, with the reason why it matters and
-/// the command that helps.
-#[rustfmt::skip]
-const HEALTH: &[(&str, &str, RunOn, &str)] = &[
-    ("access_empty", "more users than intended may read and write all keys",
-        RunOn::There, "quorumd check"),
-    ("access_unknown", "the programs that the rule was meant for have no access",
-        RunOn::There, "quorumd check"),
-    ("behind", "its watches, files and local reads are out of date, and it is no standby",
-        RunOn::There, "journalctl -u quorumd -n 50"),
-    ("ca_expires", "without a valid CA, no member can connect to another",
-        RunOn::Any, "quorumctl ca rotate"),
-    ("ca_missing", "no host can join, and the cluster stops when its certificates expire",
-        RunOn::Any, "quorumctl ca status"),
-    ("ca_on_learner", "with this host, an attacker could create certificates",
-        RunOn::Any, "quorumctl ca status"),
-    ("ca_outdated", "the host cannot sign certificates", RunOn::Any, "quorumctl ca status"),
-    ("ca_rotation_stuck", "the old authority stays trusted",
-        RunOn::There, "quorumd check"),
-    ("ca_unusable", "the host cannot sign certificates", RunOn::There, "quorumd check"),
-    ("cannot_rejoin", "the host is no member; it reads its token file again at each attempt",
-        RunOn::There, "quorumctl status"),
-    ("certificate_expires", "with an expired certificate, the node cannot connect to any member",
-        RunOn::Any, "quorumctl ca status"),
-    ("change_waits", "no other membership change can start", RunOn::Any, "quorumctl members"),
-    ("clock_behind", "the node refuses the certificates of other members",
-        RunOn::There, "timedatectl set-ntp true"),
-    ("connections_nearly_full",
-        "at the limit, applications are refused; stop what leaks them, or raise limits.connections",
-        RunOn::There, "ps -f -u USER"),
-    ("disk_full", "the host cannot lead, and may fall behind",
-        RunOn::There, "journalctl --vacuum-size=500M"),
-    ("disk_low", "writes will be refused when the disk is full",
-        RunOn::There, "journalctl --vacuum-size=500M"),
-    ("draining", "programs on that host lose their access to the cluster",
-        RunOn::There, "systemctl start quorumd"),
-    ("etcd_alarm", "etcd clients cannot write", RunOn::Any, "etcdctl alarm disarm"),
-    ("idempotency_nearly_full", "at the limit, that user's writes fail; slow its programs down",
-        RunOn::Any, "ps -f -u USER"),
-    ("key_exposed", "other users of that host could take control of the node or the cluster",
-        RunOn::There, "quorumd check"),
-    ("leases_nearly_full", "at the limit, applications cannot acquire locks or leases",
-        RunOn::Any, "quorumctl lease revoke --user USER"),
-    ("limit_nearly_reached", "at the limit, its users cannot write; delete data, or raise it",
-        RunOn::Any, "quorumctl list --keys-only"),
-    ("member_file", "if it loses its data, the host could bootstrap a second cluster",
-        RunOn::Any, "quorumctl members"),
-    ("no_leader", "no client can write or acquire a lock",
-        RunOn::Any, "quorumctl status --cluster"),
-    ("not_ready", "programs on that host may read stale data",
-        RunOn::There, "journalctl -u quorumd -n 50"),
-    ("queue_nearly_full", "at the limit, applications cannot join it; stop what leaks waiters",
-        RunOn::Any, "quorumctl lease list"),
-    ("reboot_overdue", "the host keeps its slot, so other hosts cannot reboot",
-        RunOn::Any, "quorumctl reboot list"),
-    ("reload_failed", "the daemon could not start again with these files",
-        RunOn::There, "quorumd check"),
-    ("removed", "programs on that host cannot use the cluster",
-        RunOn::There, "systemctl disable --now quorumd.socket quorumd.service"),
-    ("reports_nearly_full", "at the limit, that user's new services and jobs cannot be listed",
-        RunOn::Any, "quorumctl services remove NAME"),
-    ("secret_outdated", "if that voter loses its data, it cannot return",
-        RunOn::Any, "quorumctl ca status"),
-    ("snapshot_refused", "a member cannot catch up with the others",
-        RunOn::There, "journalctl -u quorumd -n 50"),
-    ("split_cluster", "two clusters would run each service twice",
-        RunOn::There, "quorumctl status"),
-    ("starting", "programs on that host cannot use the cluster yet",
-        RunOn::There, "journalctl -u quorumd -n 50"),
-    ("store_nearly_full",
-        "at the limit, applications cannot write; delete keys, or raise quota.store_bytes and \
-         restart the daemons",
-        RunOn::Any, "quorumctl list --keys-only"),
-    ("voter_cannot_write", "writes fail if that voter is needed for a quorum",
-        RunOn::Any, "quorumctl status --cluster"),
-    ("waiting_to_be_added", "programs on that host cannot use the cluster yet",
-        RunOn::There, "quorumctl status"),
-];
-
-/// A code of a later version.
-const UNKNOWN: (&str, &str, RunOn, &str) = (
-    "",
-    "this problem was reported by a newer version of quorumd",
-    RunOn::There,
-    "quorumctl status",
-);
-
-/// Reports problems that the members know themselves. Members with the same problem share a
-/// finding.
-fn health(facts: &Facts) -> Vec<Finding> {
-    let mut notes: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+/// Returns the problems that the members know themselves, each with the members that have it.
+pub(super) fn known_problems(facts: &Facts) -> Vec<(HealthProblem, Vec<String>)> {
+    let own = facts.cluster.as_ref().ok().map(|cluster| &cluster.node);
+    let mut all = BTreeMap::new();
     for (member, status) in answers(facts) {
-        // A learner that tries to rejoin must not be told to stop its daemon.
-        let rejoins = status.health.iter().any(|note| note.code == "cannot_rejoin");
-        let is_covered = |code: &str| code == "peer_unreachable" || (rejoins && code == "removed");
-        for note in status.health.iter().filter(|note| !is_covered(&note.code)) {
-            notes.entry((&note.code, &note.detail)).or_default().push(member.name.clone());
+        let services = if own == Some(&member.name) { &facts.services[..] } else { &[] };
+        for problem in problems(status, services) {
+            let key = (problem.severity, problem.code, problem.detail.clone());
+            let (_, members) = all.entry(key).or_insert((problem, Vec::new()));
+            members.push(member.name.clone());
         }
     }
-    let finding = |((code, detail), members): ((&str, &str), Vec<String>)| {
-        let known = HEALTH.iter().find(|(known, ..)| *known == code);
-        let (_, why, place, command) = *known.unwrap_or(&UNKNOWN);
-        let consumer = detail.rsplit_once("the largest consumer is user ");
-        let uid = consumer.and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok());
-        let user = uid.map_or_else(|| "USER".to_owned(), |uid| uid.to_string());
-        Finding {
-            what: format!("{}: {}", names(&members), escaped(detail.as_bytes())),
-            why: why.to_owned(),
-            command: command.replace("USER", &user),
-            hosts: if place == RunOn::There { members } else { Vec::new() },
+    all.into_values().collect()
+}
+
+/// Says what the problem is, and which members have it.
+pub(super) fn headline(problem: &HealthProblem, members: &[String]) -> String {
+    let detail = escaped(problem.detail.as_bytes());
+    if problem.service.is_some() { detail } else { format!("{}: {detail}", names(members)) }
+}
+
+/// Reports the known problems, except those whose cause shows on another member.
+fn health(facts: &Facts) -> Vec<Finding> {
+    use HealthCode::{Behind, DiskFull, NoLeader, NotReady, PeerUnreachable, VoterCannotWrite};
+
+    let all = known_problems(facts);
+    let is_explained = |code| match code {
+        PeerUnreachable => true,
+        NoLeader => facts.cluster.as_ref().is_ok_and(|cluster| spare_voters(cluster).is_none()),
+        VoterCannotWrite => {
+            all.iter().any(|(it, _)| matches!(it.code, Behind | DiskFull | NotReady))
         }
+        _ => false,
     };
-    notes.into_iter().map(finding).collect()
+    let finding = |(problem, members): &(HealthProblem, Vec<String>)| Finding {
+        what: headline(problem, members),
+        why: problem.reason.to_owned(),
+        command: for_terminal(problem.remedy.as_bytes()).replace('\n', r"\n"),
+        hosts: if problem.code.kind().run_on == RunOn::There {
+            members.clone()
+        } else {
+            Vec::new()
+        },
+    };
+    let shown =
+        all.iter().filter(|(it, _)| it.severity != Severity::Notice && !is_explained(it.code));
+    shown.map(finding).collect()
 }
 
 fn silent_daemon(facts: &Facts) -> Vec<Finding> {
@@ -250,35 +162,62 @@ const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; i
                            `voters`) on each host and restart the daemons; only if they cannot \
                            return, see \"Quorum lost for good\" in docs/recovery.md";
 
+/// Returns how many of the responding voters may still fail, or `None` if they are no majority.
+fn spare_voters(cluster: &ClusterAnswer) -> Option<usize> {
+    let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
+    let silent = voters.clone().filter(|voter| voter.status.is_none()).count();
+    (voters.count().saturating_sub(1) / 2).checked_sub(silent)
+}
+
 fn silent_members(facts: &Facts) -> Vec<Finding> {
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
-    let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
-    let (voters, alive) = voters.fold((0, 0), |(voters, alive), member| {
-        (voters + 1, alive + usize::from(member.status.is_some()))
-    });
-    let majority = voters / 2 + 1;
+    let silence = |member: &ClusterMemberView| {
+        let error = escaped(member.error.as_ref()?.as_bytes());
+        Some(format!("{} does not answer {}: {error}", member.name, cluster.node))
+    };
+
+    // Seen from a minority, a healthy member looks like a dead one.
+    let Some(spare) = spare_voters(cluster) else {
+        let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
+        let (hosts, silences): (Vec<_>, Vec<_>) =
+            voters.filter_map(|voter| Some((voter.name.clone(), silence(voter)?))).unzip();
+        let node = &cluster.node;
+        return vec![Finding {
+            what: format!(
+                "{node} is partitioned, or most voters are down: {}",
+                silences.join("; ")
+            ),
+            why: NO_MAJORITY.to_owned(),
+            command: "quorumctl doctor".to_owned(),
+            hosts,
+        }];
+    };
 
     let finding = |member: &ClusterMemberView| {
-        let error = member.error.as_ref()?;
-        let why = match member.role {
-            MemberRole::Learner => "programs on that host may have no access to the cluster".into(),
-            _ if alive < majority => NO_MAJORITY.into(),
-            _ if alive == majority => "if one more voter fails, nobody can write".into(),
-            _ => format!("only {} more voters may fail", alive - majority),
+        let missed = facts.silent.iter().find(|silent| silent.name == member.name);
+        let what = silence(member).or_else(|| {
+            // The member knows of nothing that would explain it.
+            let status = member.status.as_ref()?;
+            let hangs = missed?.silent_ms.min(status.uptime_ms) >= JUST_STARTED_MS
+                && status.health.is_empty()
+                && status.links.is_empty();
+            hangs.then(|| format!("{} does not respond to the leader", member.name))
+        })?;
+
+        let why = match (member.role, spare) {
+            (MemberRole::Learner, _) => {
+                "programs on that host may have no access to the cluster".into()
+            }
+            (_, 0) => "if one more voter fails, nobody can write".into(),
+            _ => format!("only {spare} more voters may fail"),
         };
-        let why = match facts.silent.iter().find(|silent| silent.name == member.name) {
-            Some(silent) => format!("{why}; {}", consequences(silent)),
-            None => why,
-        };
-        let error = escaped(error.as_bytes());
         Some(Finding {
-            what: format!("{} does not answer {}: {error}", member.name, cluster.node),
-            why,
+            what,
+            why: missed.map(|silent| format!("{why}; {}", consequences(silent))).unwrap_or(why),
             command: "systemctl status quorumd".to_owned(),
             hosts: vec![member.name.clone()],
         })
     };
-
     cluster.members.iter().filter_map(finding).collect()
 }
 
@@ -304,43 +243,6 @@ fn consequences(silent: &SilentMember) -> String {
     format!("it has been silent for at least {silence}, and {blocks}; {removal}")
 }
 
-fn services(facts: &Facts) -> Vec<Finding> {
-    let finding = |view: &ServiceView| {
-        let problem = view.problem.as_ref()?;
-        let id = escaped(view.id().to_string().as_bytes());
-        let why = match problem.code {
-            ServiceProblemCode::Down => "this is an outage",
-            ServiceProblemCode::AddressConflict => "clients may reach the wrong machine",
-            ServiceProblemCode::NoStandby => "if its host fails, it will run nowhere",
-            ServiceProblemCode::Failed if view.is_unmanaged() => "it does not fail over",
-            ServiceProblemCode::Failed if view.kind.fails_over() => {
-                "a host may act on outdated settings or data"
-            }
-            _ => "its work is not being done",
-        };
-
-        // The suggested command must be safe to paste into a shell.
-        let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));
-        let word = if is_plain { id.clone() } else { format!("'{}'", id.replace('\'', r"'\''")) };
-
-        Some(Finding {
-            what: format!("{id}: {}", escaped(problem.detail.as_bytes())),
-            why: match problem.code {
-                ServiceProblemCode::AddressConflict => why.to_owned(),
-                ServiceProblemCode::Failed if view.kind.fails_over() => why.to_owned(),
-                _ => format!(
-                    "{why}; `quorumctl services remove` removes retired services and hosts from \
-                     the list"
-                ),
-            },
-            command: format!("quorumctl services {word}"),
-            hosts: Vec::new(),
-        })
-    };
-
-    facts.services.iter().filter_map(finding).collect()
-}
-
 /// Reports daemons that have just started and still lack connections. A daemon that fails again and
 /// again always looks like this.
 fn restarts(facts: &Facts) -> Vec<Finding> {
@@ -360,7 +262,8 @@ fn restarts(facts: &Facts) -> Vec<Finding> {
 
 /// Returns true unless the daemon is starting or stopping, which explains missing connections.
 fn is_steady(status: &StatusAnswer) -> bool {
-    status.uptime_ms >= JUST_STARTED_MS && status.health.iter().all(|note| note.code != "draining")
+    status.uptime_ms >= JUST_STARTED_MS
+        && status.health.iter().all(|note| HealthCode::of(note) != HealthCode::Draining)
 }
 
 /// Reports members that respond to this host, but have no connection with each other. The member
@@ -445,20 +348,6 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     members.into_iter().map(finding).collect()
 }
 
-fn slow_disks(facts: &Facts) -> Vec<Finding> {
-    let slow = answers(facts).filter(|(_, it)| it.storage.last_write_ms >= SLOW_WRITE_MS);
-    let finding = |(member, status): (&ClusterMemberView, &StatusAnswer)| Finding {
-        what: format!(
-            "the disk of {} is slow: its last write took {} ms",
-            member.name, status.storage.last_write_ms
-        ),
-        why: "every write waits for the disks of a majority of the voters".to_owned(),
-        command: "cat /proc/pressure/io".to_owned(),
-        hosts: vec![member.name.clone()],
-    };
-    slow.map(finding).collect()
-}
-
 /// Returns the members that have responded, with their status.
 fn answers(facts: &Facts) -> impl Iterator<Item = (&ClusterMemberView, &StatusAnswer)> {
     let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
@@ -478,7 +367,7 @@ fn names(names: &[String]) -> String {
 mod tests {
     use quorumd_client::{ClusterMemberView, HealthNote, LinkView, StatusAnswer};
 
-    use super::{Check, Facts, Finding, HEALTH, NO_MAJORITY, findings, names};
+    use super::{Check, Facts, Finding, NO_MAJORITY, findings, names};
     use crate::commands::cluster::tests::healthy;
 
     /// Returns the findings in a cluster of three healthy voters after a change.
@@ -521,7 +410,8 @@ mod tests {
              can write\n  run (on n3): systemctl status quorumd",
         );
         let both = after(|members| members[1..].iter_mut().for_each(kill));
-        assert_eq!(both.len(), 2);
+        assert_eq!(both.len(), 1);
+        assert!(both[0].what.starts_with("n1 is partitioned, or most voters are down"));
         assert_eq!(both[0].why, NO_MAJORITY);
     }
 
@@ -587,7 +477,7 @@ mod tests {
     fn a_slow_disk_is_found() {
         let write = |ms| after(|members| status(&mut members[1]).storage.last_write_ms = ms);
         assert_eq!(write(199), []);
-        assert_eq!(write(250)[0].what, "the disk of n2 is slow: its last write took 250 ms");
+        assert_eq!(write(250)[0].what, "n2: the disk is slow: its last write took 250 ms");
     }
 
     #[test]
@@ -600,17 +490,6 @@ mod tests {
         assert_eq!(found.len(), 2);
         assert_eq!((&*found[0].what, found[0].hosts.len()), ("n1, n3: it is so", 2));
         assert_eq!(found[1].command, "quorumctl status");
-    }
-
-    /// The documentation of `HealthNote` lists all codes.
-    #[test]
-    fn every_health_code_has_a_command() {
-        let types = include_str!("../../../client/messages/node.rs");
-        let (_, list) = types.split_once("The kind of the problem: ").unwrap();
-        let (list, _) = list.split_once("The").unwrap();
-        let codes = list.split('`').skip(1).step_by(2).filter(|code| *code != "peer_unreachable");
-        let known: Vec<&str> = HEALTH.iter().map(|(code, ..)| *code).collect();
-        assert_eq!(codes.collect::<Vec<_>>(), known);
     }
 
     #[test]

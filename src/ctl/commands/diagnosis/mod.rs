@@ -8,3 +8,5 @@ pub(crate) mod debug;
 pub(crate) mod doctor;
 mod findings;
 mod notes;
+#[cfg(test)]
+mod views_test;

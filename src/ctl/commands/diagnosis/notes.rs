@@ -4,19 +4,17 @@
 //! measurement that a busy machine can spoil.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
 use quorumd_client::messages::FullReport;
+use quorumd_client::messages::health::Severity;
 use quorumd_client::{
-    Client, ClusterAnswer, DurationText, HealthNote, ListOptions, ReadOptions, Record, ServiceId,
-    ServiceView,
+    Client, DurationText, ListOptions, ReadOptions, Record, ServiceId, ServiceView,
 };
-use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::escaped;
 
-/// As in the alert `QuorumdServiceFlapping`. One failure on each of three hosts is below this.
-const FLAPPING_FAILOVERS: usize = 4;
+use super::findings::{Facts, headline, known_problems};
 
 /// For each service, the hosts that need a longer `ttl`, and which.
 type NeededTtls = BTreeMap<ServiceId, Vec<(Duration, String)>>;
@@ -35,21 +33,14 @@ pub(super) async fn collect(client: &Client, services: &[ServiceView]) -> Vec<St
         needed.entry(id).or_default().push((ttl, host));
     }
 
-    let now_ms = millis_since_1970(SystemTime::now());
-    services.iter().flat_map(|view| notes(view, &needed, now_ms)).collect()
+    services.iter().flat_map(|view| notes(view, &needed)).collect()
 }
 
-/// Returns what the members have noticed about the programs that hold locks or lead on them.
-pub(super) fn about_holders(cluster: &ClusterAnswer) -> Vec<String> {
-    let mut notes = Vec::new();
-    for status in cluster.members.iter().filter_map(|member| member.status.as_ref()) {
-        for HealthNote { code, detail } in &status.notes {
-            if [HealthNote::OUTDATED_TOKEN, HealthNote::SHARED_ID].contains(&code.as_str()) {
-                notes.push(escaped(format!("{}: {detail}", status.node).as_bytes()));
-            }
-        }
-    }
-    notes
+/// Returns the problems that change no exit status.
+pub(crate) fn notices(facts: &Facts) -> Vec<String> {
+    let mut all = known_problems(facts);
+    all.retain(|(problem, _)| problem.severity == Severity::Notice);
+    all.iter().map(|(problem, members)| headline(problem, members)).collect()
 }
 
 fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {
@@ -59,17 +50,9 @@ fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {
     Some((ServiceId::parse(id)?, report.needed_ttl?.0, host.to_owned()))
 }
 
-fn notes(view: &ServiceView, needed: &NeededTtls, now_ms: u64) -> Vec<String> {
+fn notes(view: &ServiceView, needed: &NeededTtls) -> Vec<String> {
     let id = view.id();
     let mut notes = Vec::from_iter(view.note.clone());
-
-    let failovers = view.failovers_in_last_hour(now_ms);
-    if failovers >= FLAPPING_FAILOVERS {
-        notes.push(format!(
-            "it has failed over {failovers} times in the last hour: `quorumctl services {id}` \
-             shows why"
-        ));
-    }
 
     // The report of a removed member stays in the store.
     let is_candidate = |host: &str| view.candidates.iter().any(|it| it.host == host);

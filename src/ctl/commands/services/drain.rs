@@ -10,8 +10,9 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::handover::{Destination, Handover, Progress};
 use super::manage::obstacle_on;
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, outstanding_step, read};
@@ -20,10 +21,15 @@ use crate::session::{Session, duration};
 
 /// Longest list of names in one sentence.
 const NAMES_MAX: usize = 10;
+/// A command counts as running from its start, so one that fails at once needs a second look.
+const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+/// How long a withdrawn drain waits for its service to run again.
+const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The host runs no services or jobs until `quorumctl undrain`, even after a reboot.
+The host runs no services or jobs until `quorumctl undrain`, even after a reboot. If one of its
+services then fails on every standby, the drain is withdrawn, and the exit status is 4.
 
 Examples:
   quorumctl drain web1")]
@@ -81,17 +87,47 @@ impl Drain {
             return Err(Failure::new(CONDITION_FAILED, message));
         }
 
+        self.until_empty(client, &all, begun).await?;
+        warn_of_other_holders(client, host).await?;
+        let line = format!("{host} is drained, until `quorumctl undrain {host}`");
+        session.output.print(&json!({ "host": host, "drained": true }), line)?;
+        Ok(SUCCESS)
+    }
+
+    /// Waits until the work of the host runs elsewhere. `all` is the list from before the drain.
+    async fn until_empty(
+        &self,
+        client: &Client,
+        all: &[ServiceView],
+        begun: Instant,
+    ) -> Result<(), Failure> {
+        let host = &self.host;
         let mut moved = Vec::new();
         let mut printed = String::new();
-        note_services_on(host, &all, &mut moved);
+        let mut was_complete = false;
+        begin_handovers(client, host, all, &mut moved).await;
         loop {
             let reason = match obstacle(client, host, &mut moved).await {
-                Ok(None) => break,
-                Ok(Some(reason)) => reason,
+                Ok(None) if moved.is_empty() || was_complete => return Ok(()),
+                Ok(None) => {
+                    was_complete = true;
+                    sleep(CONFIRM_AFTER).await;
+                    continue;
+                }
+                Ok(Some(Obstacle::Pending(reason))) => reason,
+                Ok(Some(Obstacle::Failed(id, reason))) => {
+                    let outcome = withdraw(client, host, &id).await?;
+                    let message = format!(
+                        "the drain of {host} is withdrawn, because {id} works on none of its \
+                         standbys ({reason}); {outcome}"
+                    );
+                    return Err(Failure::new(CONDITION_FAILED, escaped(message.as_bytes())));
+                }
                 Err(failure) if failure.is_transient() => failure.message,
                 Err(failure) => return Err(failure),
             };
 
+            was_complete = false;
             if begun.elapsed() >= self.wait {
                 let message = format!("{host} stays drained, but {reason}");
                 return Err(Failure::new(CONDITION_FAILED, message));
@@ -102,11 +138,6 @@ impl Drain {
             }
             sleep(LOOK_EVERY).await;
         }
-
-        warn_of_other_holders(client, host).await?;
-        let line = format!("{host} is drained, until `quorumctl undrain {host}`");
-        session.output.print(&json!({ "host": host, "drained": true }), line)?;
-        Ok(SUCCESS)
     }
 }
 
@@ -119,49 +150,79 @@ fn is_stranded(view: &ServiceView, host: &str, drained: &Drained) -> bool {
         && able().all(|it| it == host || drained.hosts.contains_key(it))
 }
 
-fn note_services_on(host: &str, all: &[ServiceView], moved: &mut Vec<ServiceId>) {
+/// Adds a hand-over for each further service that runs on the host.
+async fn begin_handovers<'a>(
+    client: &Client,
+    host: &'a str,
+    all: &[ServiceView],
+    moved: &mut Vec<Handover<'a>>,
+) {
     for view in all.iter().filter(|it| it.kind.fails_over() && it.hosts.iter().any(|it| it == host))
     {
-        if !moved.contains(&view.id()) {
-            moved.push(view.id());
+        if moved.iter().all(|handover| handover.id != view.id()) {
+            moved.push(Handover::begin(client, view, Destination::AnyExcept(host)).await);
         }
     }
 }
 
+/// Lets the host take the service back, and says whether that has worked.
+async fn withdraw(client: &Client, host: &str, id: &ServiceId) -> Result<String, Failure> {
+    key(client).update(|drained: &mut Drained| drained.hosts.remove(host)).await?;
+
+    let runs = |view: &ServiceView| view.id() == *id && view.state == ServiceState::Running;
+    let returned = async {
+        while !read(client).await.is_ok_and(|all| {
+            all.services.iter().any(|view| runs(view) && view.hosts.iter().any(|it| it == host))
+        }) {
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    Ok(match timeout(RETURN_WITHIN, returned).await {
+        Ok(()) => format!("it runs on {host} again"),
+        Err(_) => format!("it has not returned to {host}: see `quorumctl services`"),
+    })
+}
+
+/// Why a drain is not complete.
+enum Obstacle {
+    Pending(String),
+    /// This service has failed on every standby.
+    Failed(ServiceId, String),
+}
+
 /// Returns what the drain still waits for. Transfers the leadership last, because an election
 /// would delay the services.
-async fn obstacle(
+async fn obstacle<'a>(
     client: &Client,
-    host: &str,
-    moved: &mut Vec<ServiceId>,
-) -> Result<Option<String>, Failure> {
+    host: &'a str,
+    moved: &mut Vec<Handover<'a>>,
+) -> Result<Option<Obstacle>, Failure> {
     let all = read(client).await?;
     if !all.drained.iter().any(|it| it == host) {
         return Err(Failure::new(CONDITION_FAILED, format!("somebody has undrained {host}")));
     }
 
-    note_services_on(host, &all.services, moved);
-    for view in all.services.iter().filter(|view| moved.contains(&view.id())) {
-        let name = shown(&view.id());
-        if view.hosts.iter().any(|it| it == host) {
-            let state =
-                outstanding_step(view).unwrap_or_else(|| format!("has not stopped on {host} yet"));
-            return Ok(Some(format!("{name} {state}")));
-        }
-        if !matches!(view.state, ServiceState::Running | ServiceState::Paused) {
-            let failure = if view.problem.is_some() { view.last_failure() } else { None };
-            let failure = failure.map(|(on, it)| format!(" (last on {on}: {})", it.detail));
-            let failure = escaped(failure.unwrap_or_default().as_bytes());
-            let mut reason = format!("{name} does not run elsewhere yet{failure}");
-            if view.state == ServiceState::Down && view.standbys.is_empty() {
-                reason += &format!("; no standby is left, so consider `quorumctl undrain {host}`");
+    // A service that is slow must not hide one that has failed.
+    begin_handovers(client, host, &all.services, moved).await;
+    let mut pending = None;
+    for handover in moved {
+        let Some(view) = all.services.iter().find(|it| it.id() == handover.id) else { continue };
+        let state = match handover.observe(view, Instant::now()) {
+            _ if view.hosts.iter().any(|it| it == host) => {
+                outstanding_step(view).unwrap_or_else(|| format!("has not stopped on {host} yet"))
             }
-            return Ok(Some(reason));
-        }
+            _ if matches!(view.state, ServiceState::Running | ServiceState::Paused) => continue,
+            Progress::Arrived | Progress::Pending => "does not run elsewhere yet".to_owned(),
+            Progress::Failed(reason) => return Ok(Some(Obstacle::Failed(view.id(), reason))),
+        };
+        pending.get_or_insert_with(|| format!("{} {state}", shown(&view.id())));
+    }
+    if let Some(reason) = pending {
+        return Ok(Some(Obstacle::Pending(reason)));
     }
 
     if let Some(job) = running_job(client, host).await? {
-        return Ok(Some(job));
+        return Ok(Some(Obstacle::Pending(job)));
     }
 
     let status = client.status().await?;
@@ -169,7 +230,8 @@ async fn obstacle(
         let voters = status.members.iter().filter(|it| it.role == MemberRole::Voter);
         if voters.count() > 1 {
             let refused = client.move_leader(None).await.err();
-            return Ok(refused.map(|error| format!("it still leads the cluster: {error}")));
+            return Ok(refused
+                .map(|error| Obstacle::Pending(format!("it still leads the cluster: {error}"))));
         }
     }
     Ok(None)

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorumd_client::{CandidateState, ReadOptions, ServiceView, ServicesAnswer};
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_client::messages::ReportAnswer;
+use quorumd_client::{CandidateState, Client, ReadOptions, ServiceId, ServiceView, ServicesAnswer};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
@@ -126,8 +127,13 @@ impl Services {
 
 async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
     let all = read(&session.client).await?;
-    let id = find(&all.services, name)?.id();
-    let response = session.client.remove_service(&id).await?;
+    let (id, response) = match find(&all.services, name).map(ServiceView::id) {
+        Ok(id) => (id.clone(), session.client.remove_service(&id).await?),
+        Err(failure) if failure.status == NOT_FOUND => {
+            remove_departed(&session.client, name).await?.ok_or(failure)?
+        }
+        Err(failure) => return Err(failure),
+    };
     let shown = text(&id.to_string());
     if response.hosts.is_empty() {
         let message = format!(
@@ -138,6 +144,21 @@ async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
     let line = format!("forgot {shown} on {}", response.hosts.join(", "));
     session.output.print(&response, line)?;
     Ok(SUCCESS)
+}
+
+/// Retires a service that is no longer listed, because its last candidate has left.
+async fn remove_departed(
+    client: &Client,
+    name: &str,
+) -> Result<Option<(ServiceId, ReportAnswer)>, Failure> {
+    let prefixes = ["", "service/", "address/", "election/", "lock/"];
+    for id in prefixes.iter().filter_map(|prefix| ServiceId::parse(&format!("{prefix}{name}"))) {
+        let response = client.remove_service(&id).await?;
+        if !response.hosts.is_empty() {
+            return Ok(Some((id, response)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the table and the drained hosts, or `None` if there is neither.

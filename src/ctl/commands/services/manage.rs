@@ -1,9 +1,11 @@
 //! `quorumctl unmanage` and `manage`: leave a service to an operator, and supervise it again.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_base::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL};
+use quorumd_base::{Maintenance, ManageStep, Stage};
+use quorumd_client::messages::Remark;
 use quorumd_client::{CandidateView, Client, Code, Error, ServiceId, ServiceKind, ServiceView};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_supervisor::management::until_record;
@@ -54,6 +56,7 @@ impl Unmanage {
         let client = &session.client;
         let id = find(&read(client).await?.services, &self.name)?.id();
         let name = escaped(self.name.as_bytes());
+        let earlier = client.maintenance(&id).await?;
         client.unmanage(&id, self.reason.as_deref()).await?;
 
         let record = settled(client, &id, &[Stage::Requested, Stage::Blocked], self.wait).await?;
@@ -61,7 +64,7 @@ impl Unmanage {
         let host = hosts.first().map_or("its host", String::as_str);
         match record.as_ref().map(|record| (record.stage, record)) {
             Some((Stage::Confirmed, record)) => {
-                if self.reason.is_some_and(|reason| !record.note.ends_with(&reason)) {
+                if self.reason.is_some() && earlier.is_some() {
                     let note = escaped(record.note.as_bytes());
                     print_note(&format!("{name} keeps its earlier record: unmanaged {note}"));
                 }
@@ -124,7 +127,15 @@ impl Manage {
             remaining_hosts(client, &id, is_hands_off, REPORT_WITHIN).await?;
         } else {
             client.manage_step(&id, ManageStep::Manage, &record).await?;
-            if let Some(hosts) = self.unconfirmed(client, &id).await? {
+            let mut confirming = pin!(self.unconfirmed(client, &id));
+            let unconfirmed = match timeout(REPORT_WITHIN, &mut confirming).await {
+                Ok(unconfirmed) => unconfirmed,
+                Err(_) => {
+                    print_note(&format!("waiting for the supervisors of {name} to confirm"));
+                    confirming.await
+                }
+            };
+            if let Some(hosts) = unconfirmed? {
                 return refuse(format!(
                     "{name} stays unmanaged until {hosts} has confirmed: start its supervisor or \
                      see its journal, and repeat this command, or power the host off and run \
@@ -256,6 +267,9 @@ async fn holders(client: &Client, id: &ServiceId) -> Result<Vec<String>, Failure
 /// Returns the holder if its daemon responds now, which disproves that the host is off.
 async fn responding_holder(client: &Client, id: &ServiceId) -> Result<Option<String>, Failure> {
     let holders = holders(client, id).await?;
+    if holders.is_empty() {
+        return Ok(None);
+    }
     let members = client.cluster().await?.members;
     let responding = members.into_iter().filter(|member| member.status.is_some());
     Ok(responding.map(|member| member.name).find(|name| holders.contains(name)))
@@ -266,7 +280,7 @@ async fn view_of(client: &Client, id: &ServiceId) -> Result<Option<ServiceView>,
 }
 
 fn is_hands_off(candidate: &CandidateView) -> bool {
-    candidate.detail == UNMANAGED_DETAIL
+    Remark::read(&candidate.detail) == Remark::Unmanaged
 }
 
 fn refuse<T>(message: String) -> Result<T, Failure> {

@@ -2,6 +2,7 @@
 //! `undrain` decide where they run. `unmanage` leaves one to an operator.
 
 pub(crate) mod drain;
+mod handover;
 pub(crate) mod list;
 pub(crate) mod manage;
 pub(crate) mod moving;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use quorumd_client::messages::Move as MoveValue;
 use quorumd_client::{
-    Bind, CandidateState, CandidateView, Client, Code, DurationText, GrantLeaseRequest, HexId,
-    PutCondition, PutOptions, ServiceId, ServiceReport, ServiceState, ServiceView, WriteOptions,
+    Bind, CandidateState, Client, Code, DurationText, GrantLeaseRequest, HexId, PutCondition,
+    PutOptions, ServiceId, ServiceState, ServiceView, WriteOptions,
 };
 use quorumd_supervisor::candidate::requirement::move_key;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
@@ -19,13 +19,12 @@ use quorumd_supervisor::signals::Signals;
 use quorumd_support::terminal::escaped;
 use tokio::time::{Instant, interval, sleep, timeout};
 
+use super::handover::{ABSENCE_MAX, Destination, Handover, Progress, state_line};
 use super::{LOOK_EVERY, find, manage, outstanding_step, read};
 use crate::session::{Session, duration};
 
 /// How long the other hosts stay away after this command was killed.
 const TTL: Duration = Duration::from_secs(6);
-/// A host may be out of the queue for this long, as when it goes to the end of it.
-const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -80,8 +79,9 @@ pub(crate) async fn move_to(
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
 
     let moved = async {
+        let handover = Handover::begin(client, view, Destination::Host(to)).await;
         order(client, &view.id(), to, lease).await?;
-        let arrived = timeout(wait, until_arrived(client, view, to)).await;
+        let arrived = timeout(wait, until_arrived(client, handover)).await;
         let arrived = match arrived {
             Ok(arrived) => arrived,
             Err(_) => Err(why_late(client, view, to).await),
@@ -130,13 +130,6 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
     }
 }
 
-fn state_line(CandidateView { host, state, detail, .. }: &CandidateView) -> String {
-    if detail.is_empty() || detail == ServiceReport::APPLICATION {
-        return format!("{host} is {state}");
-    }
-    format!("{host} is {state}: {detail}")
-}
-
 async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Result<(), Failure> {
     let value = MoveValue { kind: id.kind, to: to.to_owned() };
     let value = serde_json::to_vec(&value).map_err(std::io::Error::from)?;
@@ -176,43 +169,22 @@ async fn keep_alive(client: &Client, lease: HexId) {
     }
 }
 
-/// Waits until the service runs on `to`. Fails as soon as that host fails or leaves, so that the
-/// other hosts may run the service again.
-async fn until_arrived(
-    client: &Client,
-    before: &ServiceView,
-    to: &str,
-) -> Result<ServiceView, String> {
-    let on_target = |view: &ServiceView| view.candidates.iter().find(|it| it.host == to).cloned();
-    let old_failure = on_target(before).and_then(|it| it.failure);
-    let mut seen_at = Instant::now();
-
+/// Waits until the service runs on its target. Fails as soon as that host fails or leaves, so that
+/// the other hosts may run the service again.
+async fn until_arrived(client: &Client, mut handover: Handover<'_>) -> Result<ServiceView, String> {
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(all) = read(client).await else { continue };
-        let view = all.services.into_iter().find(|view| view.id() == before.id());
-        let Some((target, view)) = view.and_then(|view| Some((on_target(&view)?, view))) else {
-            return Err(format!("its supervisor on {to} was stopped"));
-        };
+        let view = all.services.into_iter().find(|view| view.id() == handover.id);
+        let view = view.ok_or("its supervisors were stopped")?;
 
-        // A failure from before the move says nothing about this attempt.
-        if let Some(failure) = &target.failure
-            && target.failure != old_failure
-        {
-            return Err(format!("it has failed on {to}: {}", failure.detail));
-        }
-
-        match target.state {
-            CandidateState::Running => return Ok(view),
-            CandidateState::Starting => seen_at = Instant::now(),
-            CandidateState::Standby if !view.hosts.is_empty() => seen_at = Instant::now(),
-            _ if seen_at.elapsed() < ABSENCE_MAX => {}
-            _ if view.state == ServiceState::Paused => return Err("it is paused".to_owned()),
-            CandidateState::Standby if target.detail == ServiceReport::APPLICATION => {
-                return Err(format!("{to} is down, or its application has stopped calling"));
+        match handover.observe(&view, Instant::now()) {
+            Progress::Pending => {}
+            Progress::Arrived => return Ok(view),
+            Progress::Failed(_) if view.state == ServiceState::Paused => {
+                return Err("it is paused".to_owned());
             }
-            CandidateState::Standby => return Err(format!("{to} or its supervisor is down")),
-            _ => return Err(state_line(&target)),
+            Progress::Failed(reason) => return Err(reason),
         }
     }
 }

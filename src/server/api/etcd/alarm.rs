@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::{Condition, Operation, Outcome, Selection};
 
 use super::call::Call;
@@ -69,7 +70,7 @@ pub(super) fn raised(call: &Call) -> Vec<AlarmMember> {
 /// Describes a raised alarm for the status of the node.
 pub(crate) fn alarm_note(node: &Node) -> Option<HealthNote> {
     let detail = format!("the alarm {} was raised", name(raised_on(node).first()?));
-    Some(HealthNote { code: "etcd_alarm".to_owned(), detail })
+    Some(HealthCode::EtcdAlarm.note(detail))
 }
 
 fn raised_on(node: &Node) -> Vec<AlarmMember> {

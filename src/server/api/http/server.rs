@@ -33,6 +33,7 @@ use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
 use super::{metrics_port, priority, route};
+use crate::api::health::journal::log_problems;
 use crate::api::services::behind;
 use crate::api::shared::context::{Context, Options};
 use crate::api::shared::counters::RequestMetrics;
@@ -170,6 +171,7 @@ pub async fn serve(
             never = close_overdue(&connections) => match never {},
             never = apply_options(&contexts, options.clone()) => match never {},
             never = behind::attend(context.clone()) => match never {},
+            never = log_problems(context.clone()) => match never {},
             never = lead::hand_over(context) => match never {},
         }
     }

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::Span;
-use quorumd_client::messages::{CandidateState, DurationText, ServiceId, ServiceReport};
+use quorumd_client::messages::{CandidateState, DurationText, Exclusion, ServiceId, ServiceReport};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{Condition, Lease, Operation, StateMachine};
 use quorumd_support::os::{millis_since_1970, time_text};
@@ -24,14 +24,11 @@ const STEP_END_TOLERANCE_MS: u64 = 1_000;
 
 /// Returns why `host` may not lead this election.
 pub(crate) fn obstacle(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<String> {
-    if let Some(note) = facts::pause(machine, &id.name) {
-        return Some(format!("the election is paused {note}"));
-    }
-    if facts::drained(machine).hosts.contains_key(host) {
-        return Some(format!("{host} is drained"));
-    }
-    let target = facts::moves_to(machine, id).filter(|target| target != host)?;
-    Some(format!("an operator moves the election to {target}"))
+    let pause = facts::pause(machine, &id.name);
+    let target = facts::moves_to(machine, id);
+    let exclusion =
+        Exclusion::of(host, pause.as_deref(), &facts::drained(machine), target.as_deref());
+    Some(exclusion?.describe("the election"))
 }
 
 fn is_listed(node: &Node, id: &ServiceId) -> bool {
@@ -97,6 +94,7 @@ pub(crate) async fn unlist_if_last(
     if has_candidates() {
         list(node, uid, id, timeout).await?;
     }
+    super::departed::record(node, id, timeout).await;
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumd_base::{Feature, SERVICE_REPORT_PREFIX, Span, Stage, limits};
-use quorumd_client::messages::{HealthNote, ServiceId};
+use quorumd_client::messages::{Exclusion, HealthNote, Remark, ServiceId};
 use quorumd_engine::replica::{RequestError, Role};
 use quorumd_engine::state::{Condition, Operation, Record, Selection};
 use serde::Deserialize;
@@ -142,14 +142,9 @@ fn handover(entry: &Entry, holder: &str, hosts: &Hosts) -> Option<Handover> {
         return None;
     }
 
-    let order = if entry.pause.is_some() {
-        Some("it is paused".to_owned())
-    } else if hosts.drained.contains(holder) {
-        Some(format!("{holder} is drained"))
-    } else {
-        let target = entry.moves_to.as_deref().filter(|target| *target != holder);
-        target.map(|target| format!("an operator moves it to {target}"))
-    };
+    let order =
+        Exclusion::of(holder, entry.pause.as_deref(), &hosts.drained, entry.moves_to.as_deref())
+            .map(|exclusion| exclusion.describe("it"));
     let is_wanted = entry.waiters.iter().any(|waiter| !hosts.behind.contains_key(waiter));
     if order.is_none() && !is_wanted {
         return None;
@@ -169,7 +164,7 @@ pub(crate) fn notes(context: &Context, subject: &Subject) -> Vec<HealthNote> {
             Some(order) => (HealthNote::HANDOVER_ORDERED, order.as_str()),
             None => (HealthNote::HANDOVER_WANTED, "this host is behind, and another one is ready"),
         };
-        Some(HealthNote { code: code.to_owned(), detail: HealthNote::prefix_of(&id) + cause })
+        Some(HealthNote { code: code.to_owned(), detail: Remark::about(&id, cause) })
     };
     context.handovers.all().into_iter().filter_map(note).collect()
 }

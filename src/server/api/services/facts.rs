@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage};
+use quorumd_base::{
+    DRAINED_KEY, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
+};
 use quorumd_client::messages::{
-    CandidateState, Drained, FileReport, FullReport, Move, PastHolder, ServiceId, ServiceKind,
-    ServiceReport, ServiceView,
+    CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Remark, ServiceId,
+    ServiceKind, ServiceReport,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -25,8 +27,10 @@ use crate::node::{Node, NodeStatus};
 #[derive(Debug, Default)]
 pub(super) struct Hosts {
     pub(super) now_ms: u64,
+    /// True if this node receives no changes.
+    pub(super) is_outdated: bool,
     pub(super) members: BTreeSet<String>,
-    pub(super) drained: BTreeSet<String>,
+    pub(super) drained: Drained,
     pub(super) rebooting: BTreeSet<String>,
     /// The hosts that have stopped applying changes, and why.
     pub(super) behind: BTreeMap<String, String>,
@@ -50,6 +54,7 @@ pub(super) struct Entry {
     pub(super) moves_to: Option<String>,
     /// Says since when and why it is unmanaged.
     pub(super) unmanaged: Option<String>,
+    pub(super) unmanaged_since_ms: Option<u64>,
     /// True if the operator has ended the maintenance, but a host has not confirmed that.
     pub(super) is_resuming: bool,
 }
@@ -77,6 +82,7 @@ impl Entry {
             moves_to: None,
             holder_reports: false,
             unmanaged: None,
+            unmanaged_since_ms: None,
             is_resuming: false,
         }
     }
@@ -113,9 +119,15 @@ impl Entry {
             let in_effect = maintenance.filter(|it| it.stage != Stage::Requested);
             entry.is_resuming = in_effect.as_ref().is_some_and(|it| it.stage == Stage::Resuming);
             entry.unmanaged = in_effect.map(|maintenance| maintenance.to_string());
+
+            let key = Maintenance::key(&name.name).into();
+            let last_step = machine.key_log(&key, machine.revision()).next();
+            entry.unmanaged_since_ms = last_step.and_then(|step| Some(step.author?.at.0));
         }
         entry.history = past_holders(view, status, &name);
-        entry.history.retain(|past| past.cause.as_deref() != Some(ServiceView::NOT_STARTED));
+        entry
+            .history
+            .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
         let Some(queue) = machine.queue(&name) else { return entry };
         let host = |it: &QueueEntry| {
             let place = entry_view(view, status, name.kind, it);
@@ -177,8 +189,9 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     let drained = drained(&node.view().machine);
     let hosts = Hosts {
         now_ms: millis_since_1970(SystemTime::now()),
+        is_outdated: status.replica.why_outdated().is_some(),
         members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
-        drained: drained.hosts.into_keys().collect(),
+        drained,
         rebooting,
         behind: behind::hosts(&records),
     };

@@ -7,6 +7,7 @@
 mod agreement;
 pub(super) mod applications;
 pub(super) mod behind;
+pub(super) mod departed;
 mod facts;
 pub(super) mod room;
 pub(super) mod standby;
@@ -21,7 +22,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
 use quorumd_client::messages::{
-    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServicesAnswer,
+    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServiceView, ServicesAnswer,
 };
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
@@ -44,6 +45,12 @@ pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {
     entries.iter().filter_map(|entry| queue_of(&entry.id)).collect()
 }
 
+/// Returns all services as this node knows them.
+pub(super) fn views(node: &Node) -> Vec<ServiceView> {
+    let (hosts, entries) = facts::collect(node);
+    entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect()
+}
+
 /// `GET /v1/services`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
@@ -52,11 +59,12 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let kinds = [QueueKind::Election, QueueKind::Lock];
     let reads_all = kinds.into_iter().all(|kind| context.may(&request.subject, read_queues(kind)));
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (hosts, mut entries) = facts::collect(&context.node);
+    let (mut hosts, mut entries) = facts::collect(&context.node);
+    hosts.is_outdated &= params.consistency()?.local;
     entries.retain(|entry| reads_all || entry.id.kind == ServiceKind::Service);
     let response = ServicesAnswer {
         services: entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect(),
-        drained: hosts.drained.into_iter().collect(),
+        drained: hosts.drained.hosts.into_keys().collect(),
         stale: !context.node.status().replica.ready,
     };
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
@@ -68,7 +76,8 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
     let params = request.params(&[])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let mut hosts = Vec::new();
-    for entry in facts::collect(&context.node).1.into_iter().filter(|entry| entry.id == id) {
+    let entry = facts::collect(&context.node).1.into_iter().find(|entry| entry.id == id);
+    if let Some(entry) = &entry {
         // The reports name the hosts that must confirm `manage`.
         if entry.unmanaged.is_some() {
             let detail = format!("{id} is unmanaged: run `quorumctl manage {id}` first");
@@ -80,7 +89,9 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
     for host in &hosts {
         write(context, request.caller.uid, delete(host, &id), params.timeout()?).await?;
     }
-    Ok(changed(context, hosts))
+
+    let last_hosts = departed::forget(&context.node, &id, params.timeout()?).await?;
+    Ok(changed(context, if entry.is_some() { hosts } else { last_hosts }))
 }
 
 /// `PUT /v1/reports/{kind}/{name}`
@@ -152,21 +163,24 @@ async fn store_report(
 pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> ApiResult {
     let (id, timeout) = permitted_report(context, &request)?;
     let host = context.node.status().name.clone();
+    let was_listed = report_of(&context.node.view().machine, &host, &id).is_some();
     write(context, request.caller.uid, delete(&host, &id), timeout).await?;
+    if was_listed {
+        departed::record(&context.node, &id, timeout).await;
+    }
     Ok(changed(context, vec![host]))
 }
 
 /// Adds the number of services in each state, and a series for each service that has a problem or
 /// has recently failed over.
-pub(super) fn register_metrics(node: &Node, registry: &mut Registry) {
+pub(super) fn register_metrics(views: Vec<ServiceView>, now_ms: u64, registry: &mut Registry) {
     let states = Family::<[(&str, String); 2], Gauge>::default();
     let problems = Family::<[(&str, String); 3], Gauge>::default();
     let failovers = Family::<[(&str, String); 2], Gauge>::default();
-    let (hosts, entries) = facts::collect(node);
-    for view in entries.into_iter().map(|entry| verdict::judge(entry, &hosts)) {
+    for view in views {
         let kind = ("kind", view.kind.to_string());
         states.get_or_create(&[kind.clone(), ("state", view.state.to_string())]).inc();
-        if let Ok(count @ 1..) = i64::try_from(view.failovers_in_last_hour(hosts.now_ms)) {
+        if let Ok(count @ 1..) = i64::try_from(view.failovers_in_last_hour(now_ms)) {
             failovers.get_or_create(&[kind.clone(), ("service", view.name.clone())]).set(count);
         }
         if let Some(problem) = view.problem {

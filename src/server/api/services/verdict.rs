@@ -2,8 +2,8 @@
 
 use quorumd_base::age_ms;
 use quorumd_client::messages::{
-    CandidateState, CandidateView, EndReason, FileReport, ServiceKind, ServiceProblem,
-    ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
+    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceKind, ServiceProblem,
+    ServiceProblemCode as Code, ServiceState, ServiceView,
 };
 
 use super::agreement::Files;
@@ -19,6 +19,8 @@ const STABLE_MS: u64 = 10_000;
 const STUCK_MS: u64 = 2 * 60_000;
 /// A holder that has not reported its start after this time hangs, or cannot report.
 const SILENT_MS: u64 = 10_000;
+/// A service that is unmanaged for longer than this was probably forgotten.
+const FORGOTTEN_MS: u64 = 24 * 3_600_000;
 /// An application is down if this many candidates in a row have expired within a minute.
 const MISSED_TURNS_MAX: usize = 3;
 /// Maximum number of hosts whose reasons one sentence lists.
@@ -45,7 +47,21 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         _ if entry.unmanaged.is_some() => describe_unmanaged(&mut view, &entry, hosts),
         _ => judge_service(&mut view, &entry, hosts),
     }
+    if hosts.is_outdated {
+        describe_unknown(&mut view);
+    }
     ServiceView { history: entry.history, ..view }
+}
+
+/// The leases in an outdated store may have ended long ago.
+fn describe_unknown(view: &mut ServiceView) {
+    let last = if view.is_unmanaged() { "unmanaged".to_owned() } else { view.state.to_string() };
+    view.note = Some(format!("this host receives no changes; the last known state is `{last}`"));
+    view.state = ServiceState::Unknown;
+    view.since_ms = None;
+    view.problem = None;
+    view.standbys.clear();
+    view.candidates.iter_mut().for_each(|candidate| candidate.state = CandidateState::Unknown);
 }
 
 fn as_reported(HostReport { host, report, .. }: &HostReport) -> CandidateView {
@@ -117,6 +133,7 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
 /// Nobody observes an unmanaged service, so it counts neither as running nor as down.
 fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     view.state = ServiceState::Paused;
+    view.since_ms = entry.unmanaged_since_ms;
     view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
     view.candidates.retain(|candidate| hosts.members.contains(&candidate.host));
 
@@ -131,6 +148,11 @@ fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
             "nobody supervises it, because {host} has not confirmed `manage`: start the supervisor \
              there, or see its journal"
         );
+        view.problem = problem(Code::Failed, text);
+    } else if view.since_ms.is_some_and(|since| age_ms(since, hosts.now_ms) > FORGOTTEN_MS) {
+        let id = &entry.id;
+        let text =
+            format!("it has been unmanaged for more than a day: run `quorumctl manage {id}`");
         view.problem = problem(Code::Failed, text);
     }
 }
@@ -242,12 +264,12 @@ fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
 /// Describes the start or stop of a holder, if it has failed or takes too long.
 fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
     let report = entry.report(host);
-    let detail = report.map_or("", |report| &report.detail);
-    if let Some(obstacle) = detail.strip_prefix(ServiceReport::CANNOT_STOP) {
-        return Some(format!("it cannot stop on {host}: {obstacle}"));
-    }
-    if let Some(reason) = detail.strip_prefix(ServiceReport::NOT_WORKING) {
-        return Some(format!("it does not work on {host}: {reason}"));
+    match Remark::read(report.map_or("", |report| &report.detail)) {
+        Remark::CannotStop(obstacle) => {
+            return Some(format!("it cannot stop on {host}: {obstacle}"));
+        }
+        Remark::NotWorking(reason) => return Some(format!("it does not work on {host}: {reason}")),
+        _ => {}
     }
 
     // The report may be from before the host has acquired the service.
@@ -308,7 +330,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         // A program on the API, or a supervisor from before there were service files.
         None if entry.is_held_by(host) && !entry.holder_reports => Running,
         _ if entry.is_held_by(host) => Starting,
-        _ if hosts.drained.contains(host) => Drained,
+        _ if hosts.drained.hosts.contains_key(host) => Drained,
         _ if entry.is_in_queue(host) => Standby,
         _ if hosts.rebooting.contains(host) => Rebooting,
         Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
@@ -361,7 +383,7 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
-        CandidateState::Absent if detail == ServiceReport::APPLICATION => {
+        CandidateState::Absent if Remark::read(detail) == Remark::Application => {
             format!("{host} is down, or its application has stopped calling")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),

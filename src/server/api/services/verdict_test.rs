@@ -58,8 +58,10 @@ fn verdict(id: &str, reports: &str) -> String {
         entry.pause = entry.pause.or(host_if("paused"));
         entry.moves_to = entry.moves_to.or(host_if("target"));
         entry.unmanaged = entry.unmanaged.or(host_if("unmanaged"));
+        entry.unmanaged_since_ms = host_if("forgotten").map(|_| NOW_MS - 90_000_000);
+        hosts.is_outdated |= words.contains(&"leaderless");
         hosts.behind.extend(host_if("behind").map(|host| (host, "why".to_owned())));
-        hosts.drained.extend(host_if("drained"));
+        hosts.drained.hosts.extend(host_if("drained").map(|host| (host, 0)));
         hosts.rebooting.extend(host_if("slot"));
         hosts.members.extend(host_if("removed").is_none().then(|| host.to_owned()));
     }
@@ -198,4 +200,16 @@ fn the_last_run_of_a_job_counts() {
 fn files_must_be_up_to_date_on_every_member() {
     assert_eq!(verdict("files/files", "unfit, standby"), "failed failed!");
     assert_eq!(verdict("files/files", "unfit removed, standby"), "ok");
+}
+
+#[test]
+fn a_node_without_a_leader_claims_neither_health_nor_an_outage() {
+    assert_eq!(verdict("service/db", "running holds leaderless, standby waits"), "unknown");
+    assert_eq!(verdict("service/db", "unfit leaderless"), "unknown");
+}
+
+#[test]
+fn maintenance_becomes_a_problem_after_a_day() {
+    assert_eq!(verdict("service/db", "standby holds unmanaged"), "paused");
+    assert_eq!(verdict("service/db", "standby holds unmanaged forgotten"), "paused failed!");
 }

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{HealthNote, Reboot, Reboots, StatusAnswer};
 use quorumd_support::os::millis_since_1970;
 
@@ -42,7 +43,7 @@ impl RebootReport {
         status.notes.extend(note("rebooting", "rebooting", rebooting));
         status.notes.extend(note("reboot_waits", "waiting to reboot", waiting));
         let late = "not back and healthy in time after a reboot";
-        status.health.extend(note("reboot_overdue", late, &self.overdue));
+        status.health.extend(note(HealthCode::RebootOverdue.kind().name, late, &self.overdue));
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {

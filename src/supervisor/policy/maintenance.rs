@@ -3,13 +3,11 @@
 //! Each action follows from the record in the store and the marker on the host. Both survive a
 //! crash, so a new supervisor continues wherever the last one has ended.
 
-#![deny(clippy::disallowed_types, clippy::disallowed_methods)]
-
-use quorumd_base::{LeaseId, Maintenance, ManageStep, Stage};
+use quorumd_base::{LeaseId, Maintenance, ManageStep, Stage, mutant};
 
 /// What this host does with the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub enum Mode {
     /// It is a candidate, and nothing runs.
     Waiting,
     /// It supervises the work under this lease.
@@ -22,7 +20,7 @@ pub(super) enum Mode {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// Wait for another record or another mode.
     Wait,
     /// Write to the marker that this host is responsible for this lease, or for none.
@@ -37,7 +35,7 @@ pub(super) enum Action {
 }
 
 /// Returns the next action. `owned` is the lease in the marker.
-pub(super) fn next(mode: Mode, owned: Option<LeaseId>, record: Option<&Maintenance>) -> Action {
+pub fn next(mode: Mode, owned: Option<LeaseId>, record: Option<&Maintenance>) -> Action {
     let lease = record.and_then(|record| record.lease);
     let is_own = owned.is_some() && owned == lease;
     // The maintenance of that lease is over, possibly through `manage --force`.
@@ -60,7 +58,10 @@ pub(super) fn next(mode: Mode, owned: Option<LeaseId>, record: Option<&Maintenan
         (_, Mode::Running(running)) if Some(running) != lease => Action::Wait,
         // The marker comes first, because only its owner can ever unpin the lease.
         (_, Mode::Running(_)) if !is_own => Action::Own(lease),
-        (Some(Stage::Requested), Mode::Running(_)) => Action::Submit(ManageStep::Block),
+        (Some(Stage::Requested), Mode::Running(_)) => {
+            mutant!(PinSkipped, return Action::Leave);
+            Action::Submit(ManageStep::Block)
+        }
         (Some(Stage::Blocked | Stage::Confirmed), _) => Action::Leave,
         (Some(Stage::Resuming), _) if is_own => Action::Submit(ManageStep::Resume),
         (Some(Stage::Requested | Stage::Resuming) | None, _) => Action::Wait,

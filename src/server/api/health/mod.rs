@@ -1,6 +1,16 @@
-//! Handles `/healthz` and `/readyz`, which are for supervisors.
+//! Handles `/healthz` and `/readyz`, and shows problems in the metrics and in the journal.
+//!
+//! `symptoms.rs` observes this host, and `client/messages/health/` makes the list of problems.
+
+pub(super) mod journal;
+mod supervisors;
+pub(super) mod symptoms;
 
 use http::{HeaderValue, Response};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use quorumd_client::messages::health::HealthProblem;
 use quorumd_engine::replica::{RequestError, UnavailableReason};
 
 use super::http::problem::{ApiError, ApiResult};
@@ -8,6 +18,7 @@ use super::http::request::ApiRequest;
 use super::http::response::text;
 use super::http::stream::Body;
 use super::shared::context::Context;
+use crate::node::NodeStatus;
 
 /// `GET /healthz`
 pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> ApiResult {
@@ -21,7 +32,13 @@ pub(super) fn alive() -> Response<Body> {
 
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
-    let status = context.node.status();
+    check_ready(&context.node.status())?;
+    super::shared::split::check_not_split(context).await?;
+    Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
+}
+
+/// Decides readiness for `/readyz`, the status and the metrics.
+pub(super) fn check_ready(status: &NodeStatus) -> Result<(), ApiError> {
     if status.draining {
         return Err(RequestError::Unavailable(UnavailableReason::ShuttingDown).into());
     }
@@ -40,6 +57,14 @@ pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     if !status.replica.ready || status.replaces_voter() {
         return Err(RequestError::NotReady.into());
     }
-    super::shared::split::check_not_split(context).await?;
-    Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
+    Ok(())
+}
+
+pub(super) fn register_metrics(problems: &[HealthProblem], registry: &mut Registry) {
+    let counts = Family::<[(&str, String); 2], Gauge>::default();
+    for HealthProblem { code, severity, .. } in problems {
+        let labels = [("code", code.kind().name.to_owned()), ("severity", severity.to_string())];
+        counts.get_or_create(&labels).inc();
+    }
+    registry.register("problems", "Problems of this host and of all services", counts);
 }

@@ -1,0 +1,122 @@
+//! The verdict on health: the one list of problems that every view shows.
+//!
+//! The daemon calls [`problems`] for its metrics and its journal, and `quorumctl` for `status`,
+//! `doctor`, `top` and `ui`. The arguments are released responses, so older members are judged too.
+
+mod code;
+
+use serde::Serialize;
+
+pub use self::code::{HealthCode, Kind, RunOn, Severity};
+use super::{HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceView, StatusAnswer};
+
+/// A disk is slow if its last write took at least this time. Disks of servers take a few
+/// milliseconds, and the default election timeout is a second.
+const SLOW_WRITE_MS: u64 = 200;
+/// One failure on each of three hosts within an hour is below this.
+const FLAPPING_FAILOVERS: usize = 4;
+
+/// One cause that an operator should attend to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HealthProblem {
+    pub code: HealthCode,
+    pub severity: Severity,
+    /// `KIND/NAME`, unless the problem is one of the host.
+    pub service: Option<String>,
+    /// What has happened.
+    pub detail: String,
+    /// Why it matters.
+    pub reason: &'static str,
+    /// The command that solves the problem, or shows its cause.
+    pub remedy: String,
+    /// The further entries of the node's `health` that belong to this cause.
+    pub symptoms: Vec<HealthNote>,
+}
+
+/// Returns the problems of a node and of these services, the most severe first.
+pub fn problems(status: &StatusAnswer, services: &[ServiceView]) -> Vec<HealthProblem> {
+    let codes: Vec<HealthCode> = status.health.iter().map(HealthCode::of).collect();
+    let cause_of = |code: HealthCode| code.causes().iter().find(|cause| codes.contains(cause));
+    let causes: Vec<_> = codes.iter().map(|code| cause_of(*code)).collect();
+    let notes = || status.health.iter().zip(&causes);
+
+    let mut problems = Vec::new();
+    for (note, _) in notes().filter(|(_, cause)| cause.is_none()) {
+        let mut problem = HealthProblem::of_host(note);
+        let symptoms = notes().filter(|(_, cause)| **cause == Some(&problem.code));
+        problem.symptoms = symptoms.map(|(symptom, _)| symptom.clone()).collect();
+        problems.push(problem);
+    }
+
+    let notices = status.notes.iter().map(HealthProblem::of_host);
+    problems.extend(notices.filter(|notice| notice.severity == Severity::Notice));
+
+    let write_ms = status.storage.last_write_ms;
+    if write_ms >= SLOW_WRITE_MS {
+        let detail = format!("the disk is slow: its last write took {write_ms} ms");
+        problems.push(HealthProblem::of_host(&HealthCode::DiskSlow.note(detail)));
+    }
+
+    for view in services {
+        problems.extend(of_service(view).into_iter().chain(flapping(view, status.time_ms)));
+    }
+    problems.sort_by_key(|problem| problem.severity);
+    problems
+}
+
+fn of_service(view: &ServiceView) -> Option<HealthProblem> {
+    let problem = view.problem.as_ref()?;
+    let code = match problem.code {
+        ServiceProblemCode::Down => HealthCode::ServiceDown,
+        ServiceProblemCode::NoStandby => HealthCode::ServiceNoStandby,
+        ServiceProblemCode::AddressConflict => HealthCode::AddressConflict,
+        ServiceProblemCode::Failed if view.is_unmanaged() => HealthCode::ServiceUnmanaged,
+        ServiceProblemCode::Failed if view.kind.fails_over() => HealthCode::ServiceOutdated,
+        _ => HealthCode::WorkNotDone,
+    };
+    Some(HealthProblem::of_service(code, &view.id(), &problem.detail))
+}
+
+fn flapping(view: &ServiceView, now_ms: u64) -> Option<HealthProblem> {
+    let count = view.failovers_in_last_hour(now_ms);
+    (count >= FLAPPING_FAILOVERS).then(|| {
+        let id = view.id();
+        let detail = format!(
+            "it has failed over {count} times in the last hour: `quorumctl services {}` shows why",
+            id.shell_word()
+        );
+        HealthProblem::of_service(HealthCode::ServiceFlapping, &id, &detail)
+    })
+}
+
+impl HealthProblem {
+    fn of_host(note: &HealthNote) -> Self {
+        let code = HealthCode::of(note);
+        let Kind { severity, reason, remedy, .. } = code.kind();
+        let remedy = match Remark::read(&note.detail) {
+            Remark::Consumer(uid) => remedy.replace("USER", &uid.to_string()),
+            _ => remedy.to_owned(),
+        };
+        let detail = note.detail.clone();
+        Self { code, severity, service: None, detail, reason, remedy, symptoms: Vec::new() }
+    }
+
+    fn of_service(code: HealthCode, id: &ServiceId, detail: &str) -> Self {
+        Self {
+            service: Some(id.to_string()),
+            remedy: code.kind().remedy.replace("NAME", &id.shell_word()),
+            ..Self::of_host(&code.note(format!("{id}: {detail}")))
+        }
+    }
+}
+
+impl ServiceId {
+    /// Returns `KIND/NAME` in a form that is safe to paste into a shell.
+    #[doc(hidden)]
+    pub fn shell_word(&self) -> String {
+        let id = self.to_string();
+        let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));
+        if is_plain { id } else { format!("'{}'", id.replace('\'', r"'\''")) }
+    }
+}

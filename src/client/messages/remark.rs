@@ -1,0 +1,122 @@
+//! Reads the states that released versions pass in sentences.
+//!
+//! The released types cannot get new fields, and their readers expect these sentences. No other
+//! code may decide by the text of a message, and new states get a field or a code of their own.
+
+use quorumd_base::UNMANAGED_DETAIL;
+
+use super::{ServiceId, ServiceReport, ServiceView};
+
+/// The meaning of a `detail`, a `note` or a `cause`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remark<'a> {
+    /// The candidates of the host use `POST /v1/lead`.
+    Application,
+    /// The stop has failed because of this obstacle.
+    CannotStop(&'a str),
+    /// The start or stop is an outage, for this reason.
+    NotWorking(&'a str),
+    /// The supervisor leaves the service alone.
+    Unmanaged,
+    /// A supervisor has released the lock without starting anything.
+    NotStarted,
+    /// A supervisor has released the lock after a late renewal.
+    RenewedLate,
+    /// A note of the status about one service.
+    About {
+        /// `KIND/NAME`, escaped and in quotes.
+        quoted_id: &'a str,
+        /// The rest of the note.
+        text: &'a str,
+    },
+    /// This user uses most of a limit.
+    Consumer(u32),
+    /// The text is only for people.
+    Plain,
+}
+
+impl<'a> Remark<'a> {
+    /// Returns what a sentence means.
+    pub fn read(text: &'a str) -> Self {
+        let consumer = || {
+            let (_, rest) = text.rsplit_once("the largest consumer is user ")?;
+            rest.split(' ').next()?.parse().ok()
+        };
+
+        if let Some(obstacle) = text.strip_prefix(ServiceReport::CANNOT_STOP) {
+            Self::CannotStop(obstacle)
+        } else if let Some(reason) = text.strip_prefix(ServiceReport::NOT_WORKING) {
+            Self::NotWorking(reason)
+        } else if text.starts_with(ServiceReport::APPLICATION) {
+            Self::Application
+        } else if text.split(' ').next() == Some(UNMANAGED_DETAIL) {
+            Self::Unmanaged
+        } else if text == ServiceView::NOT_STARTED {
+            Self::NotStarted
+        } else if text == ServiceView::RENEWED_LATE {
+            Self::RenewedLate
+        } else if let Some((quoted_id, rest)) = split_quoted(text)
+            && let Some(text) = rest.strip_prefix(": ")
+        {
+            Self::About { quoted_id, text }
+        } else {
+            consumer().map_or(Self::Plain, Self::Consumer)
+        }
+    }
+
+    /// Returns the sentence for [`Remark::About`].
+    pub fn about(service: &ServiceId, text: &str) -> String {
+        format!("{:?}: {text}", service.to_string())
+    }
+
+    /// Returns the text, if this is a remark about `service`.
+    pub fn text_about(self, service: &ServiceId) -> Option<&'a str> {
+        let Self::About { quoted_id, text } = self else { return None };
+        (quoted_id == format!("{:?}", service.to_string())).then_some(text)
+    }
+}
+
+/// Splits a text after the quoted string with which it begins.
+fn split_quoted(text: &str) -> Option<(&str, &str)> {
+    let mut characters = text.strip_prefix('"')?.chars();
+    loop {
+        match characters.next()? {
+            '"' => return Some(text.split_at(text.len() - characters.as_str().len())),
+            '\\' => _ = characters.next(),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sentences_of_released_versions_keep_their_meaning() {
+        for (text, remark) in [
+            ("an application whose last step ends within 5s", Remark::Application),
+            ("cannot stop: not working: x", Remark::CannotStop("not working: x")),
+            ("not working: x", Remark::NotWorking("x")),
+            ("unmanaged", Remark::Unmanaged),
+            ("unmanaged since today", Remark::Unmanaged),
+            ("unmanaged.service has ended", Remark::Plain),
+            ("nothing was started", Remark::NotStarted),
+            ("the lease was lost, or was not renewed in time", Remark::RenewedLate),
+            (
+                "9 of 9 leases are used; the largest consumer is user 33 with 8",
+                Remark::Consumer(33),
+            ),
+        ] {
+            assert_eq!(Remark::read(text), remark);
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_pose_as_another_service() {
+        let [odd, plain] = [r#"lock/a": \"#, "lock/a"].map(|id| ServiceId::parse(id).unwrap());
+        let sentence = Remark::about(&odd, "it is paused");
+        assert_eq!(Remark::read(&sentence).text_about(&odd), Some("it is paused"));
+        assert_eq!(Remark::read(&sentence).text_about(&plain), None);
+    }
+}

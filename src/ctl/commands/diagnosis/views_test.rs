@@ -1,0 +1,104 @@
+//! Walks through all problems, and checks that the views agree. `server/api/health/journal.rs`
+//! does that for the metrics and the journal.
+
+use quorumd_client::ServiceView;
+use quorumd_client::messages::health::{HealthCode, Severity, problems};
+use serde_json::json;
+
+use super::findings::{Facts, findings};
+use super::notes::notices;
+use crate::commands::cluster::tests::healthy;
+use crate::commands::node::health_lines;
+use crate::dashboard::overview::status_overview;
+
+const RULES: &str = include_str!("../../../../examples/monitoring/quorumd.rules.yml");
+const MANUAL: &str = include_str!("../../../../docs/troubleshooting.md");
+
+/// Returns a cluster in which n1 knows of this problem and no other.
+fn cluster_with(code: HealthCode) -> Facts {
+    let mut cluster = healthy();
+    let status = cluster.members[0].status.as_mut().unwrap();
+    let mut service = json!({"kind": "service", "name": "db", "state": "paused", "hosts": [],
+        "standbys": [], "candidates": [], "history": []});
+    let problem = |code| json!({"code": code, "detail": "it is so"});
+
+    match code {
+        HealthCode::AddressConflict => service["problem"] = problem("address_conflict"),
+        HealthCode::DiskSlow => status.storage.last_write_ms = 900,
+        HealthCode::ServiceDown => service["problem"] = problem("down"),
+        HealthCode::ServiceFlapping => {
+            let past = json!({"token": 1, "uid": 0, "info": "", "since_ms": 0, "until_ms": 0,
+                "end": "expired"});
+            service["history"] = vec![past; 4].into();
+        }
+        HealthCode::ServiceNoStandby => service["problem"] = problem("no_standby"),
+        HealthCode::ServiceOutdated => service["problem"] = problem("failed"),
+        HealthCode::ServiceUnmanaged => {
+            service["problem"] = problem("failed");
+            service["note"] = "unmanaged since yesterday".into();
+        }
+        HealthCode::WorkNotDone => service["problem"] = problem("overdue"),
+        // `doctor` asks that member itself.
+        HealthCode::PeerUnreachable => {
+            status.health.push(code.note("connection refused"));
+            cluster.members[2].status = None;
+            cluster.members[2].error = Some("connection refused".to_owned());
+        }
+        _ if code.kind().severity == Severity::Notice => status.notes.push(code.note("it is so")),
+        _ => status.health.push(code.note("it is so")),
+    }
+
+    let service: ServiceView = serde_json::from_value(service).unwrap();
+    Facts { cluster: Ok(cluster), silent: Vec::new(), check: None, services: vec![service] }
+}
+
+#[test]
+fn every_view_shows_every_problem_once() {
+    for &code in HealthCode::ALL {
+        let facts = cluster_with(code);
+        let status = facts.cluster.as_ref().unwrap().members[0].status.as_ref().unwrap();
+        let list = problems(status, &facts.services);
+        let [problem] = &list[..] else { panic!("{code:?}: {list:?}") };
+        assert_eq!(problem.code, code);
+
+        let is_notice = problem.severity == Severity::Notice;
+        let check = |faults: Vec<String>, notes: Vec<String>| {
+            let (wanted, other) = if is_notice { (notes, faults) } else { (faults, notes) };
+            assert_eq!((wanted.len(), other.len()), (1, 0), "{code:?}");
+            assert!(wanted[0].contains(&problem.detail), "{code:?}: {wanted:?}");
+        };
+        check(findings(&facts).iter().map(|finding| finding.page()).collect(), notices(&facts));
+        let overview = status_overview(status, &facts.services);
+        check(overview.problems, overview.notes);
+
+        let page = health_lines(status, &list);
+        assert_eq!(page.matches(&problem.detail).count(), 1, "{page}");
+        assert_eq!(page.contains("health: ok"), is_notice, "{page}");
+        assert!(MANUAL.contains(&format!("`{}`", code.kind().name)), "{code:?} is not documented");
+    }
+}
+
+#[test]
+fn the_general_alert_leaves_out_only_the_problems_that_have_their_own() {
+    let patterns = RULES.split("code!~\"").skip(1).map(|rest| rest.split('"').next().unwrap());
+    let left_out: Vec<&str> = patterns.flat_map(|pattern| pattern.split('|')).collect();
+    let own = RULES.lines().filter_map(|line| line.trim().strip_prefix("# Covers "));
+    let own: Vec<&str> = own.flat_map(|list| list.trim_end_matches('.').split(", ")).collect();
+
+    assert_eq!(left_out.len(), own.len());
+    for name in left_out {
+        assert!(own.contains(&name), "{name} fires no alert");
+        assert!(HealthCode::ALL.iter().any(|code| code.kind().name == name), "{name}");
+    }
+}
+
+#[test]
+fn one_full_disk_is_one_finding() {
+    let mut facts = cluster_with(HealthCode::VoterCannotWrite);
+    let full = facts.cluster.as_mut().unwrap().members[1].status.as_mut().unwrap();
+    let codes = [HealthCode::NotReady, HealthCode::Behind, HealthCode::DiskFull];
+    full.health = codes.map(|code| code.note(code.kind().name)).into();
+
+    let pages: Vec<String> = findings(&facts).iter().map(|finding| finding.page()).collect();
+    assert!(matches!(&pages[..], [page] if page.starts_with("n2: disk_full")), "{pages:?}");
+}

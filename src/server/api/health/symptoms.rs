@@ -1,0 +1,153 @@
+//! Collects what is wrong on this host, for the `health` of its status.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
+use quorumd_engine::replica::Role;
+
+use super::supervisors;
+use crate::api::etcd::alarm_note;
+use crate::api::headroom;
+use crate::api::members::change_waits;
+use crate::api::shared::services::Services;
+use crate::api::shared::views::node_name;
+use crate::api::status::links;
+use crate::enroll::split_block;
+use crate::node::{ExpiryKind, NodeStatus, PeerStatus};
+
+pub(in crate::api) fn of_host(services: &Services, status: &NodeStatus) -> Vec<HealthNote> {
+    let Services { host, enrolment, reload_refused, .. } = services;
+    let mut notes = of_node(status);
+    notes.extend(enrolment.health().into_iter().map(|(code, detail)| code.note(detail)));
+    notes.extend(alarm_note(host.node()));
+    if status.replica.removed.is_none() {
+        notes.extend(headroom::health(services));
+        notes.extend(supervisors::stopped(status.uptime));
+    }
+
+    let rules = host.access();
+    notes.extend(rules.empty_section().map(|warning| HealthCode::AccessEmpty.note(warning)));
+    let unknown = rules.list().filter_map(|rule| rule.unknown.as_ref());
+    notes.extend(unknown.map(|detail| HealthCode::AccessUnknown.note(detail)));
+
+    notes.extend(split_block(host.node()).map(|detail| HealthCode::SplitCluster.note(detail)));
+    notes.extend(reload_refused.borrow().as_ref().map(|reasons| {
+        let reasons = reasons.replace('\n', "; ");
+        let detail = format!("configuration not reloaded, still using the previous one: {reasons}");
+        HealthCode::ReloadFailed.note(detail)
+    }));
+    notes
+}
+
+fn full_disk_consequence(status: &NodeStatus) -> &'static str {
+    match status.replica.role {
+        Role::Leader => "new data is refused until then",
+        _ if status.replica.falls_behind => "this host receives no changes until then",
+        _ => "this host should not lead, and stops receiving changes when its log cannot grow",
+    }
+}
+
+/// Says why this node is not ready, unless it is behind, which has a note of its own.
+fn why_not_ready(status: &NodeStatus) -> Option<String> {
+    if status.replica.leader.is_none() {
+        Some("this node is not ready without a leader".to_owned())
+    } else if status.replica.disk_hangs {
+        Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
+    } else if !status.replica.ready && status.replica.why_behind().is_none() {
+        Some("this node has not caught up with the leader".to_owned())
+    } else if status.replaces_voter() {
+        Some("this node does not vote in place of its predecessor yet".to_owned())
+    } else {
+        None
+    }
+}
+
+fn of_node(status: &NodeStatus) -> Vec<HealthNote> {
+    let mut notes = Vec::new();
+    let mut note = |code: HealthCode, detail: String| notes.push(code.note(detail));
+
+    let storage = &status.storage;
+    if status.draining {
+        note(
+            HealthCode::Draining,
+            "this daemon is stopping and accepts no new connections".to_owned(),
+        );
+    }
+    if let Some(removal) = status.replica.removed {
+        note(HealthCode::Removed, removal.to_string());
+        return notes;
+    }
+
+    for snapshot in &status.replica.snapshots {
+        let Some(refusal) = snapshot.refusal else { continue };
+        let member = node_name(status, snapshot.member);
+        let member = member.unwrap_or_else(|| snapshot.member.to_string());
+        let way = if snapshot.outgoing { "to" } else { "from" };
+        note(
+            HealthCode::SnapshotRefused,
+            format!("a snapshot {way} {member} was refused: {refusal}"),
+        );
+    }
+
+    if status.replica.leader.is_none() {
+        let detail = "no leader is known: writes and linearizable reads wait, local reads work";
+        note(HealthCode::NoLeader, detail.to_owned());
+    }
+    if let Some(reason) = why_not_ready(status) {
+        note(HealthCode::NotReady, reason);
+    }
+    if let Some(reason) = status.replica.behind {
+        note(HealthCode::Behind, reason.to_string());
+    }
+    if let Some(waits) = change_waits(status) {
+        note(HealthCode::ChangeWaits, waits);
+    }
+
+    if status.replica.disk_full {
+        let consequence = full_disk_consequence(status);
+        let detail = format!(
+            "{} bytes are free on the disk of {}, but {} are required: free some space, because \
+             {consequence}",
+            storage.free_bytes, storage.data_dir, storage.reserve_bytes
+        );
+        note(HealthCode::DiskFull, detail);
+    } else if storage.free_bytes < storage.reserve_bytes.saturating_mul(2) {
+        let detail = format!("only {} bytes are free at {}", storage.free_bytes, storage.data_dir);
+        note(HealthCode::DiskLow, detail);
+    }
+    for member in status.replica.cannot_write.iter().filter_map(|it| node_name(status, *it)) {
+        let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
+        note(HealthCode::VoterCannotWrite, detail);
+    }
+
+    for certificate in &status.certificates {
+        let code = if certificate.kind == ExpiryKind::Own {
+            HealthCode::CertificateExpires
+        } else {
+            HealthCode::CaExpires
+        };
+        if certificate.urgency(SystemTime::now()) > 0 {
+            note(code, certificate.to_string());
+        }
+    }
+
+    notes.extend(unreachable_peers(status).iter().map(|it| HealthCode::PeerUnreachable.note(it)));
+    notes
+}
+
+fn unreachable_peers(status: &NodeStatus) -> BTreeSet<String> {
+    let silent: BTreeSet<_> = status.silences().map(|(member, _)| member.node).collect();
+    let describe = |link: &PeerStatus| {
+        let reason = if link.connected.is_none() {
+            link.last_error.map_or("not connected yet".to_owned(), |error| error.to_string())
+        } else if silent.contains(&link.node) && !status.replica.cannot_write.contains(&link.node) {
+            "it is connected, but does not respond".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("{}: {reason}", link.name))
+    };
+    links(status).filter_map(describe).collect()
+}

@@ -1,0 +1,119 @@
+//! Tests that no view is green during a fault, and that no hand-over leaves a service down.
+
+use std::fs;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::Site;
+use crate::support::harness::{signal, wait_until, wait_within};
+use crate::support::http::post;
+
+impl Site {
+    fn printed(&self, host: usize, line: &str) -> String {
+        let output = self.run(host, line);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    fn has_series(&self, host: usize, code: &str) -> bool {
+        let series = format!("quorumd_problems{{code={code:?}");
+        self.cluster.nodes[host].get("/metrics").text().contains(&series)
+    }
+}
+
+#[test]
+fn a_hung_voter_and_a_failed_reload_show_in_all_views() {
+    let site = Site::start();
+    let [hung, _] = site.cluster.others(site.cluster.leader());
+    let healthy = site.cluster.others(hung);
+    site.cluster.nodes[hung].signal(Signal::STOP);
+    for host in healthy {
+        fs::write(&site.cluster.nodes[host].config, "unknown: setting").unwrap();
+        assert!(!site.run(host, "reload").status.success());
+    }
+
+    for code in ["peer_unreachable", "reload_failed"] {
+        wait_until(&format!("the leader shows {code}"), || {
+            let leader = site.cluster.agreed_leader(&healthy);
+            let is_logged = site.cluster.nodes[leader].log().contains(code);
+            (is_logged
+                && site.has_series(leader, code)
+                && site.printed(leader, "status").contains(code))
+            .then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
+    let mut site = Site::start();
+    let _holder = site.spawn(2, "elect web --restart -- sleep 1d");
+    site.until("web", "running [n3] []");
+    site.cluster.nodes[0].kill();
+    site.cluster.nodes[1].kill();
+
+    let is_unknown = || site.expect(0, "services web").contains("election/web: unknown");
+    wait_until("the state is unknown", || is_unknown().then_some(()));
+    let findings = site.expect(4, "doctor");
+    assert!(findings.starts_with("n3 is partitioned, or most voters are down"), "{findings}");
+    assert!(!findings.contains("systemctl") && !findings.contains("no leader"), "{findings}");
+}
+
+#[test]
+fn a_service_without_candidates_is_mentioned_until_it_returns_or_is_retired() {
+    let site = Site::start();
+    for name in ["retired", "returns", "gone"] {
+        let mut holder = site.spawn(0, &format!("elect {name} -- sleep 1d"));
+        site.until(name, "running [n1] []");
+        signal(holder.0.id(), Signal::TERM);
+        holder.until_ended();
+    }
+    let _returned = site.spawn(1, "elect returns -- sleep 1d");
+    wait_until("it is retired", || {
+        site.run(2, "services remove retired").status.success().then_some(())
+    });
+
+    wait_within(Duration::from_secs(90), "the time for a deployment has passed", || {
+        site.has_series(2, "service_departed").then_some(())
+    });
+    let notes = site.expect(0, "doctor");
+    assert!(notes.contains("election/gone has had no candidate"), "{notes}");
+    assert_eq!(notes.matches("no candidate").count(), 1, "{notes}");
+
+    site.expect(0, "services remove election/gone");
+    assert!(!site.has_series(2, "service_departed"));
+    site.expect(3, "services remove gone");
+}
+
+#[test]
+fn a_drain_is_withdrawn_if_the_service_fails_on_every_standby() {
+    let site = Site::start();
+    let _first = site.serve(0, "units: [a]\nCHECK");
+    site.until("db", "running [n1] []");
+    site.sicken("n2");
+    site.sicken("n3");
+    let _second = site.serve(1, "units: [a, b]\nCHECK");
+    site.until("db", "running [n1] [n2]");
+    let _third = site.serve(2, "units: [a]\nCHECK");
+    site.until("db", "running [n1] [n2,n3]");
+
+    let said = site.expect(4, "drain n1");
+    for text in ["on n2 differs", "is withdrawn", "n2 is sick", "n3 is sick", "runs on n1 again"] {
+        assert!(said.contains(text), "{said}");
+    }
+    assert!(site.path("n1.a.service").exists());
+    site.expect(3, "undrain n1");
+}
+
+#[test]
+fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
+    let site = Site::start();
+    let grant = post(site.cluster.socket(0), "/v1/leases", r#"{"ttl": "1h", "bind": "none"}"#);
+    let lease = grant.expect(201).json()["lease"].as_str().unwrap().to_owned();
+    let record = format!(r#"{{"service":"service/db","host":"n1","lease":"{lease}"}}"#);
+    site.expect(0, &format!("put quorumd-reset {record}"));
+
+    assert!(site.expect(4, "reboot begin --wait 0s").contains("because of n1"));
+    site.expect(0, &format!("lease revoke {lease}"));
+    site.expect(0, "reboot begin --wait 1m");
+}
