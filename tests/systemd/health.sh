@@ -47,3 +47,24 @@ journal_warnings() {
     inside web2 rm /run/sick
     shown "a job and a restart log no warning, and a failure does"
 }
+
+# The start that follows a failed ExecStop= makes systemd forget that failure.
+forgotten_stop_command() {
+    put_file pool.service '[Service]' Type=oneshot RemainAfterExit=yes 'ExecStart=mkdir /run/pool' \
+        'ExecStop=rmdir /run/pool'
+    service_file pool 'units: [pool]' 'fence: reboot'
+    inside web2 systemctl start quorumd-service@pool
+    until_so 30 "web2 runs the service" listed '^web2 +running' pool
+    inside web3 systemctl start quorumd-service@pool
+    until_so 20 "web3 is a standby" has_standbys pool 1
+
+    inside web2 touch /run/pool/busy
+    inside web2 systemctl restart --no-block pool
+    until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of pool' pool
+    inside web3 test ! -e /run/pool
+
+    inside web2 rm -r /run/pool /run/quorumd-service/pool/failed-stop
+    until_so 30 "web3 runs the service" listed '^web3 +running' pool
+    on_all systemctl stop quorumd-service@pool
+    shown "a pool that a restart has left attached keeps the service on its host until it is detached"
+}

@@ -3,7 +3,7 @@
 //! systemd forgets both when a unit stops, which is just when the kernel must be asked about them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumd_support::terminal::print_note;
@@ -31,9 +31,10 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) struct Resources {
     cgroups: BTreeMap<String, Cgroup>,
     disks: BTreeMap<String, Disk>,
-    /// Under a fence, the units that have run, and whose `ExecStop=` was not judged since.
+    /// Under a fence, the units that have run, and whose `ExecStop=` was not judged since. Each has
+    /// the time of its last stop before that run.
     #[serde(default)]
-    unjudged: BTreeSet<String>,
+    unjudged: BTreeMap<String, u64>,
 }
 
 /// The resources of the units under one lease.
@@ -75,7 +76,9 @@ impl Footprint {
         let before = resources.clone();
         for unit in units {
             if self.fence != Fence::None && unit.runs() {
-                resources.unjudged.insert(unit.id.clone());
+                let earlier_stop =
+                    if unit.stopped_at < unit.started_at { unit.stopped_at } else { 0 };
+                resources.unjudged.entry(unit.id.clone()).or_insert(earlier_stop);
             }
             if !unit.control_group.is_empty() {
                 resources.cgroups.insert(unit.id.clone(), Cgroup(unit.control_group.clone()));
@@ -88,7 +91,7 @@ impl Footprint {
         }
 
         // Otherwise the instances of a socket with `Accept=yes` would pile up.
-        resources.unjudged.retain(|name| units.iter().any(|unit| unit.id == *name));
+        resources.unjudged.retain(|name, _| units.iter().any(|unit| unit.id == *name));
         resources.cgroups.retain(|name, cgroup| {
             units.iter().any(|unit| unit.id == *name) || cgroup.is_populated()
         });
@@ -129,8 +132,9 @@ impl Footprint {
     /// Returns what a failed `ExecStop=` may have left. systemd forgets that when it reloads.
     async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
         let unjudged = self.resources.borrow().unjudged.clone();
-        for unit in units.iter().filter(|unit| unit.is_at_rest() && unjudged.contains(&unit.id)) {
-            if unit.was_stopped_alive() {
+        for unit in units.iter().filter(|unit| unit.is_at_rest()) {
+            let Some(&earlier_stop) = unjudged.get(&unit.id) else { continue };
+            if unit.stopped_at > earlier_stop && unit.was_stopped_alive() {
                 let Some(commands) = systemctl::stop_commands(&unit.id).await else {
                     return Some(SILENCE.to_owned());
                 };
@@ -149,6 +153,10 @@ impl Footprint {
             let _ = self.notes.write_resources(&resources);
         }
         self.notes.failed_stop()
+    }
+
+    pub(super) fn awaits_operator(&self) -> bool {
+        self.notes.failed_stop().is_some()
     }
 
     pub(super) fn leftover(&self) -> Option<String> {

@@ -178,6 +178,11 @@ impl UnitGroup {
         self.footprint.borrow().clone()
     }
 
+    /// Returns true if a stop command has failed, so that only an operator can complete the stop.
+    pub(super) fn awaits_operator(&self) -> bool {
+        self.footprint().is_some_and(|footprint| footprint.awaits_operator())
+    }
+
     pub(super) fn disks(&self) -> Vec<Disk> {
         self.footprint().map(|footprint| footprint.disks()).unwrap_or_default()
     }

@@ -9,7 +9,7 @@ pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubStat
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
     InactiveExitTimestampMonotonic,ControlGroup,What,Requires,ActiveExitTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic,RemainAfterExit";
+    ExecMainExitTimestampMonotonic,RemainAfterExit,Type";
 
 /// `ActiveState=`, as systemctl(1) lists its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,10 +58,11 @@ pub struct UnitState {
     /// When the last start began, or zero likewise.
     pub(super) started_at: u64,
     /// When the last stop began, and when the main process ended. Zero if there was none.
-    stopped_at: u64,
+    pub(super) stopped_at: u64,
     main_ended_at: u64,
     remains_after_exit: bool,
-    result: String,
+    pub(super) is_oneshot: bool,
+    pub(super) result: String,
     /// How often systemd has restarted the unit since somebody started it.
     pub(crate) restarts: u32,
     /// True if this process runs in the unit.
@@ -119,6 +120,7 @@ impl UnitState {
                         state.main_ended_at = value.parse().unwrap_or(0);
                     }
                     "RemainAfterExit" => state.remains_after_exit = value == "yes",
+                    "Type" => state.is_oneshot = value == "oneshot",
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
                     "MainPID" | "ControlPID" => state.is_own |= value == own,
@@ -170,12 +172,11 @@ impl UnitState {
     /// Returns true if the last stop of a service began while its main process lived, or if the
     /// service needs none. After a crash, many an `ExecStop=` fails for lack of a process.
     pub(super) fn was_stopped_alive(&self) -> bool {
-        let had_ended = (1..=self.stopped_at).contains(&self.main_ended_at);
-        self.kind() == "service" && self.stopped_at > 0 && (self.remains_after_exit || !had_ended)
+        self.kind() == "service" && (self.remains_after_exit || !self.had_ended_before_stop())
     }
 
-    pub(super) fn has_timed_out(&self) -> bool {
-        self.result == "timeout"
+    pub(super) fn had_ended_before_stop(&self) -> bool {
+        (1..=self.stopped_at).contains(&self.main_ended_at)
     }
 
     /// Describes a unit that [has died](Self::has_died).

@@ -12,9 +12,22 @@ const DAY_SECONDS: u64 = 86_400;
 /// Says how a command has failed. `shown` is the property `ExecStop` of a unit that is at rest.
 pub(super) fn failure(unit: &UnitState, shown: &str) -> Option<String> {
     // The arguments come before these fields, and may contain anything.
-    let mut commands = shown.split(" ; ignore_errors=").skip(1);
+    let mut commands = shown.split(" ; ignore_errors=").skip(1).peekable();
+    if commands.peek()?.contains(" ; pid=0 ; ") && may_have_failed(unit) {
+        return Some(format!("the ExecStop= of {} may have failed", unit.id));
+    }
+
     let outcome = commands.find_map(|fields| command_failure(unit, fields))?;
     Some(format!("the ExecStop= of {} {outcome}", unit.id))
+}
+
+/// systemd forgets how the commands have ended when it reloads, or starts the unit again.
+fn may_have_failed(unit: &UnitState) -> bool {
+    // A start that fails hides the result of the stop too. For a unit with a main process, the
+    // usual cause is a typo in its configuration, which must not prevent a failover.
+    let is_result_of_stop = unit.started_at < unit.stopped_at && !unit.had_ended_before_stop();
+    matches!(unit.result.as_str(), "core-dump" | "exit-code" | "signal" | "timeout")
+        && (unit.is_oneshot || is_result_of_stop)
 }
 
 /// `fields` is like `no ; start_time=[…] ; stop_time=[…] ; pid=7 ; code=exited ; status=1 }`.
@@ -28,12 +41,12 @@ fn command_failure(unit: &UnitState, fields: &str) -> Option<String> {
     // A command may catch the signal that ends its time, and exit with 0.
     let times = second_of_day(field("start_time=")?).zip(second_of_day(field("stop_time=")?));
     let seconds = times.map(|(start, stop)| (stop + DAY_SECONDS - start) % DAY_SECONDS);
-    let used_all = seconds.zip(unit.stop_timeout).is_some_and(|(used, max)| used >= max.as_secs());
+    let used_all = seconds.zip(unit.stop_timeout).is_none_or(|(used, max)| used >= max.as_secs());
 
     // The unit's result takes `SuccessExitStatus=` into account.
     let counts_errors = fields.starts_with("no") && !unit.has_succeeded();
     match (field("code=")?, field("status=")?) {
-        _ if unit.has_timed_out() && used_all => Some("has timed out".to_owned()),
+        _ if unit.result == "timeout" && used_all => Some("has timed out".to_owned()),
         ("exited", "0") => None,
         ("exited", status) => counts_errors.then(|| format!("has exited with {status}")),
         _ => Some("was killed".to_owned()),
@@ -71,6 +84,21 @@ mod tests {
             let wanted = wanted.map(|outcome| format!("the ExecStop= of u {outcome}"));
             assert_eq!(failure(&unit[0], &shown), wanted, "{shown}");
         }
+    }
+
+    #[test]
+    fn a_result_that_systemd_has_forgotten_is_no_success() {
+        let shown = "{ path=a ; ignore_errors=no ; pid=0 ; code=(null) ; status=0/0 }";
+        let has_failed = |kind: &str, result: &str, started_at: u64| {
+            let unit = UnitState::read(&format!(
+                "Type={kind}\nResult={result}\nActiveExitTimestampMonotonic=5\n\
+                 InactiveExitTimestampMonotonic={started_at}"
+            ));
+            failure(&unit[0], shown).is_some()
+        };
+        assert!(has_failed("simple", "exit-code", 1) && has_failed("oneshot", "exit-code", 9));
+        assert!(!has_failed("oneshot", "success", 1) && !has_failed("simple", "watchdog", 1));
+        assert!(!has_failed("simple", "exit-code", 9));
     }
 
     #[test]

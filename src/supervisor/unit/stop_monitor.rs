@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::group::UnitGroup;
 use super::killer::{Killer, kill_bystanders};
+use super::systemctl;
 use crate::fence::Fence;
 use crate::fence::deadlines::DeadlineLink;
 use crate::fence::failed_stop::claim_reset;
@@ -122,13 +123,14 @@ impl StopMonitor<'_> {
 
     /// Resets the host if that is due and allowed. Otherwise returns the end of the report.
     async fn escalate(&self, stuck_for: Duration) -> String {
-        let (Fence::Watchdog, Some(id)) = (self.units.fence(), &self.units.id) else {
-            return String::new();
-        };
+        // Nobody can log in to a host that shuts down, and the cluster is losing it anyway.
+        let is_abandoned = self.units.awaits_operator() && systemctl::is_shutting_down().await;
+        let may_reset = is_abandoned || self.units.fence() == Fence::Watchdog;
+        let (true, Some(id)) = (may_reset, &self.units.id) else { return String::new() };
         if stuck_for < RESET_AFTER {
             return format!("; the host may be reset when this has lasted {RESET_AFTER:?}");
         }
-        if let Err(objection) = claim_reset(self.client, id, self.lease).await {
+        if !is_abandoned && let Err(objection) = claim_reset(self.client, id, self.lease).await {
             return format!("; the host is not reset, because {objection}");
         }
 
