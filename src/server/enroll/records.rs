@@ -8,12 +8,11 @@ use quorumd_base::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::node::JOINS;
 use crate::node::Membership;
 
 /// Prefix of the records of tokens, by id.
 pub(super) const TOKENS: &str = "_tokens/";
-/// Prefix of the records of hosts that have a certificate but are not members yet, by name.
-pub(super) const JOINS: &str = "_joins/";
 /// Prefix of the records of ephemeral learners, by incarnation.
 pub(super) const EPHEMERAL: &str = "_ephemeral/";
 /// Prefix of the records of members that hold the CA key, by name.

@@ -16,8 +16,8 @@ use super::error::Ended;
 use super::original::SelfProbe;
 use crate::peer::PeerAuth;
 
-/// The prefix of the records of hosts that have used a join token.
-const JOINS: &str = "_joins/";
+/// Prefix of the records of hosts that have a certificate but are not members yet, by name.
+pub(crate) const JOINS: &str = "_joins/";
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {

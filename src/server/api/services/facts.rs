@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorumd_base::{
-    DRAINED_KEY, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
+    DRAINED_KEY, Feature, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
 };
 use quorumd_client::messages::{
     CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Remark, ServiceId,
@@ -18,7 +18,7 @@ use quorumd_engine::state::{
 use quorumd_support::os::millis_since_1970;
 use serde::de::DeserializeOwned;
 
-use super::{applications, behind};
+use super::{applications, behind, standby};
 use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::views::{entry_view, node_name, past_holders};
 use crate::node::{Node, NodeStatus};
@@ -29,6 +29,8 @@ pub(super) struct Hosts {
     pub(super) now_ms: u64,
     /// True if this node receives no changes.
     pub(super) is_outdated: bool,
+    /// True if every host that follows something has a marker while it lives.
+    pub(super) marks_followers: bool,
     pub(super) members: BTreeSet<String>,
     pub(super) drained: Drained,
     pub(super) rebooting: BTreeSet<String>,
@@ -149,7 +151,9 @@ impl Entry {
     fn expecting(mut self, expected: Vec<String>) -> Self {
         let target =
             self.moves_to.as_ref().filter(|to| self.holders.is_empty() && expected.contains(to));
-        if let Some(own) = self.reports.iter_mut().find(|own| Some(&own.host) == target) {
+        if let Some(own) = self.reports.iter_mut().find(|own| Some(&own.host) == target)
+            && self.id.kind == ServiceKind::Election
+        {
             own.report.state = CandidateState::Starting;
             own.report.since_ms = millis_since_1970(SystemTime::now());
         }
@@ -190,6 +194,7 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     let hosts = Hosts {
         now_ms: millis_since_1970(SystemTime::now()),
         is_outdated: status.replica.why_outdated().is_some(),
+        marks_followers: Feature::StandbyMarkers.is_in(status.replica.format),
         members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
         drained,
         rebooting,
@@ -197,12 +202,12 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     };
 
     let mut marked: BTreeMap<ServiceId, Vec<String>> = BTreeMap::new();
-    for (id, host) in records.iter().filter_map(|record| super::standby::parse(&record.key)) {
+    for (id, host) in records.iter().filter_map(|record| standby::parse(&record.key)) {
         marked.entry(id).or_default().push(host.to_owned());
     }
     let entry = |(id, reports)| {
-        let expected = marked.remove(&id).unwrap_or_default();
-        Entry::read(id, reports, &node.view(), &status).expecting(expected)
+        let expected = standby::election_of(&id).and_then(|it| marked.get(&it).cloned());
+        Entry::read(id, reports, &node.view(), &status).expecting(expected.unwrap_or_default())
     };
     (hosts, reports.into_iter().map(entry).collect())
 }

@@ -22,7 +22,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
 use quorumd_client::messages::{
-    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind, ServiceView, ServicesAnswer,
+    CandidateState, FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind,
+    ServiceView, ServicesAnswer,
 };
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
@@ -103,8 +104,18 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
         full = full.report.into();
     }
 
+    let is_following = full.report.state == CandidateState::Following;
     let lacks_work = full.file.as_ref().is_some_and(|file| !file.has_work);
     let hosts = store_report(context, request.caller.uid, &id, full, timeout).await?;
+
+    // A host that is behind would not see its marker, and counts as unfit anyway.
+    if is_following
+        && context.node.status().replica.why_behind().is_none()
+        && let Some(election) = standby::election_of(&id)
+    {
+        standby::mark(&context.node, &election, standby::FOLLOWER_TTL, timeout).await;
+    }
+
     let others_have_work =
         if lacks_work { facts::others_have_work(&context.node, &id) } else { None };
     let delay_ms = renewal_delay_ms(&context.node);

@@ -3,6 +3,8 @@
 //! The queue entry of a waiter cannot do that. It lasts only seconds, so that a dead waiter blocks
 //! nobody, and another candidate may remove it. So the host also has a *marker*: the key
 //! `_services/HOST/standby/SECONDS/ELECTION`, under a lease that each refused request renews.
+//!
+//! A supervisor that `follows` something is in no queue either, so its reports renew such a marker.
 
 use bytes::Bytes;
 use quorumd_base::{Feature, LeaseId, SERVICE_REPORT_PREFIX, Span};
@@ -11,6 +13,14 @@ use quorumd_engine::state::{Bind, Condition, Lease, NewLease, Operation, Outcome
 
 use super::facts::records;
 use crate::node::Node;
+
+/// A supervisor repeats its report every 10 s.
+pub(super) const FOLLOWER_TTL: Span = Span::from_secs(24);
+
+/// Returns the election by which the markers of a service are named.
+pub(super) fn election_of(id: &ServiceId) -> Option<ServiceId> {
+    Some(ServiceId { kind: ServiceKind::Election, name: id.queue_name()? })
+}
 
 /// Keeps this host listed for at least `ttl`. After a failure, the next request tries again.
 pub(crate) async fn mark(node: &Node, id: &ServiceId, ttl: Span, timeout: Span) {

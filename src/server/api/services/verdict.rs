@@ -323,6 +323,8 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     use CandidateState::*;
     let report = entry.report(host);
     let age_ms = report.map_or(0, |report| age_ms(report.since_ms, hosts.now_ms));
+    let is_expected = entry.expected.iter().any(|it| it == host);
+    let is_application = entry.id.kind == ServiceKind::Election;
 
     // The queue counts before the report, because a report outlives the supervisor that wrote it.
     let state = match report.map(|report| report.state) {
@@ -334,8 +336,9 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         _ if entry.is_in_queue(host) => Standby,
         _ if hosts.rebooting.contains(host) => Rebooting,
         Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
+        Some(Following) if hosts.marks_followers && !is_expected && age_ms > SILENT_MS => Absent,
         Some(state @ (Following | Unfit)) => state,
-        Some(state @ (Standby | Starting)) if entry.expected.iter().any(|it| it == host) => state,
+        Some(state @ (Standby | Starting)) if is_expected && is_application => state,
         Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
         _ => Absent,
     };

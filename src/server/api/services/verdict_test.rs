@@ -16,7 +16,7 @@ const NOW_MS: u64 = 100_000_000;
 fn verdict(id: &str, reports: &str) -> String {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
-    let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
+    let mut hosts = Hosts { now_ms: NOW_MS, marks_followers: true, ..Hosts::default() };
     for (revision, (host, line)) in (1..).zip(["a", "b", "c"].into_iter().zip(reports.split(", ")))
     {
         let words: Vec<&str> = line.split(' ').collect();
@@ -54,6 +54,7 @@ fn verdict(id: &str, reports: &str) -> String {
                 "since_ms": 0, "until_ms": since_ms, "end": "released"});
             serde_json::from_value(past).unwrap()
         }));
+        entry.expected.extend(host_if("marked"));
         entry.waiters.extend(host_if("waits"));
         entry.pause = entry.pause.or(host_if("paused"));
         entry.moves_to = entry.moves_to.or(host_if("target"));
@@ -78,6 +79,8 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("running holds, standby", "running no_standby!"),
         ("running holds, unfit", "running no_standby!"),
         ("running holds, following", "running"),
+        ("running holds, following old marked", "running"),
+        ("running holds, following old", "running no_standby!"),
         ("running holds conflict, unfit", "running address_conflict!"),
         ("running conflict, running holds", "running no_standby!"),
         ("running holds, standby drained", "running"),

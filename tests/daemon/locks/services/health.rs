@@ -117,3 +117,16 @@ fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
     site.expect(0, &format!("lease revoke {lease}"));
     site.expect(0, "reboot begin --wait 1m");
 }
+
+#[test]
+fn a_dead_host_that_follows_a_key_is_no_standby() {
+    let site = Site::start();
+    site.expect(0, "put primary n1");
+    let hosts = [0, 1, 2].map(|host| site.serve(host, "follows: {key: primary}"));
+    site.until("db", "running [n1] [n2,n3]");
+
+    signal(hosts[2].0.id(), Signal::KILL);
+    wait_within(Duration::from_secs(90), "its marker has expired", || {
+        (site.entry("db")["standbys"] == serde_json::json!(["n2"])).then_some(())
+    });
+}
