@@ -21,8 +21,8 @@ use crate::session::{Session, duration};
 
 /// Longest list of names in one sentence.
 const NAMES_MAX: usize = 10;
-/// A command counts as running from its start, so one that fails at once needs a second look.
-const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+/// Without a health check, work counts as running from its start, although it may fail soon after.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long a withdrawn drain waits for its service to run again.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
@@ -104,14 +104,19 @@ impl Drain {
         let host = &self.host;
         let mut moved = Vec::new();
         let mut printed = String::new();
-        let mut was_complete = false;
+        let mut complete_since = None;
         begin_handovers(client, host, all, &mut moved).await;
         loop {
             let reason = match obstacle(client, host, &mut moved).await {
-                Ok(None) if moved.is_empty() || was_complete => return Ok(()),
                 Ok(None) => {
-                    was_complete = true;
-                    sleep(CONFIRM_AFTER).await;
+                    let stable_for = complete_since.get_or_insert_with(Instant::now).elapsed();
+                    if moved.is_empty()
+                        || stable_for >= STABLE_AFTER
+                        || begun.elapsed() >= self.wait
+                    {
+                        return Ok(());
+                    }
+                    sleep(10 * LOOK_EVERY).await;
                     continue;
                 }
                 Ok(Some(Obstacle::Pending(reason))) => reason,
@@ -127,7 +132,7 @@ impl Drain {
                 Err(failure) => return Err(failure),
             };
 
-            was_complete = false;
+            complete_since = None;
             if begun.elapsed() >= self.wait {
                 let message = format!("{host} stays drained, but {reason}");
                 return Err(Failure::new(CONDITION_FAILED, message));
@@ -205,15 +210,21 @@ async fn obstacle<'a>(
     // A service that is slow must not hide one that has failed.
     begin_handovers(client, host, &all.services, moved).await;
     let mut pending = None;
+    moved.sort_by_key(|handover| handover.follows);
     for handover in moved {
+        // The time of a follower begins when the services that it may follow have moved.
+        if handover.follows && pending.is_some() {
+            break;
+        }
         let Some(view) = all.services.iter().find(|it| it.id() == handover.id) else { continue };
-        let state = match handover.observe(view, Instant::now()) {
-            _ if view.hosts.iter().any(|it| it == host) => {
-                outstanding_step(view).unwrap_or_else(|| format!("has not stopped on {host} yet"))
+        let state = if view.hosts.iter().any(|it| it == host) {
+            outstanding_step(view).unwrap_or_else(|| format!("has not stopped on {host} yet"))
+        } else {
+            match handover.observe(view, Instant::now()) {
+                _ if matches!(view.state, ServiceState::Running | ServiceState::Paused) => continue,
+                Progress::Arrived | Progress::Pending => "does not run elsewhere yet".to_owned(),
+                Progress::Failed(reason) => return Ok(Some(Obstacle::Failed(view.id(), reason))),
             }
-            _ if matches!(view.state, ServiceState::Running | ServiceState::Paused) => continue,
-            Progress::Arrived | Progress::Pending => "does not run elsewhere yet".to_owned(),
-            Progress::Failed(reason) => return Ok(Some(Obstacle::Failed(view.id(), reason))),
         };
         pending.get_or_insert_with(|| format!("{} {state}", shown(&view.id())));
     }

@@ -14,6 +14,9 @@ use tokio::time::Instant;
 /// A host may be out of the queue for this long, as when it goes to the end of it.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
+/// How long a service waits for what it follows, such as a key that its database has to change.
+const FOLLOWING_MAX: Duration = Duration::from_secs(30);
+
 /// Which hosts may take the service.
 #[derive(Clone, Copy)]
 pub(super) enum Destination<'a> {
@@ -30,6 +33,8 @@ pub(super) enum Progress {
 
 pub(super) struct Handover<'a> {
     pub(super) id: ServiceId,
+    /// True if the service can move only after what it follows.
+    pub(super) follows: bool,
     destination: Destination<'a>,
     /// A failure from before the hand-over says nothing about this attempt.
     old_failures: BTreeMap<String, ServiceFailure>,
@@ -64,6 +69,7 @@ impl<'a> Handover<'a> {
             view.candidates.iter().filter_map(|it| Some((it.host.clone(), it.failure.clone()?)));
         Self {
             id: view.id(),
+            follows: view.candidates.iter().any(|it| it.state == CandidateState::Following),
             destination,
             old_failures: failures.collect(),
             seen_at: BTreeMap::new(),
@@ -113,12 +119,13 @@ impl<'a> Handover<'a> {
         match target.state {
             CandidateState::Running => return Progress::Arrived,
             CandidateState::Starting => *seen_at = now,
-            CandidateState::Standby | CandidateState::Following if may_wait => *seen_at = now,
+            CandidateState::Standby if may_wait => *seen_at = now,
             _ => {}
         }
 
+        let patience = if self.follows { FOLLOWING_MAX } else { ABSENCE_MAX };
         match (target.state, Remark::read(&target.detail)) {
-            _ if now - *seen_at < ABSENCE_MAX => Progress::Pending,
+            _ if now - *seen_at < patience => Progress::Pending,
             (CandidateState::Standby, Remark::Application) => {
                 Progress::Failed(format!("{host} is down, or its application has stopped calling"))
             }

@@ -130,3 +130,14 @@ fn a_dead_host_that_follows_a_key_is_no_standby() {
         (site.entry("db")["standbys"] == serde_json::json!(["n2"])).then_some(())
     });
 }
+
+#[test]
+fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
+    let site = Site::start();
+    site.expect(0, "put primary n1");
+    let _hosts = [0, 1].map(|host| site.serve(host, "follows: {key: primary}"));
+    site.until("db", "running [n1] [n2]");
+
+    let said = site.expect(4, "drain n1");
+    assert!(said.contains("the key primary") && said.contains("runs on n1 again"), "{said}");
+}
