@@ -106,15 +106,16 @@ fn join_lines(schema: &mut Schema) {
     }
 }
 
-/// Gives enums the forms that generators of clients understand best, and leaves out `unknown`,
-/// which stands for the values of a later version.
+/// Gives enums the forms that generators of clients understand best, and leaves out `unknown`
+/// where it stands only for the values of a later version.
 fn simplify_enum(schema: &mut Schema) {
     fn tag(variant: &Value) -> Option<&str> {
         let mut fields = variant["properties"].as_object().into_iter().flat_map(Map::values);
         variant["const"].as_str().or_else(|| fields.find_map(|field| field["const"].as_str()))
     }
     let Some(Value::Array(mut variants)) = schema.remove("oneOf") else { return };
-    variants.retain(|variant| tag(variant) != Some("unknown"));
+    let is_sent = |variant: &Value| variant["description"].to_string().contains("This node");
+    variants.retain(|variant| tag(variant) != Some("unknown") || is_sent(variant));
     let simpler = if variants.iter().all(|variant| variant["const"].is_string()) {
         let mut text = format!("{}\n", schema.as_value()["description"].as_str().unwrap());
         for variant in &variants {

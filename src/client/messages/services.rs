@@ -169,7 +169,7 @@ pub enum CandidateState {
     Drained,
     /// It should be a standby, but is not in the queue: the host or its supervisor is down.
     Absent,
-    /// A value that this program does not know.
+    /// This node receives no changes and so cannot know, or this program does not know the value.
     #[serde(other)]
     Unknown,
 }

@@ -39,7 +39,9 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let (addresses, paused, all) =
         tokio::join!(locations(client), Paused::all(client), client.services(&local));
     let services_page = all.as_ref().ok().and_then(services_table);
-    let addresses_page = addresses.as_deref().ok().and_then(locations_table);
+    // Without a leader, the addresses may have left these hosts long ago.
+    let addresses_page =
+        node.leader.as_ref().and(addresses.as_deref().ok()).and_then(locations_table);
     let has_tables = services_page.is_some() || addresses_page.is_some();
     let warning =
         (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());

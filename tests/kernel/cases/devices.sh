@@ -64,7 +64,7 @@ hardware_watchdog_first() {
     on vm1 'systemctl start quorumd-service@fast'
     await 120 "a second service runs" prints '^vm1 +running' ctl services fast
     is 'Software Watchdog' armed_watchdogs
-    throughout $WATCHDOG_WINDOW "the first device does not fire" is_up vm1
+    throughout "$WATCHDOG_WINDOW" "the first device does not fire" is_up vm1
     listed '^vm1 +running'
     shown "hardware is armed, until a service with a shorter lease needs the faster device"
 }

@@ -111,11 +111,9 @@ impl Cluster {
                 self.crash(node);
                 self.plan(lasts, SimEvent::Start(node));
             }
-            (3 | 4, _) => {
-                if self.marker(node).isolated_until < now {
-                    self.marker(node).isolated_until = now + lasts;
-                    self.isolate_for(node, lasts);
-                }
+            (3 | 4, _) if self.supervisors.markers[&node].isolated_until < now => {
+                self.marker(node).isolated_until = now + lasts;
+                self.isolate_for(node, lasts);
             }
             _ => {}
         }

@@ -117,6 +117,6 @@ impl ServiceId {
     pub fn shell_word(&self) -> String {
         let id = self.to_string();
         let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./@".contains(&it));
-        if is_plain { id } else { format!("'{}'", id.replace('\'', r"'\''")) }
+        if is_plain { id } else { format!("'{}'", id.replace('\'', r#"'"'"'"#)) }
     }
 }

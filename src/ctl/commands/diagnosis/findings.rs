@@ -100,7 +100,11 @@ pub(super) fn known_problems(facts: &Facts) -> Vec<(HealthProblem, Vec<String>)>
 /// Says what the problem is, and which members have it.
 pub(super) fn headline(problem: &HealthProblem, members: &[String]) -> String {
     let detail = escaped(problem.detail.as_bytes());
-    if problem.service.is_some() { detail } else { format!("{}: {detail}", names(members)) }
+    if problem.service.is_some() || problem.code == HealthCode::ServiceDeparted {
+        detail
+    } else {
+        format!("{}: {detail}", names(members))
+    }
 }
 
 /// Reports the known problems, except those whose cause shows on another member.

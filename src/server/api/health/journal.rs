@@ -71,6 +71,7 @@ impl Journal {
                 warn!(
                     ?service,
                     host = past.node,
+                    end = ?past.end,
                     cause = past.cause,
                     "a service has failed on its host"
                 );
