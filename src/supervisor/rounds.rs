@@ -163,10 +163,11 @@ impl Runner<'_> {
                     management.held.send_replace(held);
 
                     // After this error the work may still run.
-                    let result = management.unless_unmanaged(round.supervise(tenure)).await;
+                    let result =
+                        management.unless_unmanaged(Box::pin(round.supervise(tenure))).await;
                     Ok(result.inspect_err(|_| round.abandon_work())?)
                 }
-                step => management.unless_unmanaged(round.carry_out(step)).await,
+                step => management.unless_unmanaged(Box::pin(round.carry_out(step))).await,
             };
 
             // The failure is kept here for `Step::Fail`, because the policy learns only its kind.

@@ -13,6 +13,7 @@ mod script_test;
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
 use quorumd_base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
@@ -68,10 +69,11 @@ impl Held {
 }
 
 impl Link {
-    /// Carries out a step of the rounds, unless `unmanage` interrupts it.
+    /// Carries out a step of the rounds, unless `unmanage` interrupts it. The step is boxed, because
+    /// it is large, and this future would contain it twice.
     pub(super) async fn unless_unmanaged<E>(
         &self,
-        step: impl Future<Output = Result<Input, E>>,
+        step: Pin<Box<impl Future<Output = Result<Input, E>>>>,
     ) -> Result<Input, E> {
         // The step must not continue just because this task has used up tokio's budget.
         let mut changes = self.is_unmanaged.subscribe();

@@ -81,7 +81,7 @@ codes! {
     CaOutdated = "ca_outdated", Warning, Any, "quorumctl ca status",
         "the host cannot sign certificates";
     CaRotationStuck = "ca_rotation_stuck", Warning, There, "quorumd check",
-        "the old CA stays trusted";
+        "the old authority stays trusted";
     CaUnusable = "ca_unusable", Warning, There, "quorumd check",
         "the host cannot sign certificates";
     CannotRejoin = "cannot_rejoin", Warning, There, "quorumctl status",
