@@ -2361,7 +2361,8 @@ components:
         - `rebooting`: It has shut down a moment ago, or has a reboot slot.
         - `drained`: It is drained.
         - `absent`: It should be a standby, but is not in the queue: the host or its supervisor is down.
-      enum: ["running","starting","stopping","standby","following","unfit","interrupted","rebooting","drained","absent"]
+        - `unknown`: This node receives no changes and so cannot know, or this program does not know the value.
+      enum: ["running","starting","stopping","standby","following","unfit","interrupted","rebooting","drained","absent","unknown"]
       type: "string"
     CandidateView:
       description: "A host that is set up to run a service."
@@ -2616,7 +2617,7 @@ components:
     HealthNote:
       description: "A problem, or a note, that an operator should know about."
       properties:
-        code: {"description":"The kind of the problem: `access_empty`, `access_unknown`, `behind`, `ca_expires`, `ca_missing`, `ca_on_learner`, `ca_outdated`, `ca_rotation_stuck`, `ca_unusable`, `cannot_rejoin`, `certificate_expires`, `change_waits`, `clock_behind`, `connections_nearly_full`, `disk_full`, `disk_low`, `draining`, `etcd_alarm`, `idempotency_nearly_full`, `key_exposed`, `leases_nearly_full`, `limit_nearly_reached`, `member_file`, `no_leader`, `not_ready`, `peer_unreachable`, `queue_nearly_full`, `reboot_overdue`, `reload_failed`, `removed`, `reports_nearly_full`, `secret_outdated`, `snapshot_refused`, `split_cluster`, `starting`, `store_nearly_full`, `voter_cannot_write` or `waiting_to_be_added`. The kinds of notes are `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `outdated_token`, `rebooting`, `reboot_waits` and `shared_id`. Later versions may add more.","type":"string"}
+        code: {"description":"The kind of the problem, such as `no_leader`: `docs/troubleshooting.md` lists them. Notes also have the kinds `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
       required: ["code","detail"]
       type: "object"
@@ -3244,7 +3245,7 @@ components:
         - `down`: A service works on no host, and is not paused.
         - `no_standby`: A service has several candidates, but none of them could take it over.
         - `address_conflict`: Another machine answers for a virtual IP of a service.
-        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, or the host of a service receives no changes.
+        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, or a service has been unmanaged for a day.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
       enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]
@@ -3277,7 +3278,8 @@ components:
         - `failed`: The last run of a job has failed, or a file cannot be rendered.
         - `interrupted`: The last run of a job was stopped, or its host has failed.
         - `overdue`: A job should have run again by now.
-      enum: ["running","starting","stopping","down","paused","ok","failed","interrupted","overdue"]
+        - `unknown`: This node receives no changes and so cannot know, or this program does not know the value.
+      enum: ["running","starting","stopping","down","paused","ok","failed","interrupted","overdue","unknown"]
       type: "string"
     ServiceView:
       description: "A service, a virtual IP, a job, a set of rendered files, or the nightly backup."

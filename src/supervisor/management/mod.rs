@@ -69,8 +69,8 @@ impl Held {
 }
 
 impl Link {
-    /// Carries out a step of the rounds, unless `unmanage` interrupts it. The step is boxed, because
-    /// it is large, and this future would contain it twice.
+    /// Carries out a step of the rounds, unless `unmanage` interrupts it. The step is boxed,
+    /// because it is large, and this future would contain it twice.
     pub(super) async fn unless_unmanaged<E>(
         &self,
         step: Pin<Box<impl Future<Output = Result<Input, E>>>>,
