@@ -8,9 +8,18 @@
 use super::state::UnitState;
 
 const DAY_SECONDS: u64 = 86_400;
+/// These programs only signal the unit's own processes, about which the kernel does have evidence.
+/// They fail whenever their daemon hangs, which is just when it must fail over.
+const SIGNAL_SENDERS: [&str; 6] =
+    ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
 
 /// Says how a command has failed. `shown` is the property `ExecStop` of a unit that is at rest.
 pub(super) fn failure(unit: &UnitState, shown: &str) -> Option<String> {
+    let mut paths = shown.split("{ path=").skip(1).filter_map(|rest| rest.split(" ; ").next());
+    if paths.all(|path| SIGNAL_SENDERS.contains(&path.rsplit('/').next().unwrap_or(path))) {
+        return None;
+    }
+
     // The arguments come before these fields, and may contain anything.
     let mut commands = shown.split(" ; ignore_errors=").skip(1).peekable();
     if commands.peek()?.contains(" ; pid=0 ; ") && may_have_failed(unit) {
@@ -84,6 +93,15 @@ mod tests {
             let wanted = wanted.map(|outcome| format!("the ExecStop= of u {outcome}"));
             assert_eq!(failure(&unit[0], &shown), wanted, "{shown}");
         }
+    }
+
+    #[test]
+    fn a_hung_daemon_fails_over_unless_another_command_was_left_out() {
+        let unit = UnitState::read("Result=timeout").remove(0);
+        let hung = "{ path=/usr/bin/pg_ctlcluster ; ignore_errors=no ; start_time=[n/a] ; \
+                    stop_time=[n/a] ; pid=7 ; code=killed ; status=15/TERM }";
+        assert_eq!(failure(&unit, hung), None);
+        assert!(failure(&unit, &format!("{hung}\n{{ path=umount ; pid=0 }}")).is_some());
     }
 
     #[test]
