@@ -57,9 +57,9 @@ class Scripted(unittest.TestCase):
         behind = {"type": "error", "code": "unavailable", "status": 503, "detail": "is behind"}
         vacant = {"type": "leader", "leader": None, "revision": 5}
         client = self.client(stream({**behind, "title": ""}), stream(vacant))
-        with self.assertLogs("quorumd", "WARNING") as logs, client.watch_election("e") as watch:
+        with self.assertLogs("quorumd", "INFO") as logs, client.watch_election("e") as watch:
             self.assertIsNone(next(watch).leader)
-        self.assertRegex(" ".join(logs.output), "is behind.*has resumed")
+        self.assertRegex(" ".join(logs.output), "WARNING.*is behind.*has resumed")
 
     def test_half_a_snapshot_is_forgotten_and_novelties_are_ignored(self) -> None:
         snapshot = {"type": "snapshot", "revision": 5, "epoch": 1, "novel": 1}

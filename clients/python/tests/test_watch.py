@@ -42,7 +42,7 @@ class Watches(Case):
             event = next_event(watch)
             self.assertEqual((event.kind, some(event.prev).text), ("delete", "SIGKILL"))
 
-    def test_each_long_interruption_logs_its_start_and_its_end(self) -> None:
+    def test_each_long_interruption_logs_one_warning(self) -> None:
         with self.client.watch(self.name) as watch, mock.patch("quorumd._watch._WARN_AFTER", 0):
             for value in "first", "second":
                 with self.assertLogs("quorumd", "INFO") as logs:
@@ -51,8 +51,7 @@ class Watches(Case):
                         until(partial(has_logged, watch, logs.records, 3))
                     self.assertEqual(next_event(watch).text, value)
                 levels = [record.levelname for record in logs.records]
-                self.assertEqual(levels.count("WARNING"), 2, logs.output)
-                self.assertRegex(logs.output[-1], "^WARNING.*has resumed")
+                self.assertEqual(levels.count("WARNING"), 1, logs.output)
 
     def test_no_change_is_missed_wherever_the_connection_breaks(self) -> None:
         for length in range(150, 700, 70):

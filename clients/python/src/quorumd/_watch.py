@@ -102,9 +102,7 @@ class AsyncWatch(AsyncStream[T]):
 
     def _log_resumption(self) -> None:
         if self._interrupted_at != NEVER:
-            # A log that shows the warning must also show its end.
-            level = logging.WARNING if self._has_warned else logging.INFO
-            _log.log(level, "a watch has resumed after %.0f s", now() - self._interrupted_at)
+            _log.info("a watch has resumed after %.0f s", now() - self._interrupted_at)
         self._interrupted_at = NEVER
         self._has_warned = False
 
