@@ -10,7 +10,7 @@ info:
     identifier: Apache-2.0
   summary: The HTTP API of the quorumd daemon on its own host
   description: |-
-    This file describes every request for programs. [api.md](api.md) explains the same API for
+    This file describes every request for programs. [api.md](reference/api.md) explains the same API for
     people.
 
     - **HEAD**: Every path that answers `GET` also answers `HEAD`.

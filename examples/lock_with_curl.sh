@@ -11,7 +11,7 @@
 # request or did not respond. 7: the lock was lost while the command ran.
 #
 # The command gets a fencing token in QUORUMD_TOKEN. It should register the token with its database
-# before it reads, and send it with each write: docs/guarantees.md#fencing-tokens.
+# before it reads, and send it with each write: docs/reference/guarantees.md#fencing-tokens.
 set -u
 . "$(dirname "$(readlink -f "$0")")/hold.bash" || exit
 : "${2:?usage: lock_with_curl.sh NAME COMMAND…}"

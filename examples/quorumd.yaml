@@ -161,7 +161,7 @@ log:
 #
 # Without this section, members of the group `quorumd` and of the socket's group may do everything
 # except administer the cluster. With this section, only what a rule allows is allowed: see
-# docs/configuration.md.
+# docs/reference/configuration.md.
 ##access:
   # Each rule has a name, which errors mention. These keys select the callers, and all of them must
   # match: user, uid, uids, group, gid, unit, cgroup. The other keys contain the names that the

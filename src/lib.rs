@@ -21,7 +21,8 @@
 //! two modules are supported. To build them without the daemon, turn the default features off and
 //! the feature `client` on.
 
-// This package only joins those in the folders beside this file. docs/architecture.md is their map.
+// This package only joins those in the folders beside this file. docs/internals/architecture.md is
+// their map.
 
 #[doc(inline)]
 pub use quorumd_client::{self as client, messages};

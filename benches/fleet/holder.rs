@@ -158,7 +158,8 @@ impl Confirmer {
     }
 }
 
-/// Counts from before the request, and allows for a slow clock, as `docs/api.md` tells holders to.
+/// Counts from before the request, and allows for a slow clock, as `docs/reference/api.md` tells
+/// holders to.
 fn valid_until(sent: Instant, valid_for_ms: u64) -> Instant {
     sent + Duration::from_millis(valid_for_ms) * 15 / 16
 }

@@ -1,4 +1,7 @@
-"""Counts the work that three daemons do for one request. docs/benchmarks.md has the method."""
+"""Counts the work that three daemons do for one request.
+
+docs/reference/benchmarks.md has the method.
+"""
 
 import argparse
 import os

@@ -1,7 +1,7 @@
 // Leader election in Java 11 or newer. Start several copies, and only one works at a time.
 //
 // Java's HTTP client cannot use a unix socket, so enable the daemon's loopback port first:
-// docs/applications.md#connect
+// docs/guides/applications.md#connect
 //
 //     java examples/leader/Leader.java http://127.0.0.1:7401
 

@@ -1,7 +1,7 @@
 //! Names what each format adds, so that no other code compares a format with a number.
 //!
-//! `docs/formats.md` describes the bytes, and `engine/wire/mod.rs` has the version policy. The rows
-//! of a released format never change.
+//! `docs/internals/formats.md` describes the bytes, and `engine/wire/mod.rs` has the version
+//! policy. The rows of a released format never change.
 
 /// Defines [`Feature`] from rows with a name and the first format that has the feature.
 macro_rules! features {

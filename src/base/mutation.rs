@@ -3,7 +3,8 @@
 //! Each one is a `mutant!` statement beside the rule that it breaks, and a reader can skip it. It
 //! is compiled only with debug assertions or the feature `mutants`, so the tests share the debug
 //! build, and a release has no trace of it. A test switches on one error at a time, for its own
-//! thread or for a whole process. `docs/testing.md` says how to list the check that finds each.
+//! thread or for a whole process. `docs/internals/testing.md` says how to list the check that finds
+//! each.
 //!
 //! Some test must catch each error. The simulator searches for all of them except `RARE_ERRORS` in
 //! `tests/sim/mutants.rs`, and `tests/tidy` requires a `caught_by!` for each of those.

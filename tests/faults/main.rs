@@ -1,5 +1,5 @@
 //! Runs the real programs on five hosts under random faults, and judges what their clients were
-//! told. `docs/correctness.md` says how to run it, and what it covers.
+//! told. `docs/internals/correctness.md` says how to run it, and what it covers.
 //!
 //! Start with `run.rs`. The seed decides which faults happen, in which order and for how long. It
 //! cannot decide the timing of real processes, so a failing run leaves everything that explains it.

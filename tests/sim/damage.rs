@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, SimEvent};
 
 const SECOND: u64 = 1_000_000;
 const STEP: u64 = 20_000;
-/// The bound of `docs/guarantees.md`: two election timeouts and half a second.
+/// The bound of `docs/reference/guarantees.md`: two election timeouts and half a second.
 const BOUND_BEYOND_ELECTIONS: u64 = SECOND / 2;
 /// A majority has a leader after this time, also if some elections end in a tie.
 const LEADERLESS_MAX: u64 = 8 * SECOND;

@@ -1,6 +1,6 @@
-//! Checks the calculation of `docs/failover.md` with the default settings: a host is partitioned,
-//! its lease ends in time, and no other host loses its lease, although one of them is busy or its
-//! disk hangs.
+//! Checks the calculation of `docs/operations/failover.md` with the default settings: a host is
+//! partitioned, its lease ends in time, and no other host loses its lease, although one of them is
+//! busy or its disk hangs.
 
 use quorumd_base::{LeaseId, Span};
 use quorumd_engine::state::{Bind, NewLease, Operation};

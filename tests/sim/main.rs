@@ -2,7 +2,7 @@
 //! network, simulated clocks, crashes and pauses. One seed decides everything, so that each run can
 //! be repeated.
 //!
-//! `invariants/` holds the checks. `docs/testing.md` explains how to read a failure.
+//! `invariants/` holds the checks. `docs/internals/testing.md` explains how to read a failure.
 
 #![allow(
     clippy::disallowed_types,

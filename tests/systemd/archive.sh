@@ -1,7 +1,8 @@
-# The parts of `scenario` about hosts without the package, as docs/install.md describes them.
+# The parts of `scenario` about hosts without the package, as docs/operations/install.md describes
+# them.
 
 # manual_says FIRST LAST: prints these lines of the manual, and those between them.
-manual_says() { sed -n "/^$1/,/$2/p" "$here/../../docs/install.md" | grep .; }
+manual_says() { sed -n "/^$1/,/$2/p" "$here/../../docs/operations/install.md" | grep .; }
 
 # asks_etcd OPTION: asks the port for etcd on web4, as the user that this option of a unit selects.
 asks_etcd() {

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::Violation;
 use crate::source::line_of;
 
-/// The Debian package installs the pages of `docs/` here, beside the README and `examples/`.
+/// The Debian package installs the pages of `docs/` here without their folders, beside the README.
 const INSTALLED: &str = "/usr/share/doc/quorumd/";
 /// The table of contents of the manual.
 const SUMMARY: &str = "docs/SUMMARY.md";
+/// The start of a page that only leads from an old path to the current one.
+const MOVED: &str = "Moved to [";
 /// Pages of other projects that comments cite.
 const FOREIGN: &[&str] = &["docs/design.md"];
 
@@ -56,6 +58,7 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
     let listed: BTreeSet<String> = links.into_iter().filter_map(|link| link.path).collect();
     let pages = files.keys().filter(|path| path.starts_with("docs/") && path.ends_with(".md"));
     pages
+        .filter(|path| !files[*path].starts_with(MOVED))
         .filter(|path| *path != SUMMARY && !listed.contains(*path))
         .map(|path| Violation::new(path, 1, format!("{SUMMARY} does not list this page")))
         .collect()
@@ -64,6 +67,15 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
 fn exists(files: &Files, path: &str) -> bool {
     let folder = format!("{path}/");
     files.contains_key(path) || files.keys().any(|file| file.starts_with(&folder))
+}
+
+/// Returns the file of `docs/` that the Debian package installs under this name.
+fn installed_page(files: &Files, name: &str) -> Option<String> {
+    let ending = format!("/{name}");
+    let mut pages = files.iter().filter(|(path, _)| path.starts_with("docs/"));
+    let (path, _) =
+        pages.find(|(path, text)| path.ends_with(&ending) && !text.starts_with(MOVED))?;
+    Some(path.clone())
 }
 
 /// Returns the mentions of pages by their path in the repository, and of installed files.
@@ -77,9 +89,7 @@ fn mentions(text: &str, files: &Files) -> Vec<Link> {
             let name = written.split('#').next().unwrap_or(written);
             let from_root = ["docs/", "examples/", "clients/"].iter().any(|f| name.starts_with(f));
             let path = match name.split_once(INSTALLED) {
-                Some((_, name)) => resolve(SUMMARY, name)
-                    .filter(|page| exists(files, page))
-                    .or_else(|| resolve("", name)),
+                Some((_, name)) => installed_page(files, name).or_else(|| resolve("", name)),
                 None if FOREIGN.contains(&name) => continue,
                 None if from_root && name.ends_with(".md") => resolve("", name),
                 None => continue,

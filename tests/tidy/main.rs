@@ -142,7 +142,7 @@ fn deliberate_errors_are_statements_of_their_own() {
 fn every_direct_dependency_is_explained() {
     let root = root();
     let lock = read(&root, "Cargo.lock");
-    report(package::check_dependencies(&lock, &read(&root, "docs/dependencies.md")));
+    report(package::check_dependencies(&lock, &read(&root, "docs/internals/dependencies.md")));
 }
 
 #[test]

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use crate::Violation;
 
-/// Checks that `docs/dependencies.md` has one line for each direct dependency, and no other lines.
+/// Checks that `docs/internals/dependencies.md` has one line for each direct dependency, and no
+/// other lines.
 pub fn check_dependencies(lock: &str, doc: &str) -> Vec<Violation> {
-    const DOC: &str = "docs/dependencies.md";
+    const DOC: &str = "docs/internals/dependencies.md";
     let direct = direct_dependencies(lock);
     let mut explained = BTreeSet::new();
     let mut violations = Vec::new();

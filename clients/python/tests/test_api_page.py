@@ -1,4 +1,4 @@
-"""Runs the code of docs/api.md: a client that is generated from docs/openapi.yaml."""
+"""Runs the code of docs/reference/api.md: a client that is generated from docs/openapi.yaml."""
 
 import re
 import subprocess
@@ -12,7 +12,7 @@ from harness import PATIENCE, Node, needs
 DOCS = Path(__file__).parents[3] / "docs"
 # A new block fails here until it has a test.
 [GENERATED] = re.findall(
-    "```python\n(.*?)```", (DOCS / "api.md").read_text(encoding="utf-8"), re.DOTALL
+    "```python\n(.*?)```", (DOCS / "reference/api.md").read_text(encoding="utf-8"), re.DOTALL
 )
 SOCKET = "/run/quorumd/quorumd.sock"
 

@@ -1,7 +1,7 @@
 //! Describes the keys that quorumd writes for itself in sentences, instead of their JSON.
 //!
 //! A sentence never contains a secret or an application's value, so the views always show it.
-//! `docs/formats.md` lists the records.
+//! `docs/internals/formats.md` lists the records.
 
 use percent_encoding::percent_decode;
 use quorumd_base::{

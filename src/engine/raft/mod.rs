@@ -2,10 +2,10 @@
 //! linearizable reads.
 //!
 //! This is Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
-//! extended version; cited as *paper*, Ongaro's dissertation as *dissertation*). `docs/raft.md`
-//! lists the rules and every difference from the paper. The code here uses no clock, thread, disk
-//! or socket. Its owner passes in time and messages, and gets back what it has to write, send and
-//! apply.
+//! extended version; cited as *paper*, Ongaro's dissertation as *dissertation*).
+//! `docs/internals/raft.md` lists the rules and every difference from the paper. The code here uses
+//! no clock, thread, disk or socket. Its owner passes in time and messages, and gets back what it
+//! has to write, send and apply.
 //!
 //! # The protocol
 //!

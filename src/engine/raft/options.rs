@@ -7,7 +7,7 @@ use quorumd_base::{Span, limits};
 pub struct Options {
     /// Minimum time without a leader before a voter campaigns. Each wait is a new random time
     /// between this and one and a half times this. Check-quorum and leader stickiness use the same
-    /// time. `docs/failover.md` explains the default.
+    /// time. `docs/operations/failover.md` explains the default.
     pub election_timeout: Span,
     /// Time between two heartbeats of a leader. At most a third of the election timeout.
     pub heartbeat_interval: Span,

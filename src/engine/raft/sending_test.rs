@@ -1,4 +1,5 @@
-//! Counts the messages that a leader sends to many learners. `docs/raft.md` quotes the numbers.
+//! Counts the messages that a leader sends to many learners. `docs/internals/raft.md` quotes the
+//! numbers.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //! and cut.
 //!
 //! `wire/` encodes entries, hard state and rows. `raft_log.rs` and `state_rows.rs` decide where all
-//! of them are stored. `docs/formats.md` describes every byte.
+//! of them are stored. `docs/internals/formats.md` describes every byte.
 
 use quorumd_base::{Boot, Index, NodeId, Term};
 use redb::{ReadableTable, TableDefinition, WriteTransaction};

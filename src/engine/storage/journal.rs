@@ -1,7 +1,7 @@
 //! The journal `raft.log`: one file with numbered records. A record becomes durable as a whole or
 //! not at all.
 //!
-//! `raft_log.rs` defines the content of a record. `docs/formats.md` describes every byte.
+//! `raft_log.rs` defines the content of a record. `docs/internals/formats.md` describes every byte.
 //!
 //! ```text
 //!  0        4 KiB                  36 KiB                 68 KiB

@@ -12,7 +12,8 @@ use crate::raft::Membership;
 use crate::state::StateMachine;
 
 /// The newest format that this program can read and write. It is the number of all formats in
-/// `docs/formats.md` together. `replica/members/upgrade.rs` explains when members write in it.
+/// `docs/internals/formats.md` together. `replica/members/upgrade.rs` explains when members write
+/// in it.
 pub const FORMAT: u32 = 5;
 
 /// The purpose of a connection.

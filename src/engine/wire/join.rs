@@ -122,7 +122,8 @@ pub enum JoinRefusal {
     NameJoining,
     /// This member knows no member that has the CA key.
     #[error(
-        "no known member has the CA key; docs/operations.md explains how to install it on a voter"
+        "no known member has the CA key; docs/operations/cluster.md explains how to install it on \
+         a voter"
     )]
     NoAuthority,
     /// The certificate of this connection does not belong to a member.

@@ -4,7 +4,7 @@
 //! with their numbers and limits. `codec.rs` explains the lists, and makes the code for both
 //! directions from them. To add a field, add it to the type and to its list.
 //!
-//! The encoding is that of protobuf. `docs/formats.md` describes each format.
+//! The encoding is that of protobuf. `docs/internals/formats.md` describes each format.
 //!
 //! # Version policy
 //!

@@ -381,7 +381,7 @@ fn committed_vectors_are_decoded() {
 }
 
 /// Compares a frame and two sealed values with bytes that were written by hand after
-/// docs/formats.md. This finds bugs that encoder and decoder share.
+/// docs/internals/formats.md. This finds bugs that encoder and decoder share.
 #[test]
 fn encodings_match_the_documentation() {
     use quorumd_base::Term;

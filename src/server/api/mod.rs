@@ -1,9 +1,9 @@
 //! Serves the local API: HTTP/1.1 on a unix socket, and on a loopback TCP port if one is
 //! configured.
 //!
-//! `docs/api.md` describes all requests and responses. This folder turns requests into operations
-//! and reads of `node/`, and their outcomes into responses and streams. It contains no rules about
-//! keys, leases or queues.
+//! `docs/reference/api.md` describes all requests and responses. This folder turns requests into
+//! operations and reads of `node/`, and their outcomes into responses and streams. It contains no
+//! rules about keys, leases or queues.
 //!
 //! Each file here has the handlers of one resource. A request passes through:
 //!

@@ -103,7 +103,7 @@ pub(super) struct MemberSetting {
 /// The message for sections that were part of this file in earlier versions.
 const MOVED_TO_FILES: &str = "is not part of this file any more: move it to \
                               /etc/quorumd/files.yaml, and enable quorumd-files.service \
-                              (docs/files.md)";
+                              (docs/guides/files.md)";
 /// Minimum and maximum lifetime of a certificate in milliseconds. Only tests need the minimum.
 const CERTIFICATE_LIFE: (u64, u64) = (5_000, 10 * 8_760 * 3_600_000);
 /// Maximum number of names in `metrics.elections`.

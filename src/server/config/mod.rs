@@ -10,8 +10,8 @@
 //! Step 3 ignores a setting that is invalid by itself, so that each error is reported only once.
 //!
 //! Lower layers do not know this folder: each has its own options, which `options` creates.
-//! `docs/configuration.md` and `examples/quorumd.yaml` explain each key, and a test compares both
-//! with the code.
+//! `docs/reference/configuration.md` and `examples/quorumd.yaml` explain each key, and a test
+//! compares both with the code.
 
 mod access;
 mod check;

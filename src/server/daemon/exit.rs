@@ -1,6 +1,6 @@
 //! The exit codes of `quorumd`, on which scripts and units rely, and the messages at the end.
 //!
-//! docs/configuration.md lists the exit codes.
+//! docs/reference/configuration.md lists the exit codes.
 
 use std::io::Write;
 use std::path::Path;

@@ -168,7 +168,7 @@ async fn apply(applicant: &Applicant<'_>, patience: Duration) -> anyhow::Result<
                 signers => format!(
                     "repeat the command when {signers} is reachable: no other voter has the CA \
                      key. If that host is lost, give a voter your copy of the key, or run \
-                     `quorumd new-authority` there (docs/recovery.md)"
+                     `quorumd new-authority` there (docs/operations/recovery.md)"
                 ),
             };
             bail!(

@@ -213,7 +213,7 @@ impl NodeFiles {
         }
 
         let text = format!(
-            "# Made by `quorumd {}`. docs/configuration.md explains each key.\n\
+            "# Made by `quorumd {}`. docs/reference/configuration.md explains each key.\n\
              cluster: {}\n\
              name: {}\n\
              listen: {}\n\

@@ -373,8 +373,8 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
          1. Start this node:     systemctl start quorumd   (or: quorumd run --config ...)\n\
          2. Wipe the others:     remove the data directories of {}; the new cluster refuses nodes \
          with old data\n\
-         3. Start and add them:  quorumctl members add ... (docs/recovery.md, \"Quorum lost for \
-         good\")",
+         3. Start and add them:  quorumctl members add ... (docs/operations/recovery.md, \
+         \"Quorum lost for good\")",
         config.cluster,
         all.term,
         all.index,

@@ -233,7 +233,7 @@ mod tests {
     use super::{JoinRecord, Role, TokenRecord, TokenState, decode, encode};
 
     /// Other versions read these records, so a change here is a change of the format
-    /// (docs/formats.md).
+    /// (docs/internals/formats.md).
     #[test]
     fn records_have_the_form_that_is_documented() {
         let mut token = TokenRecord {

@@ -23,7 +23,7 @@ pub(crate) fn warning(file: &Path, own: &Credentials) -> Option<String> {
         Ok(None) => Some(format!(
             "{} is not the current secret of this cluster: replace it with the output of `quorumd \
              secret --current -` on a voter that `quorumctl ca status` lists as holding the key; \
-             if no host has it any more, see \"The CA key is lost\" in docs/recovery.md",
+             if no host has it any more, see \"The CA key is lost\" in docs/operations/recovery.md",
             file.display()
         )),
         Err(error) => Some(format!("the secret file cannot be read: {error}")),

@@ -170,7 +170,7 @@ fn signers(
     let Some((first, pin)) = able.next() else {
         return Err(EnrollError::Unmet(
             "no voter has the CA key (`ca` in its configuration): issue certificates manually, or \
-             copy the key to a voter (see docs/operations.md)"
+             copy the key to a voter (see docs/operations/cluster.md)"
                 .to_owned(),
         ));
     };

@@ -72,8 +72,8 @@ pub enum StartPhase {
 }
 
 /// The way out where `members replace` cannot work.
-pub const NO_MAJORITY: &str =
-    "if most voters have lost their data, see \"Quorum lost for good\" in docs/recovery.md";
+pub const NO_MAJORITY: &str = "if most voters have lost their data, see \"Quorum lost for good\" \
+                               in docs/operations/recovery.md";
 
 impl StartPhase {
     /// Returns one sentence that describes the phase to people.

@@ -109,7 +109,7 @@ impl fmt::Display for Expiry {
         };
         write!(f, "{what} {} is valid until {}: ", self.subject, self.date())?;
         match (self.kind, &self.renewal) {
-            (ExpiryKind::Authority, _) => f.write_str("rotate it (docs/operations.md)"),
+            (ExpiryKind::Authority, _) => f.write_str("rotate it (docs/operations/cluster.md)"),
             (ExpiryKind::Own, Renewal::Automatic) => f.write_str("the daemon renews it itself"),
             (ExpiryKind::Own, Renewal::ByHand) => f.write_str("issue a new one for this node"),
             (ExpiryKind::Own, Renewal::Failed(reason)) => {

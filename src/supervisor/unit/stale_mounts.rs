@@ -17,7 +17,9 @@ pub(super) async fn find(sources: &[String]) -> Option<String> {
         let device = device_path(source);
         let search = spawn_blocking(move || earlier_mount(&device));
         if let Some(mount) = search.await.expect("the search does not panic") {
-            return Some(format!("{mount}, which could corrupt the disk: see docs/fencing.md"));
+            return Some(format!(
+                "{mount}, which could corrupt the disk: see docs/guides/fencing.md"
+            ));
         }
     }
     None

@@ -257,8 +257,8 @@ const BODY_CASES: &[Case] = &[
     ("POST /v1/compact", &[], "{\"revision\":\"1\"}", 400, "invalid_request"),
 ];
 
-/// Compares a response with the problem document that `docs/api.md` describes. Returns all
-/// differences.
+/// Compares a response with the problem document that `docs/reference/api.md` describes. Returns
+/// all differences.
 fn differences(line: &str, answer: &Answer, status: u16, code: &str) -> Vec<String> {
     let mut differences = Vec::new();
     let mut check = |good: bool, what: String| {

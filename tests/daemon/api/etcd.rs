@@ -6,7 +6,7 @@
 //! kv/range {"key":"a"}
 //! 200 {"count":"1",...}
 //! 3.4 200 {...}            only if etcd 3.4 responds differently
-//! quorumd 200 {...}        only if quorumd responds differently: docs/etcd.md says why
+//! quorumd 200 {...}        only if quorumd responds differently: docs/reference/etcd.md says why
 //! ```
 //!
 //! If `etcd` is installed, the test also checks that etcd still gives these responses.

@@ -81,7 +81,7 @@ struct Haproxy {
 
 impl Haproxy {
     fn start(cluster: &Cluster, metrics_ports: &[Port]) -> Self {
-        let manual = fs::read_to_string(repository("docs/configuration.md")).unwrap();
+        let manual = fs::read_to_string(repository("docs/reference/configuration.md")).unwrap();
         let backend = manual.split_once("```haproxy\n").unwrap().1.split_once("```").unwrap().0;
         let socket = cluster.directory.path().join("haproxy.sock");
         let mut config = format!(

@@ -1,4 +1,4 @@
-//! Runs the recipe of `docs/containers.md`, and a daemon that has a container of its own.
+//! Runs the recipe of `docs/guides/containers.md`, and a daemon that has a container of its own.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -72,7 +72,7 @@ impl Holder {
 #[test]
 fn the_unit_keeps_the_directory_that_the_recipe_mounts() {
     let read = |path| fs::read_to_string(repository(path)).unwrap();
-    assert!(read("docs/containers.md").contains("--volume /run/quorumd:/run/quorumd:ro "));
+    assert!(read("docs/guides/containers.md").contains("--volume /run/quorumd:/run/quorumd:ro "));
     let unit = read("systemd/quorumd.service");
     for setting in ["RuntimeDirectory=quorumd", "RuntimeDirectoryPreserve=yes"] {
         assert!(unit.lines().any(|line| line == setting), "{setting}");

@@ -1,4 +1,5 @@
-//! Runs the code of docs/applications.md. A block that begins with `# NAME` is the file `NAME`.
+//! Runs the code of docs/guides/applications.md. A block that begins with `# NAME` is the file
+//! `NAME`.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use crate::support::harness::{
     Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
 };
 
-const PAGE: &str = "docs/applications.md";
+const PAGE: &str = "docs/guides/applications.md";
 
 /// Returns the page's code blocks in one language.
 fn blocks(language: &str) -> Vec<String> {

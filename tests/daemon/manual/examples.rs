@@ -53,7 +53,7 @@ for order in set(itertools.permutations([41, 57] * 3)):
         assert 57 in sold and left() == 5 - len(sold), (sell, order)
 "#;
     if has(&["python3"]) {
-        let page = repository("docs/guarantees.md");
+        let page = repository("docs/reference/guarantees.md");
         let output = Command::new("python3").args(["-c", SCRIPT]).arg(page).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }

@@ -1,4 +1,5 @@
-//! Runs the image's commands of `docs/install.md`, and `examples/compose`, from empty volumes.
+//! Runs the image's commands of `docs/operations/install.md`, and `examples/compose`, from empty
+//! volumes.
 //!
 //! No container engine is needed: `image/docker` stands in for it, and says what it leaves out.
 
@@ -118,7 +119,7 @@ fn commands_below(page: &str, heading: &str) -> String {
 fn the_documented_commands_make_a_cluster_from_empty_volumes() {
     let Some(engine) = Engine::with_image_file() else { return };
     engine.shell("ip address add 10.0.0.1 dev lo && ip address add 10.0.0.2 dev lo");
-    let first_host = commands_below("docs/install.md", "### The image");
+    let first_host = commands_below("docs/operations/install.md", "### The image");
     engine.shell(&first_host);
 
     // The second host has an engine of its own, and joins instead.
@@ -141,14 +142,14 @@ fn socket_group_admits_an_application_to_the_image() {
 
     // The image does not know this group, so the setting is a number.
     let setting = "sed -i 's/^socket: {/&group: 990, /' host/etc/quorumd/quorumd.yaml";
-    let commands = commands_below("docs/install.md", "### The image");
+    let commands = commands_below("docs/operations/install.md", "### The image");
     let start = "docker run --detach";
     engine.shell(&commands.replace(start, &format!("{setting}\n{start}")));
 
     // Docker puts the application in group 0, so the default socket would also admit it.
     assert_eq!(engine.shell("stat --format=%g host/run/quorumd/quorumd.sock").trim(), "990");
 
-    let recipe = commands_below("docs/containers.md", "# Containers");
+    let recipe = commands_below("docs/guides/containers.md", "# Containers");
     let application = recipe.replace("my-application", "host /run/quorumd/ctl put key value");
     engine.shell("install quorumctl host/run/quorumd/ctl");
     engine.shell(&format!("getent() {{ echo quorumd:x:990:; }}\n{application}"));

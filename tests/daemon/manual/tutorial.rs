@@ -1,5 +1,6 @@
-//! Follows docs/tutorial.md as a reader would: types its commands into one shell beside a real
-//! cluster, and waits for the output that the page shows. `readme.rs` does the same with README.md.
+//! Follows docs/guides/tutorial.md as a reader would: types its commands into one shell beside a
+//! real cluster, and waits for the output that the page shows. `readme.rs` does the same with
+//! README.md.
 //!
 //! A block that is marked `sh tour` is typed as a whole. In a `console` block, a line that begins
 //! with `$ ` is a command, and the lines below it are its output. Every command must succeed.
@@ -141,5 +142,5 @@ pub fn follow(page: &str) {
 
 #[test]
 fn tutorial_commands_print_what_it_shows() {
-    follow("docs/tutorial.md");
+    follow("docs/guides/tutorial.md");
 }

@@ -1,4 +1,4 @@
-//! Judges a round by the two guarantees under "Availability" in `docs/guarantees.md`.
+//! Judges a round by the two guarantees under "Availability" in `docs/reference/guarantees.md`.
 
 use super::round::{Round, stays};
 use super::scenario::{Fault, SERVICES, Service};

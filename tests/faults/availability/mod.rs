@@ -1,7 +1,7 @@
 //! Keeps four services running while one host at a time has a fault, and measures their gaps.
 //!
 //! A round injects one fault, heals it, and waits until all is well again. `scenario.rs` lists the
-//! faults, and `judge.rs` states the guarantees. `docs/testing.md` says how to run it.
+//! faults, and `judge.rs` states the guarantees. `docs/internals/testing.md` says how to run it.
 
 mod inject;
 mod judge;

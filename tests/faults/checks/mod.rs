@@ -1,5 +1,5 @@
-//! Judges a history by the guarantees in `docs/guarantees.md`. The checks see nothing but the
-//! history, and know nothing of how quorumd works.
+//! Judges a history by the guarantees in `docs/reference/guarantees.md`. The checks see nothing but
+//! the history, and know nothing of how quorumd works.
 
 mod checks_test;
 pub mod exclusion;

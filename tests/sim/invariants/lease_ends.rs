@@ -1,4 +1,5 @@
-//! Checks that a lease which nobody renews ends in time, as `docs/guarantees.md` states it.
+//! Checks that a lease which nobody renews ends in time, as `docs/reference/guarantees.md` states
+//! it.
 
 use std::collections::BTreeMap;
 

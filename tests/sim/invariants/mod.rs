@@ -1,7 +1,7 @@
 //! Holds the checks of the simulator, one file per invariant. A check that fails panics with the
 //! name of its invariant.
 //!
-//! `docs/correctness.md` refers to the invariants by these numbers:
+//! `docs/internals/correctness.md` refers to the invariants by these numbers:
 //!
 //! | number | what must hold | checked in |
 //! |---|---|---|

@@ -1,5 +1,6 @@
-//! Checks *Undisturbed* and *Recovered or reported* of `docs/guarantees.md` for services, under
-//! their assumptions: one fault, default timings, round trips up to 10 ms and fsyncs up to 50 ms.
+//! Checks *Undisturbed* and *Recovered or reported* of `docs/reference/guarantees.md` for services,
+//! under their assumptions: one fault, default timings, round trips up to 10 ms and fsyncs up to 50
+//! ms.
 //!
 //! The checks see only what a client would: which host has running work, its address and a link.
 //! The other hosts are fit, so a report is no excuse here: the service must recover.

@@ -75,7 +75,7 @@ impl Doctor {
             print_note(&format!(
                 "only {only} has the key of the CA, so no host can join or renew its certificate \
                  while {only} is down: keep a copy, or give it to a second voter \
-                 (docs/operations.md)"
+                 (docs/operations/cluster.md)"
             ));
         }
         Ok(status)

@@ -164,7 +164,7 @@ fn errors(facts: &Facts) -> Vec<Finding> {
 const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if their addresses \
                            have changed, correct `listen` and `members` in quorumd.yaml (or \
                            `voters`) on each host and restart the daemons; only if they cannot \
-                           return, see \"Quorum lost for good\" in docs/recovery.md";
+                           return, see \"Quorum lost for good\" in docs/operations/recovery.md";
 
 /// Returns how many of the responding voters may still fail, or `None` if they are no majority.
 fn spare_voters(cluster: &ClusterAnswer) -> Option<usize> {

@@ -1,11 +1,11 @@
 //! Lets members of different versions work together, while an operator upgrades one after the
 //! other.
 //!
-//! A *format* is the number of all formats in `docs/formats.md` together. Each program can read the
-//! formats up to [`Options::format`](crate::replica::Options::format). The members write in
-//! the format that the replicated state names. Each member says in its hello what it can read, and
-//! the leader raises the format when all members can read the next one. So nothing new is written
-//! before, and until then every upgrade can be undone.
+//! A *format* is the number of all formats in `docs/internals/formats.md` together. Each program
+//! can read the formats up to [`Options::format`](crate::replica::Options::format). The members
+//! write in the format that the replicated state names. Each member says in its hello what it can
+//! read, and the leader raises the format when all members can read the next one. So nothing new is
+//! written before, and until then every upgrade can be undone.
 
 use quorumd_base::{Index, Instant, is_reserved, limits, log};
 

@@ -29,7 +29,7 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
             return json_response(StatusCode::OK, versions.into());
         }
         _ => {
-            let text = "quorumd does not have this path: see docs/etcd.md\n";
+            let text = "quorumd does not have this path: see docs/reference/etcd.md\n";
             return json_response(StatusCode::NOT_FOUND, text.into());
         }
     };

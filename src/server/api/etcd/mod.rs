@@ -1,8 +1,8 @@
 //! Serves etcd's API (version 3) on a loopback port: gRPC, and the JSON gateway on the same port.
 //!
-//! `docs/etcd.md` describes what is offered, and how it differs from etcd. This folder translates
-//! each request to a request of the local API. Both APIs check and wait with the same code. Nothing
-//! here decides about keys, leases or queues.
+//! `docs/reference/etcd.md` describes what is offered, and how it differs from etcd. This folder
+//! translates each request to a request of the local API. Both APIs check and wait with the same
+//! code. Nothing here decides about keys, leases or queues.
 //!
 //! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols,
 //!   `decode.rs` and `encode.rs` convert its messages, and `authority.rs` repairs a header of old

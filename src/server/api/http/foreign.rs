@@ -41,7 +41,9 @@ pub(super) fn for_path(path: &str) -> Option<String> {
     let (_, ours) =
         PATHS.iter().find(|(starts, _)| starts.iter().any(|it| path.starts_with(it)))?;
     Some(match path.starts_with("/v3/") {
-        true => format!("use {ours}, or send this request to the etcd port (docs/etcd.md)"),
+        true => {
+            format!("use {ours}, or send this request to the etcd port (docs/reference/etcd.md)")
+        }
         false => format!("use {ours}"),
     })
 }

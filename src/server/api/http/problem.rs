@@ -100,7 +100,8 @@ impl ApiError {
 
     /// 404: the path does not exist.
     pub fn no_such_route() -> Self {
-        Self::new(Code::NoSuchRoute, "this path does not exist; docs/api.md lists all paths")
+        let detail = "this path does not exist; docs/reference/api.md lists all paths";
+        Self::new(Code::NoSuchRoute, detail)
     }
 
     /// Adds what to send instead, if that is known.

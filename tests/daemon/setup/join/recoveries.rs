@@ -1,5 +1,5 @@
-//! Runs the recoveries of docs/recovery.md on hosts made by `quorumd init` and `quorumd join`,
-//! with the commands that the page and the daemons print.
+//! Runs the recoveries of docs/operations/recovery.md on hosts made by `quorumd init` and `quorumd
+//! join`, with the commands that the page and the daemons print.
 
 use std::fs;
 use std::path::PathBuf;
@@ -55,7 +55,7 @@ fn lose_data(node: &mut Node) {
 #[track_caller]
 fn documented(command: &str) -> &str {
     let read = |page| fs::read_to_string(repository(page)).unwrap();
-    let pages = read("docs/recovery.md") + &read("docs/operations.md");
+    let pages = read("docs/operations/recovery.md") + &read("docs/operations/cluster.md");
     assert!(pages.contains(command), "the manual does not say {command:?}");
     command
 }

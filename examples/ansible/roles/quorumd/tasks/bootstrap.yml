@@ -20,7 +20,7 @@
       {% for host in quorumd_traces.results if host.stdout | default('') != 'empty' -%}
       {{ host.item }} {{ host.stdout | default('is unreachable') }}{{ '.' if loop.last else ',' }}
       {% endfor -%}
-      Start the voters and run the playbook again, or see docs/recovery.md.
+      Start the voters and run the playbook again, or see docs/operations/recovery.md.
     quiet: true
 
 # Otherwise two runs at the same time, each with its own --limit, could both bootstrap.
