@@ -20,6 +20,7 @@
 //! | `command/` | a process between `quorumctl` and the command | a socket (`channel.rs`) |
 //! | `unit/` | `unit-stop`, which systemd runs | a file (`notes.rs`) |
 //! | `address/` | the kernel, which only removes it | its lifetime |
+//! | `service/` | `unit-stop`, even without units | a file (`lease_note.rs`) |
 
 #![allow(missing_docs, reason = "most items are public only for the other packages")]
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]

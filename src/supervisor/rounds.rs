@@ -228,6 +228,7 @@ impl<T: Task> Round<'_, '_, T> {
         let Some((hold, adopted)) = self.runner.resumed.take() else { return Input::Done };
         let supervisor = self.supervisor.insert(Supervisor::new(self.task.kind()));
         supervisor.handle(BootInstant::now(), Event::Adopted(Validity::of(&hold)));
+        self.runner.record_hold(&hold, self.task.kind());
         self.hold = Some(hold);
         adopted
     }
@@ -344,6 +345,9 @@ impl<T: Task> Round<'_, '_, T> {
     async fn prepare(&mut self) -> Result<HexId, Interruption> {
         let acquiring = self.acquiring.as_mut().expect("a lease was granted");
         let lease = self.runner.idle_until(acquiring.lease(), self.task).await??;
+        if let Some(recorder) = &self.runner.recorder {
+            recorder.granted(lease);
+        }
         self.task.prepare(lease)?;
         Ok(lease)
     }
@@ -398,6 +402,7 @@ impl<T: Task> Round<'_, '_, T> {
         if self.supervisor.is_none() {
             return Ok(Input::TooLate);
         }
+        self.runner.record_hold(hold, self.task.kind());
         self.task.start(hold)?;
         Ok(Input::Started)
     }
@@ -437,6 +442,9 @@ impl<T: Task> Round<'_, '_, T> {
         if let Some(hold) = self.hold.take() {
             self.runner.release(hold, cause).await;
             self.task.released();
+        }
+        if let Some(recorder) = &self.runner.recorder {
+            recorder.released();
         }
     }
 }

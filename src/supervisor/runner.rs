@@ -18,12 +18,15 @@ use super::machine::{Action, Cause, Event, Outcome, Supervisor};
 use super::management::Link;
 use super::policy::{Input, Rounds};
 use super::reporter::Reporter;
+use super::service::lease_note::LeaseRecorder;
 use super::signals::Signals;
 use super::timing::{Validity, WorkKind};
 use super::watchdog::Watchdog;
 
 /// How long to wait for the daemon to confirm a release. Without one, the lease expires.
-const RELEASE_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const RELEASE_WITHIN: Duration = Duration::from_secs(3);
+/// The cause in the history of a lock that a guard has released.
+pub(super) const SUPERVISOR_DIED: &str = "its supervisor was killed, or has hung";
 
 /// What runs under a lock. The methods carry out the [`Action`]s of the same names. Only
 /// [`Work::ended`] waits, so that nothing delays a deadline.
@@ -58,6 +61,8 @@ pub(super) struct Runner<'a> {
     /// The lease deadline and the kind of the running work.
     pub(super) lease: watch::Sender<Option<(Validity, WorkKind)>>,
     pub(super) management: Link,
+    /// Tells the guard of a service file about each lease.
+    pub(super) recorder: Option<LeaseRecorder>,
     /// The rounds while their step is `HandsOff`.
     pub(super) suspended: Option<Rounds>,
     /// The lock of work that already runs when the rounds continue, and their input.
@@ -74,6 +79,7 @@ impl<'a> Runner<'a> {
             watchdog: None,
             lease: watch::Sender::new(None),
             management: Link::default(),
+            recorder: None,
             suspended: None,
             resumed: None,
         })
@@ -113,7 +119,7 @@ impl<'a> Runner<'a> {
         let (hold, outcome) = self.supervise(supervisor, hold, work, interruption).await?;
 
         let has_failed = work.kind() != WorkKind::Command || outcome.status != SUCCESS;
-        let text = "its supervisor was killed, or has hung".to_owned();
+        let text = SUPERVISOR_DIED.to_owned();
         self.release(hold, has_failed.then_some(StopCause { text, has_failed })).await;
         Ok(outcome)
     }
@@ -136,7 +142,12 @@ impl<'a> Runner<'a> {
 
             for action in supervisor.poll(BootInstant::now()) {
                 match action {
-                    Action::InformGuard => work.inform_guard(hold),
+                    Action::InformGuard => {
+                        work.inform_guard(hold);
+                        if work.kind() == WorkKind::Address {
+                            self.record_hold(hold, work.kind());
+                        }
+                    }
                     Action::Report(state) => self.reporter.print_note(&change_line(&state)),
                     Action::Forward(signal) => work.forward(signal)?,
                     Action::Terminate(cause) => {
@@ -187,6 +198,12 @@ impl<'a> Runner<'a> {
             for event in event.into_iter().chain(ended) {
                 supervisor.handle(BootInstant::now(), event);
             }
+        }
+    }
+
+    pub(super) fn record_hold(&self, hold: &Hold, kind: WorkKind) {
+        if let Some(recorder) = &self.recorder {
+            recorder.held(hold, kind);
         }
     }
 

@@ -35,8 +35,11 @@ pub(crate) struct Address {
     /// Validate the file, print a summary, and exit
     #[arg(long)]
     check: bool,
+    /// Directory for the state file that `unit-stop` reads; it must be emptied at boot
+    #[arg(long, value_name = "DIR")]
+    notes: Option<PathBuf>,
     /// Show which host has each virtual IP
-    #[arg(long, conflicts_with_all = ["name", "config", "check"])]
+    #[arg(long, conflicts_with_all = ["name", "config", "check", "notes"])]
     list: bool,
 }
 
@@ -53,7 +56,7 @@ impl Address {
         if self.check {
             return check_file(session, ServiceKind::Address, &path);
         }
-        run_file(session, ServiceId { kind: ServiceKind::Address, name }, &path, None).await
+        run_file(session, ServiceId { kind: ServiceKind::Address, name }, &path, self.notes).await
     }
 }
 

@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,7 +16,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::conflict::other_owner;
-use super::{Address, Announcer, Assignment, Interface, LinkChanges, Renewal, SUCCESSOR_WAITS};
+use super::{
+    Address, Announcer, Assignment, Interface, LinkChanges, Renewal, SUCCESSOR_WAITS,
+    interface_with,
+};
 use crate::exit::{FAILED, Failure, SUCCESS, UNAVAILABLE};
 use crate::listing::Listing;
 use crate::machine::Cause;
@@ -24,6 +28,7 @@ use crate::reporter::Reporter;
 use crate::rounds::Task;
 use crate::runner::{Runner, Work};
 use crate::timing::WorkKind;
+use crate::unit::notes::RuntimeDir;
 use crate::watchdog::report;
 
 /// An announcement can be lost, and a neighbour can be away. The pause between two of them doubles
@@ -83,15 +88,31 @@ struct Held {
 /// Removes the addresses of a supervisor that has died. The kernel would do that only when the
 /// lease expires, but the guard releases the lease earlier.
 pub(crate) fn remove_leftovers(notes: &Path) -> io::Result<()> {
-    let note = match std::fs::read(notes.join(NOTE)) {
+    let (interface, addresses) = match read_note(notes) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         note => note?,
     };
-    let (interface, addresses): (u32, Vec<Address>) = serde_json::from_slice(&note)?;
     for address in addresses {
         Assignment::new(address, interface)?.remove_leftover()?;
     }
     std::fs::remove_file(notes.join(NOTE))
+}
+
+/// Gives those of `ips` a new lifetime that a supervisor has left behind. Adds none, because that
+/// supervisor may still have been waiting for its predecessor.
+pub(crate) fn renew_leftovers(notes: &RuntimeDir, ips: &[IpAddr], seconds: u32) -> io::Result<()> {
+    let (interface, addresses) = read_note(notes.path().ok_or(io::ErrorKind::NotFound)?)?;
+    for address in addresses {
+        if ips.contains(&address.ip) && interface_with(address.ip)?.is_some() {
+            Assignment::new(address, interface)?.renew(seconds)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the index of the interface, and the addresses.
+fn read_note(notes: &Path) -> io::Result<(u32, Vec<Address>)> {
+    Ok(serde_json::from_slice(&std::fs::read(notes.join(NOTE))?)?)
 }
 
 /// Makes [`remove_leftovers`] leave the addresses alone.

@@ -12,7 +12,9 @@ mod agreement;
 pub mod check;
 pub mod claimed;
 pub mod file;
+pub(super) mod guard;
 pub(super) mod health;
+pub(super) mod lease_note;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,6 +25,7 @@ use quorumd_support::systemd::{NotifyState, notify};
 
 use self::check::Check;
 use self::file::{Followed, ServiceOptions};
+use self::lease_note::LeaseRecorder;
 use super::Queue;
 use super::address::work::AddressTask;
 use super::candidate::Candidate;
@@ -85,6 +88,7 @@ pub async fn run_service(
     if stop_leftovers(&mut runner, &notes).await?.is_some() {
         return Ok(SUCCESS);
     }
+    runner.recorder = LeaseRecorder::new(&notes, id, &options.addresses);
     let management = Management::load(&runner, id, options, &notes)?;
     notify(&[NotifyState::Ready]);
     management.run(&mut runner, async |it| service.supervise(it, candidate.clone()).await).await

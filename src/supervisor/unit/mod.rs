@@ -47,6 +47,7 @@ use super::reporter::Reporter;
 use super::rounds::Ending;
 use super::runner::Runner;
 use super::service::check::Check;
+use super::service::guard::{Handover, prepare_handover, release_leftover};
 use super::watchdog::Watchdog;
 
 /// Pause before this host waits for the lock again after its unit has ended.
@@ -150,7 +151,16 @@ pub(super) async fn refuse_stale_mounts(units: &UnitGroup) -> Result<(), Failure
 
 /// Runs `unit-stop`, the guard of a unit.
 pub async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, Failure> {
-    stop_leftovers(&mut Runner::new(client, &Reporter::start())?, &RuntimeDir::new(notes)).await?;
+    let reporter = &Reporter::start();
+    let mut runner = Runner::new(client, reporter)?;
+    let notes = RuntimeDir::new(notes);
+
+    match prepare_handover(client, &notes).await {
+        Handover::ByGuard => _ = stop_leftovers(&mut runner, &notes).await?,
+        Handover::ByNextSupervisor => {
+            reporter.print_note("no other host waits, so the virtual IPs stay during the restart");
+        }
+    }
     Ok(SUCCESS)
 }
 
@@ -181,7 +191,10 @@ pub(super) async fn stop_leftovers(
         // The units must stop all the same.
         runner.reporter.print_note(&format!("cannot remove the virtual IPs: {error}"));
     }
-    let Some(note) = notes.read()? else { return Ok(None) };
+    let Some(note) = notes.read()? else {
+        release_leftover(runner.client, notes).await;
+        return Ok(None);
+    };
     let mut units = UnitGroup::new(note.job);
     units.id = note.service.as_deref().and_then(ServiceId::parse);
     // Otherwise the service would be listed as running for as long as its stop hangs.

@@ -16,6 +16,8 @@ use super::group::{Job, UnitGroup};
 
 /// The [`UnitNote`]. After an upgrade, the next version reads it.
 const NOTE: &str = "held.json";
+/// The lease of a service (`service/lease_note.rs`).
+pub(crate) const LEASE: &str = "lease.json";
 /// The fencing token, for `EnvironmentFile=`. It stays until the units have stopped, because
 /// systemd reads it again for `ExecStop=`.
 pub(crate) const ENVIRONMENT: &str = "environment";
@@ -101,8 +103,15 @@ impl RuntimeDir {
     /// Makes `unit-stop` leave the units alone.
     pub(crate) fn dismiss_guard(&self) -> io::Result<()> {
         // The operator may replace a disk, whose device then belongs to somebody else.
-        let files = self.0.iter().flat_map(|it| [it.join(NOTE), it.join(RESOURCES)]);
+        let files = self.0.iter().flat_map(|it| [LEASE, NOTE, RESOURCES].map(|name| it.join(name)));
         files.filter(|file| file.exists()).try_for_each(fs::remove_file)
+    }
+
+    pub(crate) fn forget_lease(&self) {
+        if let Some(directory) = &self.0 {
+            // It may be missing, and a lease that has ended can be revoked again.
+            let _ = fs::remove_file(directory.join(LEASE));
+        }
     }
 
     pub(crate) fn forbid_starts(&self) -> io::Result<()> {
@@ -110,7 +119,7 @@ impl RuntimeDir {
     }
 
     /// Replaces a file without an fsync, which could delay a stop. No note may outlive the boot.
-    fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
+    pub(crate) fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let Some(directory) = &self.0 else { return Ok(()) };
         let new = directory.join(format!("{name}.new"));
         // It exists only after a crash.
@@ -123,7 +132,7 @@ impl RuntimeDir {
     pub(crate) fn remove(&self) {
         if let Some(directory) = &self.0 {
             // In this order no start is allowed in between, and a guard finishes the removal.
-            for name in [ENVIRONMENT, STOPPING, FAILED_STOP, RESOURCES, NOTE] {
+            for name in [LEASE, ENVIRONMENT, STOPPING, FAILED_STOP, RESOURCES, NOTE] {
                 // A file may be missing.
                 let _ = fs::remove_file(directory.join(name));
             }

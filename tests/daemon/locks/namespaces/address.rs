@@ -6,6 +6,8 @@
 //! QUORUMD_ADDRESS_FAULTS=40 cargo test --test daemon namespaces::address -- --nocapture
 //! ```
 
+mod killed;
+
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
