@@ -124,6 +124,8 @@ features! {
     Addresses = 4,
     /// A forwarded request says how much of the reserves it may use.
     Priorities = 4,
+    /// An append to a learner has only the difference between two sets of learners.
+    LearnerChanges = 5,
 }
 
 impl Feature {

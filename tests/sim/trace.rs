@@ -104,6 +104,7 @@ pub fn brief(message: &PeerMessage) -> String {
             format!("{} {keepalives:?}", raft(message))
         }
         PeerMessage::WithAges { message, ages, .. } => format!("{} {ages:?}", raft(message)),
+        PeerMessage::WithChanges { message, changes } => format!("{} {changes:?}", raft(message)),
         PeerMessage::Snapshot(SnapshotMessage::Chunk(chunk)) => {
             format!("chunk {} of {}, {} rows", chunk.number, chunk.id, chunk.rows.len())
         }

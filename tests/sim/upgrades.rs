@@ -52,7 +52,7 @@ impl Cluster {
         if is_old { self.upgrade.from } else { FORMAT }
     }
 
-    /// Checks that a node forwards no priority while its leader may be unable to read one.
+    /// Checks that a node sends no priority and no difference that its peer may be unable to read.
     pub(crate) fn check_readable(&self, node: usize, message: &PeerMessage) {
         if let PeerMessage::Forward { commands, .. } = message
             && let Some(process) = &self.nodes[node].process
@@ -60,6 +60,12 @@ impl Cluster {
         {
             let format = process.replica.status().format;
             assert!(Feature::Priorities.is_in(format), "a priority was sent in format {format}");
+        }
+        if let PeerMessage::WithChanges { .. } = message
+            && let Some(process) = &self.nodes[node].process
+        {
+            let format = process.replica.status().format;
+            assert!(Feature::LearnerChanges.is_in(format), "changes were sent in format {format}");
         }
     }
 

@@ -11,6 +11,7 @@ use quorumd_base::{Index, Instant, NodeId, Span, limits, mutant};
 use super::configurations::Configurations;
 use super::progress::PeerProgress;
 use super::roles::{Leader, State};
+use super::urgency::Urgency;
 use super::{Member, Membership, Payload, Proposed, Raft};
 
 /// Number of election timeouts after the commit of a removal during which the leader tries to send
@@ -148,6 +149,17 @@ impl Raft {
         self.configurations.committed(self.commit)
     }
 
+    /// Returns the configuration that was in force at `index`, if it is still known.
+    pub(crate) fn membership_at(&self, index: Index) -> Option<&Membership> {
+        self.configurations.at(index).map(|(_, membership)| membership)
+    }
+
+    /// On a leader, returns the number of removed nodes that have yet to receive their removal.
+    pub(crate) fn removed_count(&self) -> usize {
+        let State::Leader(leader) = &self.state else { return 0 };
+        leader.removed.len()
+    }
+
     /// Returns all nodes with which this node must be able to exchange messages. These are the
     /// members of the newest committed configuration and of all later ones, because a truncation
     /// may bring an earlier one back. On a leader, these are also removed nodes that have not
@@ -242,7 +254,9 @@ impl Raft {
         let before = self.membership().clone();
         let index = self.log.last_index().next();
         assert!(next.is_voter(self.node), "leader {} would remove its own vote", self.node);
-        self.append_own(Payload::Membership(Box::new(next.clone())));
+        let is_routine = before.differs_only_in_learners(&next);
+        let urgency = if is_routine { Urgency::Routine } else { Urgency::Urgent };
+        self.append_own(Payload::Membership(Box::new(next.clone())), urgency);
         self.configurations.append(index, next.clone());
 
         let progress: Vec<(NodeId, PeerProgress)> =

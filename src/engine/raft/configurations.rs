@@ -35,9 +35,13 @@ impl Configurations {
 
     /// Returns the newest configuration at or below `commit`, and its index.
     pub(super) fn committed(&self, commit: Index) -> (Index, &Membership) {
-        let found = self.list.iter().rev().find(|(index, _)| *index <= commit);
-        let (index, membership) = found.expect("the first configuration is committed");
-        (*index, membership)
+        self.at(commit).expect("the first configuration is committed")
+    }
+
+    /// Returns the newest configuration at or below `index`, if it is still known, and its index.
+    pub(super) fn at(&self, index: Index) -> Option<(Index, &Membership)> {
+        let (at, membership) = self.list.iter().rfind(|(at, _)| *at <= index)?;
+        Some((*at, membership))
     }
 
     /// Returns each configuration after the first with its index and the configuration before it,

@@ -15,7 +15,7 @@ use super::ready::Writes;
 use super::roles::{Campaigner, Follower, Leader, State};
 use super::{
     Body, Entry, Membership, Message, Options, Payload, ReadError, Ready, RestoreError, Restored,
-    Role, Status, quorum, restored,
+    Role, Status, Urgency, quorum, restored,
 };
 
 /// Highest term and index that are accepted from a peer or from the disk. No cluster gets that far,
@@ -218,6 +218,16 @@ impl Raft {
         now: Instant,
         commands: Vec<Bytes>,
     ) -> Result<Proposed, ProposeError> {
+        self.propose_with(now, commands, Urgency::Urgent)
+    }
+
+    /// Like [`propose`](Raft::propose), for commands that learners may not need at once.
+    pub(crate) fn propose_with(
+        &mut self,
+        now: Instant,
+        commands: Vec<Bytes>,
+        urgency: Urgency,
+    ) -> Result<Proposed, ProposeError> {
         self.advance_clock(now);
         assert!(!commands.is_empty(), "a proposal needs at least one command");
         let bytes_max = self.options.uncommitted_bytes_max as u64;
@@ -238,7 +248,7 @@ impl Raft {
 
         let first = self.log.last_index().next();
         for command in commands {
-            self.append_own(Payload::Command(command));
+            self.append_own(Payload::Command(command), urgency);
         }
         Ok(Proposed { term: self.term, first, last: self.log.last_index() })
     }
@@ -535,7 +545,7 @@ impl Raft {
         let leader = Leader::new(self, last.next());
         self.change_role(State::Leader(leader));
         // Entries of earlier terms commit only together with an entry of this term (paper, 5.4.2).
-        self.append_own(Payload::Empty);
+        self.append_own(Payload::Empty, Urgency::Urgent);
     }
 
     /// Changes the role. No other code does this.

@@ -41,8 +41,8 @@ pub struct Goal {
 pub struct Membership {
     voters: BTreeSet<NodeId>,
     outgoing: BTreeSet<NodeId>,
-    learners: BTreeSet<NodeId>,
-    /// Shared, because each status of a node has a copy.
+    /// Shared like `members`, because each append and each status of a node has a copy.
+    learners: Arc<BTreeSet<NodeId>>,
     members: Arc<BTreeMap<NodeId, Member>>,
     goal: Option<Goal>,
 }
@@ -85,7 +85,8 @@ impl Membership {
         if !listed.iter().eq(members.keys()) {
             return Err(MembershipError::Unlisted);
         }
-        Ok(Self { voters, outgoing, learners, members: Arc::new(members), goal: None })
+        let (learners, members) = (Arc::new(learners), Arc::new(members));
+        Ok(Self { voters, outgoing, learners, members, goal: None })
     }
 
     /// Returns the voters. In a joint configuration, these are the incoming ones.
@@ -154,6 +155,16 @@ impl Membership {
     /// Returns true if the configuration is joint: decisions need two majorities.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
+    }
+
+    /// Returns true if both configurations have the same voters at the same addresses, and neither
+    /// is a step towards other voters.
+    pub(crate) fn differs_only_in_learners(&self, other: &Membership) -> bool {
+        let is_settled = |it: &Membership| !it.is_joint() && it.goal.is_none();
+        is_settled(self)
+            && is_settled(other)
+            && self.voters == other.voters
+            && self.voters.iter().all(|voter| self.members.get(voter) == other.members.get(voter))
     }
 
     /// Returns true if `node` votes, in either half.

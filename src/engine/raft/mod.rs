@@ -120,6 +120,7 @@ mod sending;
 mod snapshot;
 mod status;
 mod transfer;
+mod urgency;
 
 pub use self::core::{ProposeError, Proposed, Raft};
 pub use change::ChangeError;
@@ -135,6 +136,7 @@ pub use restored::{RestoreError, Restored};
 pub use snapshot::{LogStart, Retain};
 pub use status::{Progress, ProgressState, Role, Status};
 pub use transfer::TransferError;
+pub(crate) use urgency::Urgency;
 
 #[cfg(test)]
 mod paper_test;

@@ -48,6 +48,8 @@ pub(super) struct PeerProgress {
     catching_up: Option<Instant>,
     /// The index of the last snapshot whose transfer has ended.
     last_snapshot: Index,
+    /// The last entry for which a caller on this learner waits (`urgency`).
+    awaited: Index,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,6 +100,7 @@ impl PeerProgress {
             last_contact: now,
             catching_up: None,
             last_snapshot: Index(0),
+            awaited: Index(0),
         }
     }
 
@@ -150,6 +153,20 @@ impl PeerProgress {
         self.is_probing()
             || self.next <= last
             || self.sent_commit < commit.min(self.next.previous())
+    }
+
+    /// Records that the member waits for the entry at `index`. Returns false if that was sent.
+    pub(super) fn await_entry(&mut self, index: Index) -> bool {
+        let is_unsent = self.next <= index;
+        if is_unsent {
+            self.awaited = self.awaited.max(index);
+        }
+        is_unsent
+    }
+
+    /// Returns true if the member has got all entries up to `due`, and all for which it waits.
+    pub(super) fn can_wait(&self, due: Index) -> bool {
+        !self.is_probing() && self.next > due.max(self.awaited)
     }
 
     /// Records that an append with entries up to `last` was sent. If it was a commit notice or an

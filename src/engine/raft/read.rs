@@ -106,7 +106,7 @@ impl Raft {
         if self.has_committed_in_term()
             && quorum::is_quorum(self.membership(), |voter| both.contains(&voter))
         {
-            self.send(from, Body::ReadResponse { context, index: self.commit });
+            self.respond_to_read(from, context, self.commit);
             return;
         }
         let State::Leader(leader) = &mut self.state else { return };
@@ -114,6 +114,11 @@ impl Raft {
         {
             leader.rounds.waiting.insert((from, context));
         }
+    }
+
+    fn respond_to_read(&mut self, requester: NodeId, context: ReadContext, index: Index) {
+        self.expedite(requester, index);
+        self.send(requester, Body::ReadResponse { context, index });
     }
 
     /// Processes the leader's response to a read request of this node.
@@ -224,7 +229,7 @@ impl Raft {
             if requester == node {
                 self.out.reads.push(ReadState { context, index: round.index });
             } else {
-                self.send(requester, Body::ReadResponse { context, index: round.index });
+                self.respond_to_read(requester, context, round.index);
             }
         }
         true

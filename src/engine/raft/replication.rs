@@ -12,6 +12,7 @@ use super::progress::{Overdue, PeerProgress};
 use super::read::Rounds;
 use super::roles::{Leader, State};
 use super::sending::LearnerSchedule;
+use super::urgency::{DueEntries, Urgency};
 use super::{AppendRejection, Body, Entry, Payload, Raft, change, quorum};
 
 impl Leader {
@@ -29,6 +30,7 @@ impl Leader {
             transfer: None,
             next_transfer_at: raft.now,
             learner_schedule: LearnerSchedule::new(raft.now),
+            due_entries: DueEntries::up_to(term_start),
             heartbeat_at: raft.now + raft.options.heartbeat_interval,
             term_start,
             uncommitted_bytes: raft.log.bytes_between(raft.commit, last),
@@ -47,11 +49,12 @@ impl Raft {
     }
 
     /// Appends an entry to the leader's log. The next `Ready` sends it.
-    pub(super) fn append_own(&mut self, payload: Payload) {
+    pub(super) fn append_own(&mut self, payload: Payload, urgency: Urgency) {
         let entry = Entry { term: self.term, index: self.log.last_index().next(), payload };
         let State::Leader(leader) = &mut self.state else {
             panic!("node {} appends entry {} but does not lead", self.node, entry.index)
         };
+        leader.due_entries.appended(entry.index, urgency);
         leader.uncommitted_bytes += entry.size_bytes() as u64;
         leader.dirty = true;
         self.log.append(entry);
@@ -234,7 +237,7 @@ impl Raft {
     }
 
     /// Returns the progress of `member`, if this node leads and tracks that member.
-    fn peer_progress(&mut self, member: NodeId) -> Option<&mut PeerProgress> {
+    pub(super) fn peer_progress(&mut self, member: NodeId) -> Option<&mut PeerProgress> {
         match &mut self.state {
             State::Leader(leader) => leader.progress.get_mut(&member),
             _ => None,

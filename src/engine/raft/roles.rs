@@ -11,6 +11,7 @@ use super::progress::PeerProgress;
 use super::read::Rounds;
 use super::sending::LearnerSchedule;
 use super::transfer::Transfer;
+use super::urgency::DueEntries;
 
 /// The role of a node in its current term, with its data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -81,6 +82,8 @@ pub(super) struct Leader {
     pub(super) next_transfer_at: Instant,
     /// The schedule of appends and heartbeats for members without a vote.
     pub(super) learner_schedule: LearnerSchedule,
+    /// The entries that these members should have by now.
+    pub(super) due_entries: DueEntries,
     /// When the next heartbeat is due.
     pub(super) heartbeat_at: Instant,
     /// The index of the empty entry with which the leader started its term.

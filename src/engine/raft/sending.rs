@@ -9,7 +9,7 @@
 //! round of appends to learners is followed by a pause, whose length is proportional to the number
 //! of learners in the round. So all learners together cost a limited number of messages per second,
 //! whatever the write load is. Entries that are written during a pause are sent in one append. The
-//! first round after an idle time starts at once.
+//! first round after an idle time starts at once, unless its entries are routine (`urgency`).
 
 use quorumd_base::{Index, Instant, NodeId, Span, mutant};
 
@@ -56,6 +56,7 @@ impl Raft {
             leader.learner_schedule.is_round_pending = false;
             leader.dirty = true;
         }
+        leader.dirty |= leader.due_entries.timeout(self.commit, now);
         if now >= leader.heartbeat_at {
             self.heartbeat_due();
         }
@@ -64,7 +65,11 @@ impl Raft {
     /// Returns the time at which the next timer of the leader expires.
     pub(super) fn leader_deadline(&self) -> Option<Instant> {
         let State::Leader(leader) = &self.state else { return None };
-        let others = [self.transfer_deadline(), leader.learner_schedule.deadline()];
+        let others = [
+            self.transfer_deadline(),
+            leader.learner_schedule.deadline(),
+            leader.due_entries.deadline(),
+        ];
         others.into_iter().flatten().chain([leader.heartbeat_at]).min()
     }
 
@@ -100,6 +105,7 @@ impl Raft {
         let learner_bytes = options.inflight_bytes_max / learners.max(1);
         let learner_bytes = learner_bytes.max(LEARNER_APPEND_BYTES).min(options.append_bytes_max);
 
+        let due = leader.due_entries.advance(commit, learners, options, now);
         let is_round_due = now >= leader.learner_schedule.round_at;
         let mut is_round_pending = false;
         let mut learners_in_round = 0;
@@ -133,6 +139,12 @@ impl Raft {
                     send(next_body(peer_progress, log, options, portion, commit, now));
                 }
             } else if !peer_progress.awaits_response() && peer_progress.needs_append(last, commit) {
+                let lacks_only_routine =
+                    peer_progress.next() <= last && peer_progress.can_wait(due);
+                if lacks_only_routine && removed.is_none() {
+                    continue;
+                }
+
                 if is_round_due {
                     let portion = Portion { last, bytes_max: learner_bytes };
                     send(next_body(peer_progress, log, options, portion, commit, now));

@@ -78,7 +78,7 @@ impl Raft {
             return None;
         }
         let term = self.log.term_at(index)?;
-        let (_, membership) = self.configurations.iter().rfind(|(at, _)| *at <= index)?;
+        let (_, membership) = self.configurations.at(index)?;
         mutant!(SnapshotTakesNewestConfig, let membership = self.membership());
         Some(LogStart { index, term, membership: membership.clone() })
     }

@@ -186,6 +186,7 @@ impl Replica {
             Event::WaitRevision { ticket, revision, deadline } => {
                 if self.admit(ticket, deadline) {
                     self.reads.wait_for(ticket, revision);
+                    self.request_revision(revision);
                 }
             }
             Event::Written(token) => self.written(at, token),
@@ -514,6 +515,10 @@ impl Replica {
             PeerMessage::WithAges { message, members, ages } => {
                 self.receive_vote(&message, members, ReportedTimes::of(&ages, now));
                 self.raft_message(now, from, message);
+            }
+            PeerMessage::WithChanges { mut message, changes } => {
+                self.restore_configurations(&mut message, &changes);
+                self.peer_message(now, from, PeerMessage::Raft(message));
             }
             PeerMessage::Raft(message) => {
                 self.receive_without_leases(now, &message);

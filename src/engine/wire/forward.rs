@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorumd_base::{Index, LeaseId, Priority, Sequence, Span, limits};
 
 use super::codec::{codes, message};
-use super::{DigestReport, MembersAnswer, MembersRequest, SnapshotMessage};
+use super::{DigestReport, LearnerChange, MembersAnswer, MembersRequest, SnapshotMessage};
 use crate::raft::{Member, Message};
 
 /// A message from one replica to another. The transport knows the sender.
@@ -99,6 +99,13 @@ pub enum PeerMessage {
         /// The ages that the voter knows.
         ages: Vec<LeaseAge>,
     },
+    /// An append to a learner, with configurations as their differences. Format 5.
+    WithChanges {
+        /// The append, with empty entries in place of these configurations.
+        message: Message,
+        /// The differences.
+        changes: Vec<LearnerChange>,
+    },
 }
 
 impl PeerMessage {
@@ -107,7 +114,8 @@ impl PeerMessage {
         match self {
             Self::Heartbeat { message, .. }
             | Self::Raft(message)
-            | Self::WithAges { message, .. } => Some(message),
+            | Self::WithAges { message, .. }
+            | Self::WithChanges { message, .. } => Some(message),
             _ => None,
         }
     }

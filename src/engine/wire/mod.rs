@@ -42,6 +42,7 @@ mod fragment;
 mod frame;
 mod hello;
 mod join;
+mod learner_change;
 mod members;
 mod outcome;
 mod peer;
@@ -86,6 +87,7 @@ pub use hello::{
     Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
 };
 pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
+pub use learner_change::LearnerChange;
 pub use members::{
     ChangeReport, MembersAction, MembersAnswer, MembersRefusal, MembersReply, MembersRequest,
     Newcomer, WantedMembers,

@@ -9,7 +9,7 @@ use quorumd_base::{Index, limits, mutant};
 use super::codec::{Reader, codes, message, one_of, read_part, write_part};
 use super::entry::{assert_consecutive, set_indexes};
 use super::frame::write_frame;
-use super::{PeerMessage, WireError};
+use super::{LearnerChange, PeerMessage, WireError};
 use crate::raft::{AppendRejection, Body, Campaign, Message};
 
 /// Describes the content of each kind of frame: a message in parentheses, or a list of fields as in
@@ -64,6 +64,7 @@ frames! {
     0x1e Pong { 1 context, 2 latency },
     0x1f Addresses { 1 own: 1..=limits::ADDRESS_BYTES_MAX, 2 voters: 0..=limits::VOTERS_MAX },
     0x20 Snapshot(message),
+    0x21 WithChanges { 1 message, 2 changes: 1..=LearnerChange::PER_APPEND_MAX },
     0x30 Members(message),
     0x31 MembersAnswer(message),
 }

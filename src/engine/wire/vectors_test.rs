@@ -312,6 +312,17 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
         ..samples::genesis(&mut Rng::new(1))
     };
     line("genesis-v1", &encode_genesis(&genesis));
+
+    let with_learner = |node| {
+        crate::fixtures::members([NodeId(1)].into(), [].into(), [NodeId(node)].into()).unwrap()
+    };
+    let (term, index) = (Term(2), Index(8));
+    let change = super::LearnerChange::between(&with_learner(2), index, &with_learner(3)).unwrap();
+    let entries = vec![crate::raft::Entry { term, index, payload: crate::raft::Payload::Empty }];
+    let body =
+        Body::AppendRequest { prev_index: Index(7), prev_term: term, entries, commit: index };
+    let message = Message { from: NodeId(1), to: NodeId(3), term, body };
+    line("frame", &encode_frame(&PeerMessage::WithChanges { message, changes: vec![change] }));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

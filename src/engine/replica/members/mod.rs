@@ -33,9 +33,13 @@ pub(super) mod addresses;
 pub(super) mod bootstrap;
 pub(super) mod known_peers;
 pub(super) mod last_member;
+pub(super) mod learner_changes;
+#[cfg(test)]
+mod learners_test;
 #[cfg(test)]
 mod members_test;
 pub(super) mod own_membership;
+pub(super) mod routine;
 pub(super) mod upgrade;
 #[cfg(test)]
 mod upgrade_test;
@@ -44,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Index, Instant, NodeId, Span, limits, mutant};
 
+use self::learner_changes::RecentChanges;
 use crate::raft::{ChangeError, Goal, Member, Membership, ProgressState, Role, TransferError};
 use crate::replica::requests::first_number;
 use crate::replica::{Action, Replica, RequestError, Ticket};
@@ -67,6 +72,7 @@ pub(super) struct Members {
     /// The configuration under which this leader has accepted the requests that wait to be
     /// appended.
     pub(super) accepted_under: Index,
+    recent_changes: RecentChanges,
 }
 
 #[derive(Debug)]
@@ -181,6 +187,8 @@ impl Replica {
     /// Handles a request that a peer forwarded for one of its callers.
     pub(super) fn receive_change(&mut self, now: Instant, from: NodeId, request: &MembersRequest) {
         let reply = self.execute_change(now, from, &request.order);
+        // The caller on that node waits until it has the configuration of the reply.
+        self.raft.expedite(from, self.raft.membership_index());
         let response = MembersAnswer { context: request.context, reply };
         self.send(from, PeerMessage::MembersAnswer(response));
     }

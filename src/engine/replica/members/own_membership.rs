@@ -43,9 +43,9 @@ pub(crate) struct OwnMembership {
     /// What `KnownPeers` and the links last received: the index and term of the configuration in
     /// force, which a later leader may replace, and the index of the committed one.
     published_members: Option<(Index, Option<Term>, Index)>,
-    /// The number of contacts that are not in the configuration in force. They may be dropped
+    /// The number of removed nodes that this leader still had to inform then. They are dropped
     /// without any change of the configuration.
-    former_members: usize,
+    published_removed: usize,
 }
 
 impl OwnMembership {
@@ -79,16 +79,11 @@ impl Replica {
         let index = self.raft.membership_index();
         let current = (index, self.raft.term_at(index), committed);
         let is_news = self.own_membership.published_members != Some(current);
-        if !is_news && self.own_membership.former_members == 0 {
-            return;
-        }
-        let contacts = self.raft.contacts();
-        let members = self.raft.membership();
-        let former_members = contacts.keys().filter(|&&node| !members.contains(node)).count();
-        if is_news || former_members != self.own_membership.former_members {
-            self.known_peers().set_members((committed, membership.clone()), contacts);
+        let removed = self.raft.removed_count();
+        if is_news || removed < self.own_membership.published_removed {
+            self.known_peers().set_members((committed, membership.clone()), self.raft.contacts());
             self.own_membership.published_members = Some(current);
-            self.own_membership.former_members = former_members;
+            self.own_membership.published_removed = removed;
             self.published.status = true;
         }
     }

@@ -17,8 +17,10 @@ use super::backlog::{Backlog, skips_backlog};
 use super::capacity::{Demand, InFlight};
 use super::group_commit::Group;
 use super::reservations::{Origin, PREFIX, Reservations};
+use crate::raft::Urgency;
 use crate::replica::Now;
 use crate::replica::log_clock::LogClock;
+use crate::replica::members::routine::urgency;
 use crate::replica::members::upgrade::exceeds_format_1;
 use crate::state::{Command, Operation, RevisionEvents, StateMachine};
 use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
@@ -46,6 +48,7 @@ pub(crate) struct Accepted {
     pub(crate) request: RequestId,
     pub(crate) attempt: u32,
     pub(crate) command: Bytes,
+    pub(crate) urgency: Urgency,
 }
 
 impl Accepted {
@@ -120,8 +123,12 @@ impl Admission {
         let demand = self.check(origin, &command, priority, machine, pressure)?;
 
         let request = command.request;
-        let accepted =
-            Accepted { request, attempt: forwarded.attempt, command: forwarded.command.clone() };
+        let accepted = Accepted {
+            request,
+            attempt: forwarded.attempt,
+            command: forwarded.command.clone(),
+            urgency: urgency(&command.operation),
+        };
         // Locks and leases must not wait behind bulk writes (`backlog.rs`).
         if !demand.adds_data() && skips_backlog(forwarded, &command.operation) {
             self.accepted.push(accepted);

@@ -9,7 +9,7 @@ use quorumd_base::{
 
 use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
-use crate::raft::{Payload, ProposeError, Raft, Role};
+use crate::raft::{Body, Payload, ProposeError, Raft, Role, Urgency};
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
 use crate::replica::log_clock::stamp;
 use crate::replica::retention::Retention;
@@ -201,6 +201,7 @@ impl Replica {
 
         // A leader uses `NotLeader` too, for "not yet": this refusal makes the sender retry.
         if !self.leadership.leads || !self.detects_duplicates(from, applied) {
+            self.raft.expedite(from, self.raft.membership_index());
             let attempts = commands.iter().map(|it| (it.sequence, it.attempt)).collect();
             self.refuse(from, attempts, ForwardRefusal::NotLeader);
             return;
@@ -281,8 +282,19 @@ impl Replica {
         let stamped =
             self.admission.accepted().iter().map(|it| stamp_command(stamp, &it.command)).collect();
 
-        match self.raft.propose(now.instant, stamped) {
-            Ok(_) => self.admission.appended(now.instant),
+        let urgency = self.admission.accepted().iter().map(|it| it.urgency).max();
+        let urgency = urgency.unwrap_or(Urgency::Urgent);
+
+        match self.raft.propose_with(now.instant, stamped, urgency) {
+            Ok(proposed) => {
+                if urgency == Urgency::Routine {
+                    // A node learns the outcome of its request from the entry.
+                    for accepted in self.admission.accepted() {
+                        self.raft.expedite(accepted.request.node, proposed.last);
+                    }
+                }
+                self.admission.appended(now.instant);
+            }
             Err(error) => {
                 let reason = match error {
                     ProposeError::TooMuchUncommitted { .. } => ForwardRefusal::Overloaded,
@@ -389,6 +401,9 @@ impl Replica {
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         assert!(to != self.node, "a node must not send a message to itself");
         let message = match message {
+            PeerMessage::Raft(message) if matches!(message.body, Body::AppendRequest { .. }) => {
+                self.with_changes(message)
+            }
             PeerMessage::Raft(message) => {
                 self.time_heartbeat(to, &message.body);
                 self.with_leases(message)

@@ -581,7 +581,8 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::MembersAnswer(response) => format!("replies {:?}", response.reply),
         PeerMessage::Heartbeat { message, .. }
         | PeerMessage::Raft(message)
-        | PeerMessage::WithAges { message, .. } => describe_body(&message.body),
+        | PeerMessage::WithAges { message, .. }
+        | PeerMessage::WithChanges { message, .. } => describe_body(&message.body),
     }
 }
 
