@@ -15,7 +15,7 @@ use crate::support::harness::{
     Cluster, Options, Port, Process, has, is_root, quorumctl, report_skipped,
 };
 use crate::support::harness::{program, quorumd, wait_until};
-use crate::support::http::{ask, get, post, put, try_ask};
+use crate::support::http::{Stream, ask, get, post, put, try_ask};
 
 /// Users that no host has.
 const WEB: u32 = 4_100;
@@ -515,6 +515,30 @@ fn leader_refuses_names_that_are_reserved_for_other_nodes() {
     // After the reservation is deleted, every node may write the names.
     ask(&one, "DELETE /v1/kv/_access/app", &[], b"").expect(200);
     put(&four, "/v1/kv/app/x", "mine").expect(200);
+}
+
+#[test]
+fn a_node_that_a_new_reservation_excludes_removes_the_entries_that_it_has_queued() {
+    let cluster = Cluster::start();
+    let [owner, excluded, stranger] = [0, 1, 2].map(|node| cluster.socket(node));
+    let under_lease_of_owner = || {
+        let granted = post(owner, "/v1/leases", r#"{"ttl": "1h", "bind": "none"}"#).expect(201);
+        json!({"lease": granted.json()["lease"]}).to_string()
+    };
+    let held = post(excluded, "/v1/locks/nightly", &under_lease_of_owner()).expect(200).json();
+    let accept = [("Accept", "application/x-ndjson")];
+    let body = under_lease_of_owner();
+    let waiter = Stream::open(excluded, "POST /v1/locks/nightly", &accept, body.as_bytes());
+    waiter.until("state", "waiting");
+    reserve(owner, "app", r#"{"nodes": ["n1"], "lock": ["nightly"]}"#);
+
+    drop(waiter);
+    wait_until("the waiter has left", || {
+        (get(owner, "/v1/locks/nightly").json()["waiters"] == json!([])).then_some(())
+    });
+    let release = format!("DELETE /v1/locks/nightly?token={}", held["token"]);
+    forbidden(stranger, &release, "");
+    ask(excluded, &release, &[], b"").expect(200);
 }
 
 #[test]

@@ -221,21 +221,16 @@ fn needed_permissions(
         Operation::Manage(_) => vec![Permission::Admin],
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
-        // A name may be reserved for others while a caller waits. If its node could not remove the
-        // queue entry, the lock would go to a caller that has left.
-        Operation::CancelWait { queue, token }
-        | Operation::Forgo { queue, token, .. }
-        | Operation::Withdraw { queue, token }
-            if machine.entry_lease(queue, *token).is_some_and(|it| it.node == origin.node) =>
-        {
-            Vec::new()
-        }
-        Operation::CancelWait { queue: name, .. }
-        | Operation::Forgo { queue: name, .. }
-        | Operation::Release { queue: name, .. }
-        | Operation::Withdraw { queue: name, .. } => {
+        Operation::CancelWait { queue: name, token }
+        | Operation::Forgo { queue: name, token, .. }
+        | Operation::Release { queue: name, token, .. }
+        | Operation::Withdraw { queue: name, token } => {
             let mut permissions = revoked(origin, operation, machine);
-            permissions.push(queue(name));
+            // A name may be reserved for others while a caller waits or holds. If its node could
+            // not remove the queue entry, the lock would belong to a caller that has left.
+            if !machine.is_entry_of(name, *token, origin.node) {
+                permissions.push(queue(name));
+            }
             permissions
         }
         // A daemon ends only its own leases by itself. `apply` checks that from format 3 on.

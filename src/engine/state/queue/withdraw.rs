@@ -4,7 +4,7 @@
 //! the same queue entry. The node of its first request may notice the disconnect much later. So the
 //! state remembers the last request that found each entry.
 
-use quorumd_base::{Feature, RequestId, Token, mutant};
+use quorumd_base::{Feature, NodeId, RequestId, Revision, Token, mutant};
 
 use crate::state::digest::repeated_acquire_hash;
 use crate::state::machine::Effects;
@@ -34,6 +34,17 @@ impl StateMachine {
             self.digest.subtract(repeated_acquire_hash(token, request));
             self.unsaved.remove(RowKey::RepeatedAcquire(token));
         }
+    }
+
+    /// Returns true if the node has the lease of this queue entry, or has requested the entry first
+    /// or last.
+    pub(crate) fn is_entry_of(&self, name: &QueueName, token: Token, node: NodeId) -> bool {
+        let Some(entry) = self.entry_record(name, token) else { return false };
+        let creation = || self.key_log(&entry.key, Revision(token.get())).next();
+
+        self.lease(entry.lease).is_some_and(|lease| lease.node == node)
+            || self.repeated_acquires.get(&token).is_some_and(|last| last.node == node)
+            || creation().and_then(|it| it.author).is_some_and(|author| author.node == node)
     }
 
     /// Applies `Operation::Withdraw`.
