@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Span, limits};
+use quorumd_base::{NodeId, Span, limits};
 use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{
     ClusterAnswer, ClusterMemberView, FullClusterAnswer, Incarnation, MemberView, StatusAnswer,
@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::health::symptoms::Observations;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
@@ -59,7 +60,8 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let mut requests = JoinSet::new();
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
-            let own = shorten(own_status(&context.services));
+            let own =
+                shorten(own_status(&context.services, &Observations::of(&context.services).await));
             let silences = silences(&status);
             requests.spawn(async { (view(member, Ok((own, 0))), silences) });
             continue;
@@ -101,6 +103,18 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let cluster = ClusterAnswer { node: status.name.clone(), members };
     let response = FullClusterAnswer::new(cluster, silent.collect());
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// Returns the name of a member if its daemon responds now.
+pub(super) async fn name_if_responding(context: &Context, node: NodeId) -> Option<String> {
+    let status = context.node.status();
+    let mut members = member_views(&status).into_iter();
+    let member = members.find(|member| member.incarnation == Incarnation(node.get()))?;
+    if node != status.replica.node {
+        let request = request_status(&context.services.enrolment, &member);
+        timeout(limits::MEMBER_STATUS_TIMEOUT.as_duration(), request).await.ok()?.ok()?;
+    }
+    Some(member.name)
 }
 
 /// Returns the status of a member, how far its clock is ahead in milliseconds, and whom it misses.
@@ -162,7 +176,8 @@ pub fn status_for_member(services: &Services) -> Bytes {
 
     let handovers = behind::handovers(services.host.node());
     let silences = silences(&services.host.node().status());
-    let mut response = Response { status: shorten(status_of(services)), handovers, silences };
+    let status = shorten(status_of(services, &Observations::blocking(services)));
+    let mut response = Response { status, handovers, silences };
     loop {
         let json = serde_json::to_vec(&response).expect("the types of the API can be serialized");
         if json.len() <= STATUS_BYTES_MAX || response.handovers.is_empty() {

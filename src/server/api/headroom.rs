@@ -22,7 +22,7 @@ const WARNING_PERCENT: u64 = 90;
 const NOTES_MAX: usize = 10;
 
 /// One limit and its use.
-struct Reading {
+pub(super) struct Reading {
     /// The label in the metrics.
     name: String,
     /// The code of the problem in the status.
@@ -31,12 +31,12 @@ struct Reading {
 }
 
 /// Returns a problem for each limit that is nearly reached.
-pub(super) fn health(services: &Services) -> Vec<HealthNote> {
+pub(super) fn health(readings: &[Reading]) -> Vec<HealthNote> {
     let mut notes = Vec::new();
-    for Reading { name, code, usage } in readings(services) {
+    for Reading { name, code, usage } in readings {
         if usage.used > 0 && usage.used * 100 >= usage.max * WARNING_PERCENT {
             let detail =
-                if name == usage.limit { usage.to_string() } else { format!("{name}: {usage}") };
+                if *name == usage.limit { usage.to_string() } else { format!("{name}: {usage}") };
             notes.push(code.note(detail));
         }
     }
@@ -46,10 +46,10 @@ pub(super) fn health(services: &Services) -> Vec<HealthNote> {
     notes
 }
 
-pub(super) fn register_metrics(services: &Services, registry: &mut Registry) {
+pub(super) fn register_metrics(readings: Vec<Reading>, registry: &mut Registry) {
     let ratios = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
     let consumers = Family::<[(&str, String); 1], Gauge>::default();
-    for Reading { name, usage, .. } in readings(services) {
+    for Reading { name, usage, .. } in readings {
         let labels = [("limit", name)];
         ratios.get_or_create(&labels).set(usage.used as f64 / usage.max.max(1) as f64);
 
@@ -62,7 +62,7 @@ pub(super) fn register_metrics(services: &Services, registry: &mut Registry) {
     registry.register("limit_top_uid", "ID of the user who uses most of each limit", consumers);
 }
 
-fn readings(services: &Services) -> Vec<Reading> {
+pub(super) fn readings(services: &Services) -> Vec<Reading> {
     let host = &services.host;
     let node = services.host.node();
     let reading = |code, usage: Usage| Reading { name: usage.limit.to_owned(), code, usage };

@@ -4,11 +4,11 @@ use http::HeaderValue;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
+use super::health::symptoms::Observations;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
 use super::http::response::text;
 use super::shared::context::Context;
-use super::shared::reboots::RebootReport;
 use super::status::own_status;
 use super::{headroom, health, services};
 use crate::node::NodeStatus;
@@ -18,17 +18,18 @@ use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
     let node = &context.node;
+    let observations = Observations::of(&context.services).await;
     let mut status = NodeStatus::clone(&node.status());
-    let own = own_status(&context.services);
+    let own = own_status(&context.services, &observations);
     let views = services::views(node);
     status.replica.ready = own.ready;
 
     let body = render(&status, node.timings(), |registry| {
         context.metrics.register(registry);
-        RebootReport::of(node).register(registry);
+        observations.reboots.register(registry);
         health::register_metrics(&problems(&own, &views), registry);
         services::register_metrics(views, own.time_ms, registry);
-        headroom::register_metrics(&context.services, registry);
+        headroom::register_metrics(observations.limits, registry);
         for (name, help, value) in [
             (
                 "bound_processes",

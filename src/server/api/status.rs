@@ -14,7 +14,8 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
-use super::health::{check_ready, symptoms};
+use super::health::check_ready;
+use super::health::symptoms::{self, Observations};
 use super::holder_notes;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -22,7 +23,6 @@ use super::http::response::{StoreVersion, json};
 use super::services::{behind, departed};
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
-use super::shared::reboots::RebootReport;
 use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
 use crate::enroll::split_block;
@@ -31,7 +31,7 @@ use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartS
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let mut view = own_status(&context.services);
+    let mut view = own_status(&context.services, &Observations::of(&context.services).await);
     view.notes.extend(behind::notes(context, &request.subject));
     // Digests from before and after a write would confirm a guess of the written value.
     if !context.may(&request.subject, read_prefix(&Bytes::new())) {
@@ -47,24 +47,24 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// Returns the status of this node.
-pub(super) fn status_of(services: &Services) -> StatusAnswer {
+pub(super) fn status_of(services: &Services, observations: &Observations) -> StatusAnswer {
     let Services { host, enrolment, .. } = services;
     let status = host.node().current_status();
     let mut view = status_view(&status);
     view.bound_processes = host.bindings().processes() as u64;
     view.ready &= split_block(host.node()).is_none();
-    view.health = symptoms::of_host(services, &status);
+    view.health = symptoms::of_host(services, &status, observations);
 
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
     view.notes.extend(enrolment.notes().map(note));
     view.notes.extend(holder_notes::notes(host));
-    RebootReport::of(host.node()).add_to(&mut view);
+    observations.reboots.add_to(&mut view);
     view
 }
 
 /// Like [`status_of`], with the notes about the whole cluster, which other members know themselves.
-pub(super) fn own_status(services: &Services) -> StatusAnswer {
-    let mut view = status_of(services);
+pub(super) fn own_status(services: &Services, observations: &Observations) -> StatusAnswer {
+    let mut view = status_of(services, observations);
     view.notes.extend(departed::notes(services.host.node()));
     view
 }

@@ -14,6 +14,7 @@ use quorumd_support::os::millis_since_1970;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::symptoms::Observations;
 use crate::api::services;
 use crate::api::shared::context::Context;
 use crate::api::shared::services::Services;
@@ -42,18 +43,19 @@ pub(in crate::api) async fn log_problems(context: Arc<Context>) -> Infallible {
     loop {
         sleep(CHECK_EVERY).await;
 
-        // The status reads files, and this task also accepts the connections.
+        // Many services take a while, and this task also accepts the connections.
+        let observations = Observations::of(&context.services).await;
         let services = context.services.clone();
-        let checked = spawn_blocking(move || journal.check(&services));
+        let checked = spawn_blocking(move || journal.check(&services, &observations));
         journal = checked.await.expect("reading the status does not panic");
     }
 }
 
 impl Journal {
-    fn check(mut self, services: &Services) -> Self {
+    fn check(mut self, services: &Services, observations: &Observations) -> Self {
         let node = services.host.node();
         if node.status().replica.role != Role::Leader {
-            let status = status_of(services);
+            let status = status_of(services, observations);
             self.logged_until_ms = status.time_ms;
             self.seen.retain(|(code, service, _), _| {
                 service.is_none() && *code != HealthCode::ServiceDeparted
@@ -62,7 +64,7 @@ impl Journal {
             return self;
         }
 
-        let status = own_status(services);
+        let status = own_status(services, observations);
         let views = services::views(node);
         let since_ms = self.logged_until_ms;
         for view in &views {

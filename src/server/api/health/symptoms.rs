@@ -9,22 +9,57 @@ use quorumd_engine::replica::Role;
 
 use super::supervisors;
 use crate::api::etcd::alarm_note;
-use crate::api::headroom;
+use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
+use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::services::Services;
 use crate::api::shared::views::node_name;
 use crate::api::status::links;
 use crate::enroll::split_block;
 use crate::node::{ExpiryKind, NodeStatus, PeerStatus};
 
-pub(in crate::api) fn of_host(services: &Services, status: &NodeStatus) -> Vec<HealthNote> {
-    let Services { host, enrolment, reload_refused, .. } = services;
+/// What the status and the metrics both show, and what is costly to find out.
+pub(in crate::api) struct Observations {
+    files: Vec<HealthNote>,
+    pub limits: Vec<Reading>,
+    pub reboots: RebootReport,
+}
+
+impl Observations {
+    /// Does not wait for a disk that hangs.
+    pub async fn of(services: &Services) -> Self {
+        let for_reader = services.clone();
+        let files = services.host.file_notes().refresh(move || of_files(&for_reader)).await;
+        Self::with_files(services, files)
+    }
+
+    pub fn blocking(services: &Services) -> Self {
+        Self::with_files(services, of_files(services))
+    }
+
+    fn with_files(services: &Services, files: Vec<HealthNote>) -> Self {
+        let reboots = RebootReport::of(services.host.node());
+        Self { files, limits: headroom::readings(services), reboots }
+    }
+}
+
+fn of_files(Services { host, enrolment, .. }: &Services) -> Vec<HealthNote> {
+    let status = host.node().current_status();
+    let stopped = supervisors::stopped(status.uptime).filter(|_| status.replica.removed.is_none());
+    enrolment.health().into_iter().map(|(code, detail)| code.note(detail)).chain(stopped).collect()
+}
+
+pub(in crate::api) fn of_host(
+    services: &Services,
+    status: &NodeStatus,
+    observations: &Observations,
+) -> Vec<HealthNote> {
+    let Services { host, reload_refused, .. } = services;
     let mut notes = of_node(status);
-    notes.extend(enrolment.health().into_iter().map(|(code, detail)| code.note(detail)));
+    notes.extend_from_slice(&observations.files);
     notes.extend(alarm_note(host.node()));
     if status.replica.removed.is_none() {
-        notes.extend(headroom::health(services));
-        notes.extend(supervisors::stopped(status.uptime));
+        notes.extend(headroom::health(&observations.limits));
     }
 
     let rules = host.access();

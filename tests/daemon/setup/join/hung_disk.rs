@@ -1,9 +1,10 @@
-//! Tests a host whose disk hangs while the daemon writes certificates.
+//! Tests a host whose disk hangs while the daemon writes or reads certificates.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use crate::setup::join::hosts::Hosts;
+use crate::setup::join::hosts::{Hosts, until_problem};
 use crate::support::harness::{Node, has, program, quorumctl, wait_until};
 
 /// Restarts the daemon with `hung_disk.c`, and on one processor, where one thread serves callers.
@@ -48,4 +49,23 @@ fn callers_are_served_during_each_sync_of_a_rotation() {
     });
     assert!(rotate.wait().unwrap().success());
     assert!(syncs > 0);
+}
+
+#[test]
+fn the_status_and_the_metrics_outlast_a_read_that_hangs() {
+    if !has(&["mkfifo"]) {
+        return;
+    }
+    let hosts = Hosts::init(&[]);
+    let node = &hosts.nodes[0];
+    let (key, pipe) = (node.home.join("etc/ca/ca.key"), node.home.join("pipe"));
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    until_problem(node, "key_exposed", "ca.key");
+
+    // Opening a pipe waits for a writer.
+    assert!(Command::new("mkfifo").args(["-m", "644"]).arg(&pipe).status().unwrap().success());
+    fs::rename(&pipe, &key).unwrap();
+    for target in ["/metrics", "/v1/status"] {
+        assert!(node.get(target).expect(200).text().contains("key_exposed"), "{target}");
+    }
 }
