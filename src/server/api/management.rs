@@ -4,11 +4,12 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Feature, ManageStep, limits};
+use quorumd_base::{Feature, ManageStep, NodeId, limits};
 use quorumd_client::messages::ServiceKind;
 use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
 
+use super::cluster::name_if_responding;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
@@ -16,6 +17,7 @@ use super::services::id_of;
 use super::shared::context::Context;
 use super::shared::permit::use_queue;
 use crate::host::RequiredRight;
+use crate::node::Consistency;
 
 /// Leaves room for the time in a note.
 const REASON_BYTES_MAX: usize = limits::INFO_BYTES_MAX / 2;
@@ -50,6 +52,19 @@ pub(super) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
         return Err(ApiError::precondition_unmet("`unmanage` needs all members upgraded"));
     }
 
+    if step == ManageStep::Force {
+        // This node may not have applied the record yet.
+        context.node.barrier(Consistency::Linearizable, params.timeout()?).await?;
+        if let Some(holder) = holder(context, &name)
+            && let Some(host) = name_if_responding(context, holder).await
+        {
+            return Err(ApiError::precondition_unmet(format!(
+                "{id} stays unmanaged, because {host} is not off: its daemon responds. Start the \
+                 supervisor there and run `quorumctl manage {id}`, or power the host off"
+            )));
+        }
+    }
+
     let operation = Operation::Manage(ManageRequest {
         name,
         step,
@@ -62,6 +77,12 @@ pub(super) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
     let view = context.node.view();
     let response = serde_json::json!({ "revision": view.machine.revision().get() });
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&view)))
+}
+
+/// Returns the node on which an unmanaged service was left running.
+fn holder(context: &Context, election: &[u8]) -> Option<NodeId> {
+    let machine = &context.node.view().machine;
+    Some(machine.lease(machine.maintenance(election)?.lease?)?.node)
 }
 
 fn note(reason: &[u8]) -> Result<String, ApiError> {

@@ -113,12 +113,6 @@ impl Manage {
         };
 
         if self.force {
-            if let Some(host) = responding_holder(client, &id).await? {
-                return refuse(format!(
-                    "{name} stays unmanaged, because {host} is not off: its daemon responds. Start \
-                     the supervisor there and run `quorumctl manage {name}`, or power the host off"
-                ));
-            }
             print_note(&format!("warning: unless its host is off, {name} will run twice"));
             if has_terminal() {
                 ask_to_continue()?;
@@ -262,17 +256,6 @@ async fn remaining_hosts(
 
 async fn holders(client: &Client, id: &ServiceId) -> Result<Vec<String>, Failure> {
     Ok(view_of(client, id).await?.map(|view| view.hosts).unwrap_or_default())
-}
-
-/// Returns the holder if its daemon responds now, which disproves that the host is off.
-async fn responding_holder(client: &Client, id: &ServiceId) -> Result<Option<String>, Failure> {
-    let holders = holders(client, id).await?;
-    if holders.is_empty() {
-        return Ok(None);
-    }
-    let members = client.cluster().await?.members;
-    let responding = members.into_iter().filter(|member| member.status.is_some());
-    Ok(responding.map(|member| member.name).find(|name| holders.contains(name)))
 }
 
 async fn view_of(client: &Client, id: &ServiceId) -> Result<Option<ServiceView>, Failure> {

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 
 use super::Site;
 use crate::support::harness::{Process, signal, wait_until};
+use crate::support::http::post;
 
 const FILE: &str = "units: [a]\nttl: 1m\nCHECK";
 
@@ -66,6 +67,10 @@ fn a_host_that_returns_after_force_stops_its_units() {
     drop(holder);
 
     assert!(site.expect(4, "manage db --force").contains("n1 is not off"));
+    for node in &site.cluster.nodes {
+        let refusal = post(&node.socket, "/v1/management/service/db?step=force", "").expect(412);
+        assert!(refusal.text().contains("n1 is not off"), "{}", refusal.text());
+    }
     assert_eq!(site.log(), "n1 +a, ");
 
     site.cluster.nodes[0].stop();
