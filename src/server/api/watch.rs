@@ -277,7 +277,11 @@ impl Stream {
                 () = &mut stopped => StreamEvent::Stop,
                 delivery = self.watcher.next(PART_BYTES) => StreamEvent::Delivery(delivery),
                 () = status.changed() => StreamEvent::Status,
-                () = tokio::time::sleep_until(sent_at + silence) => StreamEvent::Silence,
+                // Changes of other keys wake no watcher, so its cursor has yet to pass them.
+                () = tokio::time::sleep_until(sent_at + silence) => {
+                    let delivery = self.watcher.try_next(PART_BYTES);
+                    delivery.map_or(StreamEvent::Silence, StreamEvent::Delivery)
+                }
             };
 
             // A watch that starts in the future stays silent until then. Without this line, its

@@ -1,11 +1,13 @@
 //! Tests what a node reports about itself: its status, its health checks and its metrics.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
+use quorumd::base::limits::PROGRESS_INTERVAL;
 use serde_json::Value;
 
 use crate::support::harness::{Cluster, wait_until};
-use crate::support::http::{get, post, put};
+use crate::support::http::{Stream, get, post, put};
 
 fn names(value: &Value) -> BTreeSet<&str> {
     value.as_object().unwrap().keys().map(String::as_str).collect()
@@ -112,4 +114,20 @@ fn health_checks_and_metrics_contain_no_secrets() {
     for (place, said) in [("metrics", text), ("log", cluster.nodes[0].log())] {
         assert!(!said.contains("secret"), "the {place} contains a key, a value or an info: {said}");
     }
+}
+
+#[test]
+fn the_progress_of_a_quiet_watch_includes_the_changes_of_other_keys() {
+    let cluster = Cluster::start();
+    let socket = cluster.socket(0);
+    let (watch, revision) = wait_until("a write precedes the first progress of a watch", || {
+        let begun = Instant::now();
+        let watch = Stream::open(socket, "GET /v1/watch?key=quiet", &[], b"");
+        watch.until("type", "synced");
+        let revision = put(socket, "/v1/kv/other", "1").json()["revision"].as_u64();
+        (begun.elapsed() < PROGRESS_INTERVAL.as_duration()).then_some((watch, revision.unwrap()))
+    });
+
+    let (_, progress) = watch.until("type", "progress");
+    assert!(progress["revision"].as_u64() >= Some(revision), "{progress} is before {revision}");
 }
