@@ -61,6 +61,10 @@ pub(super) enum Round {
         by: String,
         refusal: JoinRefusal,
     },
+    /// Servers have responded, but none with the CA that the token names.
+    OtherCa {
+        reasons: Vec<String>,
+    },
     /// No member could decide. `signers` are the addresses of those that have the CA key.
     Undecided {
         reasons: Vec<String>,
@@ -68,12 +72,22 @@ pub(super) enum Round {
     },
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the server there has no certificate of the authority that the token names: it belongs to \
+     another cluster, or it intercepts the connection; nothing was sent to it (a token from before \
+     `quorumctl ca rotate` must be replaced)"
+)]
+struct OtherCa;
+
 impl Applicant<'_> {
     /// Contacts the members until one of them decides. Calls `asking` with each address.
     pub(super) async fn round(&self, mut asking: impl FnMut(&str)) -> anyhow::Result<Round> {
         let mut reasons = Vec::new();
         let mut signers = BTreeSet::new();
         let mut tried = BTreeSet::new();
+        let mut has_met_member = false;
+        let mut has_met_other_ca = false;
         let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
 
         while let Some(address) = queue.pop_front() {
@@ -81,7 +95,10 @@ impl Applicant<'_> {
                 continue;
             }
             asking(&address);
-            match self.request(&address).await {
+            let response = self.request(&address).await;
+            has_met_member |= response.is_ok();
+            has_met_other_ca |= response.as_ref().is_err_and(|error| error.is::<OtherCa>());
+            match response {
                 Ok((_, JoinAnswer::Issued(admission))) => {
                     self.check(&admission)?;
                     return Ok(Round::Admitted(admission));
@@ -103,17 +120,16 @@ impl Applicant<'_> {
                 Err(reason) => reasons.push(format!("{address}: {reason}")),
             }
         }
+        if has_met_other_ca && !has_met_member {
+            return Ok(Round::OtherCa { reasons });
+        }
         Ok(Round::Undecided { reasons, signers })
     }
 
     /// Returns the name of the member at `address`, and its response.
     async fn request(&self, address: &str) -> anyhow::Result<(String, JoinAnswer)> {
         let call = match JoinCall::dial(pinned_client(self.token.pin)?, address).await {
-            Err(PeerError::Fault(PeerFault::CertificateIssuer)) => bail!(
-                "the server there has no certificate of the authority that the token names: it \
-                 belongs to another cluster, or it intercepts the connection; nothing was sent to \
-                 it (a token from before `quorumctl ca rotate` must be replaced)"
-            ),
+            Err(PeerError::Fault(PeerFault::CertificateIssuer)) => bail!(OtherCa),
             call => call?,
         };
         if call.identity().cluster() != self.token.cluster {

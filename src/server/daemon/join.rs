@@ -23,6 +23,8 @@ use crate::pki::{Issued, JoinToken, Pin, replace_file};
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// Time between two rounds of requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const OTHER_CA_ADVICE: &str =
+    "if the CA was rotated, the token is void, so create a new one with `quorumctl token create`";
 
 /// The command line options of `quorumd join`.
 #[derive(Args, Debug)]
@@ -156,30 +158,30 @@ async fn apply(applicant: &Applicant<'_>, patience: Duration) -> anyhow::Result<
 
     loop {
         let asking = |address: &str| show_once(format!("Asking {address} for a certificate"));
-        let (reasons, signers) = match applicant.round(asking).await? {
+        let (reasons, advice) = match applicant.round(asking).await? {
             Round::Admitted(admission) => return Ok(admission),
             Round::Refused { by, refusal } => bail!("{by} refused the request: {refusal}"),
-            Round::Undecided { reasons, signers } => (reasons, signers),
+            Round::OtherCa { reasons } => (reasons, OTHER_CA_ADVICE.to_owned()),
+            Round::Undecided { reasons, signers } => (reasons, retry_advice(signers)),
         };
-
         if Instant::now() >= give_up {
-            let advice = match Vec::from_iter(signers).join(" and ") {
-                signers if signers.is_empty() => "run the same command again".to_owned(),
-                signers => format!(
-                    "repeat the command when {signers} is reachable: no other voter has the CA \
-                     key. If that host is lost, give a voter your copy of the key, or run \
-                     `quorumd new-authority` there (docs/operations/recovery.md)"
-                ),
-            };
-            bail!(
-                "no member could issue a certificate; the token may still be valid, so \
-                 {advice}:\n  {}",
-                reasons.join("\n  ")
-            );
+            bail!("no member could issue a certificate; {advice}:\n  {}", reasons.join("\n  "));
         }
 
         reasons.into_iter().for_each(&mut show_once);
         show_once(format!("Trying again for up to {}", DurationText(patience)));
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+fn retry_advice(signers: BTreeSet<String>) -> String {
+    let next_step = match Vec::from_iter(signers).join(" and ") {
+        signers if signers.is_empty() => "run the same command again".to_owned(),
+        signers => format!(
+            "repeat the command when {signers} is reachable: no other voter has the CA key. If \
+             that host is lost, give a voter your copy of the key, or run `quorumd new-authority` \
+             there (docs/recovery.md)"
+        ),
+    };
+    format!("the token may still be valid, so {next_step}")
 }

@@ -102,7 +102,9 @@ impl<'a> Learner<'a> {
 
         let admission = match applicant.round(|_| {}).await? {
             Round::Admitted(admission) => admission,
-            Round::Undecided { reasons, .. } => return Ok(Attempt::Postponed(reasons.join("; "))),
+            Round::OtherCa { reasons } | Round::Undecided { reasons, .. } => {
+                return Ok(Attempt::Postponed(reasons.join("; ")));
+            }
             // The members may not have noticed yet that the last host of this name is gone.
             Round::Refused {
                 refusal: JoinRefusal::NameTaken | JoinRefusal::NameJoining, ..

@@ -97,6 +97,16 @@ fn revoking_a_token_cancels_only_its_pending_joins() {
 }
 
 #[test]
+fn a_token_from_before_a_rotation_is_not_called_valid() {
+    let mut hosts = Hosts::init(&[]);
+    let token = hosts.token(0, &[]);
+    rotate(&hosts);
+
+    let late = hosts.host("web2");
+    hosts.join_must_fail(late, &token, &[], "create a new one with `quorumctl token create`");
+}
+
+#[test]
 fn a_cancelled_host_can_use_neither_its_token_nor_the_join_of_its_successor() {
     let mut hosts = Hosts::init(&[]);
     let token = hosts.token(0, &[]);
