@@ -13,7 +13,7 @@ use super::connection::Lines;
 use super::error::Error;
 use super::hold::{Hold, StopCause};
 use super::messages::{
-    AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage,
+    AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage, Remark,
 };
 use super::own_lease::{Lease, OwnLease};
 
@@ -27,9 +27,6 @@ const RESUME_WITHIN: Duration = Duration::from_secs(30);
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// How long a caller that leaves the queue waits for the end of its lease.
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
-/// The reason that the daemon gives if another caller removed the queue entry while its lease was
-/// still valid.
-pub(super) const RELEASED: &str = "the place was released";
 
 /// Options for acquiring a lock.
 #[derive(Clone, Debug, Default)]
@@ -348,7 +345,7 @@ impl Acquiring {
                         Err(error) => self.recover(error)?,
                     },
                     PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
-                    PlaceMessage::Lost { reason } if reason == RELEASED => {
+                    PlaceMessage::Lost { reason } if Remark::read(&reason) == Remark::Released => {
                         let detail = format!("the queue entry was lost: {reason}");
                         return Err(Error::Broken { detail });
                     }

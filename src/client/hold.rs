@@ -11,12 +11,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::acquire::RELEASED;
 use super::call::{Call, Client, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
-use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer};
+use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer};
 use super::own_lease::{Lease, OwnLease};
 
 /// The reasons for a loss that the client detects after requesting its queue entry again.
@@ -279,7 +278,9 @@ impl Follower {
         if !self.lease.is_bound {
             return;
         }
-        if ![RELEASED, HOLDS_AGAIN, WAITS_AGAIN].contains(&loss.reason()) {
+        if Remark::read(loss.reason()) != Remark::Released
+            && ![HOLDS_AGAIN, WAITS_AGAIN].contains(&loss.reason())
+        {
             // The program has counted on this time, and needs some to stop even if it was paused.
             let valid_until = self.state.borrow().valid_until;
             valid_until.max(BootInstant::now() + self.lease.ttl / 10).reached().await;

@@ -7,7 +7,7 @@ use quorumd_base::UNMANAGED_DETAIL;
 
 use super::{ServiceId, ServiceReport, ServiceView};
 
-/// The meaning of a `detail`, a `note` or a `cause`.
+/// The meaning of a `detail`, a `note`, a `cause` or an `info`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remark<'a> {
     /// The candidates of the host use `POST /v1/lead`.
@@ -29,6 +29,17 @@ pub enum Remark<'a> {
         /// The rest of the note.
         text: &'a str,
     },
+    /// The description of a queue entry whose candidate has a priority.
+    Ranked {
+        /// Higher is better.
+        priority: u16,
+        /// True if work with a lower priority stops for this candidate.
+        preempts: bool,
+        /// The rest of the description.
+        text: &'a str,
+    },
+    /// Another caller has removed the queue entry, while its lease was still valid.
+    Released,
     /// This user uses most of a limit.
     Consumer(u32),
     /// The text is only for people.
@@ -55,6 +66,10 @@ impl<'a> Remark<'a> {
             Self::NotStarted
         } else if text == ServiceView::RENEWED_LATE {
             Self::RenewedLate
+        } else if text == "the place was released" {
+            Self::Released
+        } else if let Some(ranked) = Self::ranked(text) {
+            ranked
         } else if let Some((quoted_id, rest)) = split_quoted(text)
             && let Some(text) = rest.strip_prefix(": ")
         {
@@ -62,6 +77,27 @@ impl<'a> Remark<'a> {
         } else {
             consumer().map_or(Self::Plain, Self::Consumer)
         }
+    }
+
+    fn ranked(info: &'a str) -> Option<Self> {
+        let (rank, rest) = info.strip_prefix("[priority ")?.split_once(']')?;
+        let number = rank.strip_suffix(", preempts");
+        let priority = number.unwrap_or(rank).parse().ok()?;
+        let text = rest.strip_prefix(' ').unwrap_or(rest);
+        Some(Self::Ranked { priority, preempts: number.is_some(), text })
+    }
+
+    /// Returns the description of a lease or a queue entry without its priority.
+    pub fn unranked(info: &'a str) -> &'a str {
+        match Self::read(info) {
+            Self::Ranked { text, .. } => text,
+            _ => info,
+        }
+    }
+
+    /// Returns the member that a note with the code `peer_unreachable` is about.
+    pub(super) fn peer_of(detail: &str) -> Option<&str> {
+        Some(detail.split_once(": ")?.0)
     }
 
     /// Returns the sentence for [`Remark::About`].
@@ -101,6 +137,8 @@ mod tests {
             ("unmanaged", Remark::Unmanaged),
             ("unmanaged since today", Remark::Unmanaged),
             ("unmanaged.service has ended", Remark::Plain),
+            ("the place was released", Remark::Released),
+            ("[priority 7, preempts] a", Remark::Ranked { priority: 7, preempts: true, text: "a" }),
             ("nothing was started", Remark::NotStarted),
             ("the lease was lost, or was not renewed in time", Remark::RenewedLate),
             (

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use quorumd_base::{DRAINED_KEY, MOVE_PREFIX};
+use quorumd_client::messages::Remark;
 use quorumd_client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
 use quorumd_support::terminal::escaped;
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use super::behind;
 use super::pause::{Paused, pause_key};
 use super::queue::{Queue, RETRY_PAUSE, watch_until};
 use crate::address::{Interface, LinkChanges, interface_with};
-use crate::policy::{Obstacle, ObstacleKind, Placement, Preference};
+use crate::policy::{Obstacle, ObstacleKind, Placement};
 
 /// One condition. While the daemon is unavailable, the result does not change, and the lease
 /// decides.
@@ -123,7 +124,7 @@ impl Requirement {
             },
             Self::OnlyHeldBy(queue, own) => {
                 let holders = queue.places(client).await?.holders;
-                let other = holders.into_iter().find(|place| Preference::strip(&place.info) != own);
+                let other = holders.into_iter().find(|place| Remark::unranked(&place.info) != own);
                 other.map(|place| {
                     let host = place.node.as_deref().unwrap_or("another host");
                     format!("{queue}, which this service replaces, is still held on {host}")

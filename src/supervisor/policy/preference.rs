@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 
+use quorumd_client::messages::Remark;
 use quorumd_client::{HexId, Place};
 
 /// The entries of a queue, in order.
@@ -39,18 +40,9 @@ impl Preference {
         Some(format!("[priority {}{preempts}]{info}", self.priority))
     }
 
-    /// Returns the text that was passed to [`describe`](Self::describe).
-    pub(crate) fn strip(info: &str) -> &str {
-        match info.split_once("] ") {
-            Some((_, text)) if Self::read(info).is_some() => text,
-            _ => info,
-        }
-    }
-
     fn read(info: &str) -> Option<Self> {
-        let (text, _) = info.strip_prefix("[priority ")?.split_once(']')?;
-        let number = text.strip_suffix(", preempts");
-        Some(Self { priority: number.unwrap_or(text).parse().ok()?, preempts: number.is_some() })
+        let Remark::Ranked { priority, preempts, .. } = Remark::read(info) else { return None };
+        Some(Self { priority, preempts })
     }
 
     fn of(place: &Place) -> Self {
@@ -120,7 +112,7 @@ mod tests {
         let describe = |text: &str| Preference::default().describe(Some(text.into())).unwrap();
         assert_eq!(describe("[urgent]"), "[urgent]");
         for text in ["[urgent] a", "[priority 7] a"] {
-            assert_eq!(Preference::strip(&describe(text)), text);
+            assert_eq!(Remark::unranked(&describe(text)), text);
         }
         assert_eq!(Preference::read(&describe("[priority 7]")), Some(Preference::default()));
     }

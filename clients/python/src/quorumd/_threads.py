@@ -91,7 +91,8 @@ def start_for_program(name: str, function: Callable[[], object]) -> None:
 def _start_despite(error: RuntimeError, function: Callable[[], object]) -> None:
     """Python 3.12.0 to 3.12.2 refuse new threads once the main thread has ended, even while other
     threads keep the program running. The C API has no such check."""
-    if "interpreter shutdown" not in str(error) or sys.is_finalizing():
+    # If the cause is a lack of resources instead, the C API fails too.
+    if sys.version_info < (3, 12) or sys.is_finalizing():
         raise error
     started = native_thread.allocate_lock()
     started.acquire()

@@ -173,12 +173,14 @@ async fn check(config: &Path) -> Check {
     };
 
     let text = String::from_utf8_lossy(&text);
-    let lines = text.lines().filter_map(|line| match can_start {
-        // The last line, which is no warning, says that the node can start.
-        true => line.strip_suffix(" (warning)"),
-        false => Some(line.strip_prefix("quorumd: ").unwrap_or(line)),
-    });
-    Check { command, can_start, lines: lines.map(str::to_owned).collect() }
+    let mut lines = text.lines();
+    if can_start {
+        // All lines are warnings, except the last one, which says that the node can start.
+        lines.next_back();
+    }
+    let bare =
+        |line: &str| line.trim_start_matches("quorumd: ").trim_end_matches(" (warning)").to_owned();
+    Check { command, can_start, lines: lines.map(bare).collect() }
 }
 
 /// Runs a program until it ends, and returns its output.

@@ -121,7 +121,8 @@ impl Entry {
             let in_effect = maintenance.filter(|it| it.stage != Stage::Requested);
             entry.is_resuming = in_effect.as_ref().is_some_and(|it| it.stage == Stage::Resuming);
             entry.unmanaged = in_effect.map(|maintenance| maintenance.to_string());
-
+        }
+        if entry.unmanaged.is_some() {
             let key = Maintenance::key(&name.name).into();
             let last_step = machine.key_log(&key, machine.revision()).next();
             entry.unmanaged_since_ms = last_step.and_then(|step| Some(step.author?.at.0));
@@ -141,7 +142,7 @@ impl Entry {
         // Any program may campaign in the election of a service file.
         if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {
             let info = entry.id.supervisor_info();
-            entry.holder_reports = info.is_some_and(|info| lease.info.ends_with(&info));
+            entry.holder_reports = info.is_some_and(|info| Remark::unranked(&lease.info) == info);
             entry.describe_application(lease, machine, status);
         }
         entry
