@@ -213,7 +213,8 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
     site.expect(3, "get _moves/service/db");
 
     site.sicken("n2");
-    assert!(site.expect(4, "move db --to n2").contains("n2 is sick"));
+    let said = site.expect(4, "move db --to n2");
+    assert!(said.contains("n2 is sick") && said.contains("has interrupted it on n3"), "{said}");
     site.until("db", "running [n1] [n2,n3]");
     assert!(site.log().starts_with("n1 +a, n1 -a, n3 +a, n3 -a, n2 +a, n2 -a, "), "{}", site.log());
     site.expect(4, "move db --to n4");

@@ -78,9 +78,11 @@ pub(crate) async fn move_to(
     let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
 
+    let mut is_ordered = false;
     let moved = async {
         let handover = Handover::begin(client, view, Destination::Host(to)).await;
         order(client, &view.id(), to, lease).await?;
+        is_ordered = true;
         let arrived = timeout(wait, until_arrived(client, handover)).await;
         let arrived = match arrived {
             Ok(arrived) => arrived,
@@ -88,7 +90,7 @@ pub(crate) async fn move_to(
         };
         arrived.map_err(|why| cannot_move(view, &why))
     };
-    let moved = tokio::select! {
+    let mut moved = tokio::select! {
         moved = moved => moved,
         interrupted = interrupted => interrupted,
         () = keep_alive(client, lease) => Err(cannot_move(view, "this host was offline too long")),
@@ -97,7 +99,30 @@ pub(crate) async fn move_to(
     // If this fails, the lease expires.
     let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
     until_standbys_return(client, |it, _| it.id() == view.id()).await;
+    if is_ordered
+        && let Err(failure) = &mut moved
+        && !failure.message.is_empty()
+        && let Some(text) = interruption(client, view).await
+    {
+        failure.message += &escaped(format!("; {text}").as_bytes());
+    }
     moved
+}
+
+/// Says what has become of a service that a failed move has stopped.
+async fn interruption(client: &Client, before: &ServiceView) -> Option<String> {
+    let source = before.hosts.first()?;
+    let now = read(client).await.ok()?.services.into_iter().find(|it| it.id() == before.id())?;
+    let last_holder = |view: &ServiceView| view.history.first().map(|past| past.token);
+    if last_holder(&now) == last_holder(before) && now.state != ServiceState::Stopping {
+        return None;
+    }
+
+    let outcome = match now.hosts.first() {
+        Some(host) if now.state == ServiceState::Running => format!("it now runs on {host}"),
+        _ => format!("`quorumctl services {}` shows when it runs again", now.id().shell_word()),
+    };
+    Some(format!("the move has interrupted it on {source}, and {outcome}"))
 }
 
 fn cannot_move(view: &ServiceView, why: &str) -> Failure {
