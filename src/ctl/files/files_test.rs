@@ -463,6 +463,7 @@ fn a_namespace_that_contains_itself_is_an_error() {
         "{%-set a.x = a.x + [{'y': a}]-%}{{ a | tojson }}",
         "{% set a.x = [a] | reverse %}{{ a }}",
         "{% set c = a %}{% set a.x, b.x = b, c %}{{ a ~ '' }}",
+        "{% for i in range(999) %}{% set a.x = a.x + [i] %}{% endfor %}{% set a.y = [a] %}",
     ] {
         let error = run(cycle).unwrap_err();
         assert!(error.starts_with("line 2:") && error.contains("contain itself"), "{error}");

@@ -11,8 +11,10 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use super::expression_depth;
 
 const CHECK: &str = "__check_namespace";
-/// Maximum number of values that the checks of one rendering visit.
-const VISITS_MAX: u64 = 100_000;
+/// Number of values that each check may visit.
+const OWN_VISITS_MAX: u64 = 100;
+/// Maximum number of further values that all checks of one rendering visit together.
+const SHARED_VISITS_MAX: u64 = 100_000;
 
 /// Returns the template with its checks. Line numbers and whitespace control stay the same.
 pub(super) fn with_checks(text: &str) -> Result<String, String> {
@@ -25,8 +27,8 @@ pub(super) fn with_checks(text: &str) -> Result<String, String> {
         copied = end;
 
         let targets = assignment_targets(unclosed).unwrap_or_default().split([',', '(', ')']);
-        for (namespace, _) in targets.filter_map(|target| target.trim().rsplit_once('.')) {
-            checked += &format!(" %}}{{% if {CHECK}({namespace}) %}}{{% endif ");
+        for (namespace, name) in targets.filter_map(|target| target.trim().rsplit_once('.')) {
+            checked += &format!(" %}}{{% if {CHECK}({namespace}, {:?}) %}}{{% endif ", name.trim());
         }
     }
     Ok(checked + &text[copied..])
@@ -42,11 +44,17 @@ fn assignment_targets(tag: &str) -> Option<&str> {
 /// Defines the function that the checks of one rendering call.
 pub(super) fn add_check(environment: &mut Environment<'_>) {
     // Checking a list after each appended item takes quadratic time. Such a template is valid, so
-    // the checks end at this bound instead of failing it.
-    let visited = AtomicU64::new(0);
-    environment.add_function(CHECK, move |namespace: Value| -> Result<bool, Error> {
-        let is_within_bound = || visited.fetch_add(1, Ordering::Relaxed) < VISITS_MAX;
-        let mut pending = vec![namespace.clone()];
+    // the checks end at these bounds instead of failing it.
+    let shared_visits = AtomicU64::new(0);
+    environment.add_function(CHECK, move |namespace: Value, name: &str| -> Result<bool, Error> {
+        let mut own_visits = 0..OWN_VISITS_MAX;
+        let mut is_within_bound = || {
+            own_visits.next().is_some()
+                || shared_visits.fetch_add(1, Ordering::Relaxed) < SHARED_VISITS_MAX
+        };
+
+        // A new cycle can only lead through the value that was just assigned.
+        let mut pending = vec![Value::from(vec![namespace.get_attr(name)?])];
         while let Some(value) = pending.pop() {
             let pairs = value.as_object().and_then(|object| object.try_iter_pairs());
             let pairs = pairs.into_iter().flatten().take_while(|_| is_within_bound());
