@@ -413,7 +413,7 @@ impl<T: Task> Round<'_, '_, T> {
         let mut supervisor = self.supervisor.take().expect("the work was started");
 
         // Watching the cluster can only make the holder yield. The lease deadline is enforced by
-        // `Runner::supervise`, which does not depend on these futures.
+        // `Runner::run`, which does not depend on these futures.
         let (sender, observations) = mpsc::channel(1);
         let observing = self.candidate.observe(self.runner.client, hold.lease(), sender);
         let listing = self.runner.listing.clone();

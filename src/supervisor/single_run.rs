@@ -104,7 +104,8 @@ impl<'a> SingleRun<'a> {
             }
             Program::Unit { unit, notes } => {
                 let units = UnitGroup::new(Job::Runs(unit.clone()));
-                let mut work = UnitRun::start(&units, notes, &hold, variable, runner.reporter)?;
+                let mut work =
+                    UnitRun::start(&units, notes, &hold, variable, runner.client, runner.reporter)?;
                 let ended = runner.supervise(supervisor, hold, &mut work, pending()).await?;
                 work.notes.remove();
                 if work.was_skipped {

@@ -40,8 +40,8 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
         tokio::join!(locations(client), Paused::all(client), client.services(&local));
     let services_page = all.as_ref().ok().and_then(services_table);
     // Without a leader, the addresses may have left these hosts long ago.
-    let addresses_page =
-        node.leader.as_ref().and(addresses.as_deref().ok()).and_then(locations_table);
+    let addresses = addresses.ok().filter(|_| node.leader.is_some());
+    let addresses_page = addresses.as_deref().and_then(locations_table);
     let has_tables = services_page.is_some() || addresses_page.is_some();
     let warning =
         (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());
@@ -49,14 +49,7 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let parts = [warning, services_page, Some(status_page(&node, &problems)), addresses_page];
     let mut parts: Vec<String> = parts.into_iter().flatten().collect();
     let (services, drained) = all.ok().map(|all| (all.services, all.drained)).unzip();
-    let status = Status {
-        node,
-        addresses: addresses.ok(),
-        paused: paused.ok(),
-        services,
-        drained,
-        problems,
-    };
+    let status = Status { node, addresses, paused: paused.ok(), services, drained, problems };
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)

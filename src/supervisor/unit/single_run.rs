@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use quorumd_client::Hold;
+use quorumd_client::{Client, Hold};
 use quorumd_support::os::replace_file;
 use rustix::process::Signal;
 
@@ -12,8 +12,10 @@ use super::changes::UnitChanges;
 use super::group::UnitGroup;
 use super::killer::Killer;
 use super::notes::{ENVIRONMENT, RuntimeDir};
+use super::stop_monitor::StopMonitor;
 use super::systemctl;
 use crate::exit::{FAILED, SUCCESS};
+use crate::listing::Listing;
 use crate::machine::Cause;
 use crate::reporter::Reporter;
 use crate::runner::Work;
@@ -22,6 +24,7 @@ use crate::timing::WorkKind;
 
 pub(crate) struct UnitRun<'a> {
     units: &'a UnitGroup,
+    monitor: StopMonitor<'a>,
     pub(crate) notes: RuntimeDir,
     killer: Killer,
     /// Runs or stops the units. Ends when none of them runs.
@@ -42,6 +45,7 @@ impl<'a> UnitRun<'a> {
         directory: &Path,
         hold: &Hold,
         (name, value): (&str, String),
+        client: &'a Client,
         reporter: &'a Reporter,
     ) -> io::Result<Self> {
         let notes = RuntimeDir::new(Some(directory.to_owned()));
@@ -51,8 +55,11 @@ impl<'a> UnitRun<'a> {
         let token = hold.token();
         let lines = format!("{name}={value}\nQUORUMD_LEASE={lease}\nQUORUMD_TOKEN={token}\n");
         replace_file(&directory.join(ENVIRONMENT), 0o600, lines.as_bytes())?;
-        let activity = Box::pin(run_to_end(units, reporter));
-        Ok(Self { units, notes, killer: Killer::default(), activity, was_skipped: false })
+
+        // The list of services shows a job as running until its stop has ended.
+        let monitor = StopMonitor { units, client, reporter, listing: Listing::default(), lease };
+        let activity = Box::pin(run_to_end(monitor.clone()));
+        Ok(Self { units, monitor, notes, killer: Killer::default(), activity, was_skipped: false })
     }
 }
 
@@ -67,9 +74,9 @@ impl Work for UnitRun<'_> {
     }
 
     fn terminate(&mut self, _: Cause) -> io::Result<()> {
-        let units = self.units;
+        let monitor = self.monitor.clone();
         self.activity = Box::pin(async move {
-            units.stop().await;
+            monitor.stop("its run is interrupted".to_owned()).await;
             Ok(UnitEnd::Status(status_of(Signal::TERM)))
         });
         Ok(())
@@ -92,7 +99,8 @@ impl Work for UnitRun<'_> {
 }
 
 /// Starts a service of any type, and waits until it has done its work.
-async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEnd> {
+async fn run_to_end(monitor: StopMonitor<'_>) -> io::Result<UnitEnd> {
+    let StopMonitor { units, reporter, .. } = monitor;
     if let Some(line) = units.stop_strays().await {
         reporter.print_note(&line);
     }
@@ -112,7 +120,7 @@ async fn run_to_end(units: &UnitGroup, reporter: &Reporter) -> io::Result<UnitEn
         }
         changes.next().await;
     };
-    units.stop().await;
+    monitor.stop("its run has ended".to_owned()).await;
 
     if systemctl::is_shutting_down().await {
         return Ok(UnitEnd::Status(status_of(Signal::TERM)));

@@ -30,6 +30,7 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 /// The time between a last SIGKILL and the reset.
 const LAST_CHANCE: Duration = Duration::from_secs(3);
 
+#[derive(Clone)]
 pub(super) struct StopMonitor<'a> {
     pub(super) units: &'a UnitGroup,
     pub(super) client: &'a Client,

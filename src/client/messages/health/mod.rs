@@ -8,7 +8,9 @@ mod code;
 use serde::Serialize;
 
 pub use self::code::{HealthCode, Kind, RunOn, Severity};
-use super::{HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceView, StatusAnswer};
+use super::{
+    CandidateState, HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceView, StatusAnswer,
+};
 
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
 /// milliseconds, and the default election timeout is a second.
@@ -30,7 +32,7 @@ pub struct HealthProblem {
     pub reason: &'static str,
     /// The command that solves the problem, or shows its cause.
     pub remedy: String,
-    /// The further entries of the node's `health` that belong to this cause.
+    /// What else is wrong because of this cause.
     pub symptoms: Vec<HealthNote>,
 }
 
@@ -59,7 +61,15 @@ pub fn problems(status: &StatusAnswer, services: &[ServiceView]) -> Vec<HealthPr
     }
 
     for view in services {
-        problems.extend(of_service(view).into_iter().chain(flapping(view, status.time_ms)));
+        let is_cause = |it: &&mut HealthProblem| {
+            it.code == HealthCode::PeerUnreachable
+                && Remark::peer_of(&it.detail).is_some_and(|host| view.lacks_standby_on(host))
+        };
+        match (of_service(view), problems.iter_mut().find(is_cause)) {
+            (Some(problem), Some(cause)) => cause.symptoms.push(problem.code.note(problem.detail)),
+            (problem, _) => problems.extend(problem),
+        }
+        problems.extend(flapping(view, status.time_ms));
     }
     problems.sort_by_key(|problem| problem.severity);
     problems
@@ -108,6 +118,18 @@ impl HealthProblem {
             remedy: code.kind().remedy.replace("NAME", &id.shell_word()),
             ..Self::of_host(&code.note(format!("{id}: {detail}")))
         }
+    }
+}
+
+impl ServiceView {
+    /// Returns true if the problem of this service would end with the return of `host`.
+    #[doc(hidden)]
+    pub fn lacks_standby_on(&self, host: &str) -> bool {
+        self.problem.as_ref().is_some_and(|it| it.code == ServiceProblemCode::NoStandby)
+            && self
+                .candidates
+                .iter()
+                .any(|it| it.host == host && it.state == CandidateState::Absent)
     }
 }
 

@@ -112,8 +112,12 @@ fn health(facts: &Facts) -> Vec<Finding> {
     use HealthCode::{Behind, DiskFull, NoLeader, NotReady, PeerUnreachable, VoterCannotWrite};
 
     let all = known_problems(facts);
-    let is_explained = |code| match code {
+    let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
+    let silent = members.filter(|member| member.error.is_some());
+    let exposed: Vec<_> = silent.flat_map(|member| without_standby(facts, &member.name)).collect();
+    let is_explained = |problem: &HealthProblem| match problem.code {
         PeerUnreachable => true,
+        HealthCode::ServiceNoStandby => problem.service.iter().any(|id| exposed.contains(id)),
         NoLeader => facts.cluster.as_ref().is_ok_and(|cluster| spare_voters(cluster).is_none()),
         VoterCannotWrite => {
             all.iter().any(|(it, _)| matches!(it.code, Behind | DiskFull | NotReady))
@@ -130,9 +134,14 @@ fn health(facts: &Facts) -> Vec<Finding> {
             Vec::new()
         },
     };
-    let shown =
-        all.iter().filter(|(it, _)| it.severity != Severity::Notice && !is_explained(it.code));
+    let shown = all.iter().filter(|(it, _)| it.severity != Severity::Notice && !is_explained(it));
     shown.map(finding).collect()
+}
+
+/// Returns the services that have no standby because `host` is absent.
+fn without_standby(facts: &Facts, host: &str) -> Vec<String> {
+    let exposed = facts.services.iter().filter(|view| view.lacks_standby_on(host));
+    exposed.map(|view| view.id().to_string()).collect()
 }
 
 fn silent_daemon(facts: &Facts) -> Vec<Finding> {
@@ -208,13 +217,16 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
             hangs.then(|| format!("{} does not respond to the leader", member.name))
         })?;
 
-        let why = match (member.role, spare) {
+        let mut why: String = match (member.role, spare) {
             (MemberRole::Learner, _) => {
                 "programs on that host may have no access to the cluster".into()
             }
             (_, 0) => "if one more voter fails, nobody can write".into(),
             _ => format!("only {spare} more voters may fail"),
         };
+        if let exposed @ [_, ..] = &without_standby(facts, &member.name)[..] {
+            why += &format!("; there is no standby for {}", escaped(names(exposed).as_bytes()));
+        }
         Some(Finding {
             what,
             why: missed.map(|silent| format!("{why}; {}", consequences(silent))).unwrap_or(why),

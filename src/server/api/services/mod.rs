@@ -174,10 +174,15 @@ async fn store_report(
 pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> ApiResult {
     let (id, timeout) = permitted_report(context, &request)?;
     let host = context.node.status().name.clone();
-    let was_listed = report_of(&context.node.view().machine, &host, &id).is_some();
+    let before = report_of(&context.node.view().machine, &host, &id);
     write(context, request.caller.uid, delete(&host, &id), timeout).await?;
-    if was_listed {
+    if let Some(before) = before {
         departed::record(&context.node, &id, timeout).await;
+        if before.report.state == CandidateState::Following
+            && let Some(election) = standby::election_of(&id)
+        {
+            standby::unmark(&context.node, &election, timeout).await;
+        }
     }
     Ok(changed(context, vec![host]))
 }

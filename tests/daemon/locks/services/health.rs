@@ -3,11 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use quorumd::os::replace_file;
 use rustix::process::Signal;
 
 use super::Site;
-use crate::support::harness::{signal, wait_until, wait_within};
-use crate::support::http::post;
+use crate::support::harness::{Process, program, signal, wait_until, wait_within};
+use crate::support::http::{ask, post, put};
 
 impl Site {
     fn printed(&self, host: usize, line: &str) -> String {
@@ -45,6 +46,60 @@ fn a_hung_voter_and_a_failed_reload_show_in_all_views() {
 }
 
 #[test]
+fn a_hung_host_is_one_finding_however_many_services_lose_their_standby() {
+    let site = Site::start();
+    let mut candidates = Vec::new();
+    for name in ["a", "b"] {
+        let line = format!("elect {name} --restart -- sleep 1d");
+        candidates.push(site.spawn(2, &line));
+        site.until(name, "running [n3] []");
+        candidates.push(site.spawn(0, &line));
+        site.until(name, "running [n3] [n1]");
+    }
+    site.expect(0, "members transfer-leader n3");
+    site.cluster.nodes[0].signal(Signal::STOP);
+    for name in ["a", "b"] {
+        site.until(name, "running [n3] [] no_standby");
+    }
+
+    let findings = site.expect(4, "doctor");
+    assert_eq!(findings.matches("why:").count(), 1, "{findings}");
+    assert!(findings.contains("no standby for election/a, election/b"), "{findings}");
+    let leader = site.cluster.agreed_leader(&[1, 2]);
+    wait_until("the leader lists the services under the host", || {
+        site.printed(leader, "status").find("\n    service_no_standby: election/b")
+    });
+}
+
+#[test]
+fn a_job_that_cannot_be_stopped_names_the_obstacle() {
+    let site = Site::start();
+    let mut command = site.command(0, &program("quorumctl"));
+    command.stderr(fs::File::create(site.path("said")).unwrap());
+    let job =
+        Process::spawn(command.args("once j --every 1d --unit a.service --notes .".split(' ')));
+    wait_until("the unit runs", || site.log().find("n1 +a"));
+
+    replace_file(&site.path("systemctl"), 0o755, "#!/bin/sh\nexit 1").unwrap();
+    signal(job.0.id(), Signal::TERM);
+    wait_within(Duration::from_secs(90), "the obstacle is named", || {
+        fs::read_to_string(site.path("said")).unwrap().find("cannot stop: systemd")
+    });
+}
+
+#[test]
+fn a_follower_that_withdraws_its_report_leaves_no_lease() {
+    let site = Site::start();
+    let has_marker = || site.expect(0, "lease list").contains("lists a standby");
+    let (socket, report) = (site.cluster.socket(2), "/v1/reports/service/db");
+    put(socket, report, r#"{"state": "following", "since_ms": 1}"#).expect(200);
+    assert!(has_marker());
+
+    ask(socket, &format!("DELETE {report}"), &[], b"").expect(200);
+    assert!(!has_marker());
+}
+
+#[test]
 fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
     let mut site = Site::start();
     let _holder = site.spawn(2, "elect web --restart -- sleep 1d");
@@ -54,6 +109,7 @@ fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
 
     let is_unknown = || site.expect(0, "services web").contains("election/web: unknown");
     wait_until("the state is unknown", || is_unknown().then_some(()));
+    assert!(site.expect(0, "status --output json").contains(r#""addresses":null"#));
     let findings = site.expect(4, "doctor");
     assert!(findings.starts_with("n3 is partitioned, or most voters are down"), "{findings}");
     assert!(!findings.contains("systemctl") && !findings.contains("no leader"), "{findings}");
