@@ -1,9 +1,8 @@
 //! Simulates an operator who drains hosts and moves the work of `supervisors/`. The real
 //! [`Placement`] decides which host obeys.
 
-use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, Priority, Token};
+use quorumd_base::{DRAINED_KEY, MOVE_PREFIX, Token};
 use quorumd_client::ServiceKind;
-use quorumd_engine::replica::{Event, Ticket};
 use quorumd_engine::state::{Condition, Operation, Selection};
 use quorumd_supervisor::policy::Placement;
 
@@ -32,21 +31,8 @@ impl Cluster {
 
     /// Submits a request whose sender reads the result from the store.
     pub(crate) fn submit_as_operator(&mut self, node: usize, operation: Operation) {
-        self.workload.last_number += 1;
-        let (ticket, deadline) = (Ticket(self.workload.last_number), self.deadline(node));
-        let Some(process) = &mut self.nodes[node].process else { return };
-        process.waiting.insert(ticket);
-        self.handle(
-            node,
-            Event::Submit {
-                ticket,
-                operation,
-                idempotency: None,
-                uid: None,
-                priority: Priority::System,
-                deadline,
-            },
-        );
+        let deadline = self.deadline(node);
+        self.submit_unobserved(node, operation, deadline);
     }
 
     /// Returns why the work may not run on a host, as far as this host knows.

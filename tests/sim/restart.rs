@@ -13,6 +13,8 @@ use crate::workload::read;
 const SECOND: u64 = 1_000_000;
 /// A holder stops its work when it knows of less time than this.
 const TIME_TO_STOP: u64 = SECOND;
+/// The time limit of each request.
+const PATIENCE: Span = Span::from_secs(10);
 
 /// The phases of a stop, as in `daemon/run.rs`.
 pub enum Stopping {
@@ -77,7 +79,9 @@ impl Cluster {
             Some(Stopping::Announcing(restart)) => {
                 let step = restart.step(&read(&process.view), &process.polls, || is_isolated, now);
                 match step {
-                    RestartStep::Announce(operation) => self.submit_unobserved(node, *operation),
+                    RestartStep::Announce(operation) => {
+                        self.submit_unobserved(node, *operation, now + PATIENCE)
+                    }
                     RestartStep::Wait => {}
                     RestartStep::Stop(reason) => {
                         let until = now + self.options.raft.election_timeout.times(4);
@@ -153,7 +157,8 @@ impl Cluster {
             info: String::new(),
             process: None,
         });
-        self.submit_unobserved(node, grant);
+        let deadline = self.nodes[node].clock.instant(self.now) + PATIENCE;
+        self.submit_unobserved(node, grant, deadline);
         while self.nodes[node].process.as_ref().is_some_and(|process| !process.waiting.is_empty()) {
             self.run_until(self.now + STEP);
         }
@@ -193,12 +198,17 @@ impl Cluster {
         if let Some(promise) = process.polls.fetch(&read(&process.view), lease, now) {
             holder.valid_until = holder.valid_until.max(host.clock.truth(now + promise.valid_for));
         }
-        let (ticket, deadline) = self.unobserved_ticket(node);
-        self.handle(node, Event::Keepalive { ticket, lease, deadline });
+        let ticket = self.unobserved_ticket(node).expect("the process runs");
+        self.handle(node, Event::Keepalive { ticket, lease, deadline: now + PATIENCE });
     }
 
-    fn submit_unobserved(&mut self, node: usize, operation: Operation) {
-        let (ticket, deadline) = self.unobserved_ticket(node);
+    pub(crate) fn submit_unobserved(
+        &mut self,
+        node: usize,
+        operation: Operation,
+        deadline: Instant,
+    ) {
+        let Some(ticket) = self.unobserved_ticket(node) else { return };
         let event = Event::Submit {
             ticket,
             operation,
@@ -210,13 +220,12 @@ impl Cluster {
         self.handle(node, event);
     }
 
-    /// Returns the ticket and the deadline of a request whose response nobody reads.
-    fn unobserved_ticket(&mut self, node: usize) -> (Ticket, Instant) {
+    /// Returns the ticket of a request whose response nobody reads, unless the node is down.
+    fn unobserved_ticket(&mut self, node: usize) -> Option<Ticket> {
         self.workload.last_number += 1;
         let ticket = Ticket(self.workload.last_number);
-        let host = &mut self.nodes[node];
-        host.process.as_mut().expect("the process runs").waiting.insert(ticket);
-        (ticket, host.clock.instant(self.now) + Span::from_secs(10))
+        self.nodes[node].process.as_mut()?.waiting.insert(ticket);
+        Some(ticket)
     }
 }
 
