@@ -15,6 +15,20 @@ const MOVED: &str = "Moved to [";
 /// Pages of other projects that comments cite.
 const FOREIGN: &[&str] = &["docs/design.md"];
 
+/// The pages that released programs, units and examples name by their path in the repository. A
+/// released test of the etcd-compatible API even compares the message that names `etcd.md`.
+const RELEASED_IN_DOCS: &str = "api.md applications.md#connect configuration.md etcd.md fencing.md \
+    files.md guarantees.md#fencing-tokens openapi.yaml operations.md \
+    recovery.md#quorum-lost-for-good security.md troubleshooting.md";
+/// The further pages that released units name in `Documentation=`.
+const RELEASED_IN_PACKAGE: &str = "address.md backup.md cron-jobs.md locks.md once.md one-host.md \
+    reboots.md services.md virtual-ip.md";
+/// The released alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
+const RELEASED_ALERTS: &str = "addressconflict certificateexpires diskfull diskslow down \
+    jobinterrupted joboverdue leaderchanges limitnearlyreached memberlags noleader notready \
+    rebootoverdue requestsfail servicedown servicefailed serviceflapping servicenostandby \
+    storenearlyfull";
+
 /// The text of each file by its path relative to the root. The text of a binary file is empty.
 pub type Files = BTreeMap<String, String>;
 
@@ -62,6 +76,53 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
         .filter(|path| *path != SUMMARY && !listed.contains(*path))
         .map(|path| Violation::new(path, 1, format!("{SUMMARY} does not list this page")))
         .collect()
+}
+
+/// Checks that the links of released programs and alerts still lead to their pages in `docs/`.
+pub fn check_released(files: &Files) -> Vec<Violation> {
+    unreachable(files, "docs/", released_links())
+}
+
+/// Checks the files that the Debian package installs: the links of released programs, units and
+/// alerts, and the links between the pages.
+pub fn check_installed(files: &Files) -> Vec<Violation> {
+    let of_units = RELEASED_IN_PACKAGE.split(' ').map(str::to_owned);
+    let mut violations = unreachable(files, "", released_links().chain(of_units));
+    for (source, text) in files.iter().filter(|(path, _)| path.ends_with(".md")) {
+        for Link { line, path, written } in markdown_links(source, text) {
+            if !path.is_some_and(|path| exists(files, &path)) {
+                let text = format!("`{written}`: the package does not install this file");
+                violations.push(Violation::new(source, line, text));
+            }
+        }
+    }
+    violations
+}
+
+fn released_links() -> impl Iterator<Item = String> {
+    let alerts = RELEASED_ALERTS.split(' ').map(|name| format!("troubleshooting.md#quorumd{name}"));
+    RELEASED_IN_DOCS.split(' ').map(str::to_owned).chain(alerts)
+}
+
+fn unreachable(files: &Files, folder: &str, links: impl Iterator<Item = String>) -> Vec<Violation> {
+    let is_reachable = |link: &str| {
+        let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let text = follow_move(files, &format!("{folder}{name}"));
+        text.is_some_and(|text| anchor.is_empty() || anchors(text).contains(anchor))
+    };
+    links
+        .filter(|link| !is_reachable(link))
+        .map(|link| Violation::new(&format!("{folder}{link}"), 1, "a release links to this"))
+        .collect()
+}
+
+/// Returns the text of a page, or of the page to which it has moved.
+fn follow_move<'a>(files: &'a Files, path: &str) -> Option<&'a String> {
+    let text = files.get(path)?;
+    if !text.starts_with(MOVED) {
+        return Some(text);
+    }
+    files.get(&markdown_links(path, text).pop()?.path?)
 }
 
 fn exists(files: &Files, path: &str) -> bool {
@@ -185,7 +246,7 @@ fn without_code_spans(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Files, SUMMARY, anchors, check, check_summary};
+    use super::{Files, SUMMARY, anchors, check, check_summary, unreachable};
 
     fn files(path: &str, text: &str) -> Files {
         let page = ("docs/a.md", "# Title\n\n## Disk full\n\n```sh\n# Comment\n```\n");
@@ -219,6 +280,13 @@ mod tests {
         assert!(lines("x.service", valid).is_empty());
         let stale = "`docs/b.md`\n(docs/a.md#disk)\nfile:/usr/share/doc/quorumd/b.md";
         assert_eq!(lines("x.service", stale), [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_released_link_needs_its_heading_in_the_page_that_it_has_moved_to() {
+        let files = files("docs/old.md", "Moved to [a.md](a.md).");
+        let count = |link: &str| unreachable(&files, "docs/", [link.to_owned()].into_iter()).len();
+        assert_eq!(["old.md#disk-full", "old.md#disk", "gone.md"].map(count), [0, 1, 1]);
     }
 
     #[test]

@@ -161,3 +161,20 @@ fn links_lead_to_a_file_and_a_heading() {
 fn every_page_is_in_the_table_of_contents() {
     report(links::check_summary(&linked_files(&root())));
 }
+
+#[test]
+fn links_of_releases_lead_to_their_pages() {
+    report(links::check_released(&linked_files(&root())));
+}
+
+#[test]
+fn links_work_in_the_package() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut install = std::process::Command::new(root().join("packaging/install-manual"));
+    assert!(install.arg(directory.path()).status().expect("the script starts").success());
+
+    let text = |path: &str| std::fs::read_to_string(directory.path().join(path));
+    let paths = files(directory.path(), ".", &[""]);
+    let installed = paths.iter().map(|path| (path[2..].to_owned(), text(path).unwrap_or_default()));
+    report(links::check_installed(&installed.collect()));
+}

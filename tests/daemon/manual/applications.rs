@@ -1,5 +1,5 @@
-//! Runs the code of docs/guides/applications.md. A block that begins with `# NAME` is the file
-//! `NAME`.
+//! Runs the code of docs/guides/applications.md, and the recipes of other pages that build on it. A
+//! block that begins with `# NAME` is the file `NAME`.
 
 use std::fs;
 use std::path::Path;
@@ -9,16 +9,15 @@ use rustix::process::Signal;
 
 use crate::api::python;
 use crate::manual::group::{Group, run};
-use crate::manual::tutorial::follow;
 use crate::support::harness::{
     Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
 };
 
 const PAGE: &str = "docs/guides/applications.md";
 
-/// Returns the page's code blocks in one language.
-fn blocks(language: &str) -> Vec<String> {
-    let page = fs::read_to_string(repository(PAGE)).unwrap();
+/// Returns a page's code blocks in one language.
+fn blocks(page: &str, language: &str) -> Vec<String> {
+    let page = fs::read_to_string(repository(page)).unwrap();
     let blocks = page.split("```").skip(1).step_by(2);
     blocks.filter_map(|block| Some(block.strip_prefix(language)?.trim_start().to_owned())).collect()
 }
@@ -26,7 +25,7 @@ fn blocks(language: &str) -> Vec<String> {
 /// Starts one node, and writes the page's Python files into the cluster's directory.
 fn start_host() -> Cluster {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
-    for block in blocks("python") {
+    for block in [PAGE, "docs/reference/streams.md"].iter().flat_map(|it| blocks(it, "python")) {
         let name = block.lines().next().unwrap().strip_prefix("# ").expect("a file name");
         fs::write(cluster.directory.path().join(name), &block).unwrap();
     }
@@ -55,8 +54,28 @@ fn stop_billing(cluster: &Cluster, mut billing: Group) {
 
 #[test]
 fn requests_return_what_the_page_shows() {
-    if has(&["curl"]) {
-        follow(PAGE);
+    const SCRIPT: &str = r#"
+import json, re, sys, uuid
+from billing import call
+call("PUT", "/v1/kv/shop/greeting", "hi")
+for line in sys.argv[1].splitlines():
+    first, rest = line.split(" ", 1)
+    if first == "200":
+        fields = lambda text: set(re.findall(r'"(\w+)":', text))
+        assert fields(rest) <= fields(json.dumps(response)), (line, response)
+    elif first == "409":
+        rival = re.sub("id=.*", "id=rival", path).replace("wait=20s", "wait=0s")
+        assert call(method, rival) is None, line
+    else:
+        method, path = first, rest.replace("RANDOM", str(uuid.uuid4())).replace("for=5s", "for=5m")
+        response = call(method, re.sub(r"token=\d+", lambda _: f"token={response['token']}", path))
+        assert response, line
+"#;
+    if python::is_installed() {
+        let cluster = start_host();
+        let exchanges = blocks(PAGE, "text");
+        assert_eq!(exchanges.len(), 3);
+        run(on_host(&cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
     }
 }
 
@@ -208,7 +227,8 @@ fn units_are_valid_and_expect_the_exit_status_of_elect() {
         return;
     }
     let cluster = start_host();
-    let [unit, replacement] = blocks("ini").try_into().unwrap();
+    let [unit] = blocks(PAGE, "ini").try_into().unwrap();
+    let [replacement] = blocks("docs/guides/locks.md", "ini").try_into().unwrap();
     let start = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
     verify_unit(cluster.directory.path(), &unit);
     verify_unit(cluster.directory.path(), &unit.replace(start, &replacement));

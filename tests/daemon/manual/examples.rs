@@ -22,17 +22,17 @@ fn example(name: &str) -> PathBuf {
 fn fencing_recipes_count_every_accepted_write() {
     const SCRIPT: &str = r#"
 import itertools, re, sqlite3, sys, threading, types
-page = open(sys.argv[1]).read()
-block = lambda language: re.search(f"```{language}\n(.*?)```", page, re.S)[1]
-register, select, update = block("sql").splitlines()
+guide, guarantees = (open(page).read() for page in sys.argv[1:])
+register, select, update = re.findall('^(?:REGISTER|READ|WRITE) = "(.*)"', guide, re.M)
 class Refused(Exception): pass
-exec(block("python"))
+exec(re.search("```python\n(.*?)```", guarantees, re.S)[1])
 
 def with_sql(token):
-    yield database.execute(register, {"token": token}) and 0
-    row = database.execute(select, {"token": token}).fetchone()
+    ids = {"item": "x", "token": token}
+    yield database.execute(register, ids) and 0
+    row = database.execute(select, ids).fetchone()
     yield 0
-    if row: yield database.execute(update, {"token": token, "amount": row[0] - 1}).rowcount
+    if row: yield database.execute(update, {**ids, "amount": row[0] - 1}).rowcount
 
 def with_service(token):
     try:
@@ -44,7 +44,7 @@ def with_service(token):
 
 for order in set(itertools.permutations([41, 57] * 3)):
     database = sqlite3.connect(":memory:")
-    database.execute("CREATE TABLE stock AS SELECT 'x' id, 5 amount, 0 token")
+    database.execute("CREATE TABLE stock AS SELECT 'x' item, 5 amount, 0 token")
     service = types.SimpleNamespace(mutex=threading.Lock(), token=0, value=5)
     stored = lambda: database.execute("SELECT amount FROM stock").fetchone()[0]
     for sell, left in (with_sql, stored), (with_service, lambda: service.value):
@@ -53,8 +53,8 @@ for order in set(itertools.permutations([41, 57] * 3)):
         assert 57 in sold and left() == 5 - len(sold), (sell, order)
 "#;
     if has(&["python3"]) {
-        let page = repository("docs/reference/guarantees.md");
-        let output = Command::new("python3").args(["-c", SCRIPT]).arg(page).output().unwrap();
+        let pages = ["docs/guides/applications.md", "docs/reference/guarantees.md"].map(repository);
+        let output = Command::new("python3").args(["-c", SCRIPT]).args(pages).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

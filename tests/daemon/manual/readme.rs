@@ -39,9 +39,7 @@ fn readme_shows_the_commands_to_start_and_to_test() {
 
 #[test]
 fn readme_commands_print_what_it_shows() {
-    if has(&["curl"]) {
-        follow("README.md");
-    }
+    follow("README.md");
 }
 
 #[test]

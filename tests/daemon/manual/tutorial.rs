@@ -2,8 +2,9 @@
 //! real cluster, and waits for the output that the page shows. `readme.rs` does the same with
 //! README.md.
 //!
-//! A block that is marked `sh tour` is typed as a whole. In a `console` block, a line that begins
-//! with `$ ` is a command, and the lines below it are its output. Every command must succeed.
+//! A block that is marked `sh tour` is typed as a whole, and its lines that begin with `# => ` are
+//! its output. In a `console` block, a line that begins with `$ ` is a command, and the lines below
+//! it are its output. Every command must succeed.
 
 use std::fs;
 use std::io::Write;
@@ -16,9 +17,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::support::harness::{has, program, repository, test_directory};
 use crate::support::started::{Dev, Started, until};
 
-/// Commands that show state which changes in the background. They are repeated until their output
-/// matches, because the test types faster than a reader.
-const REPEATED: [&str; 2] = ["cat app.json", " services "];
+/// Marks the commands that show state which changes in the background. They are repeated until
+/// their output matches, because the test types faster than a reader.
+const REPEATED: &str = " services ";
 
 /// A command of a page, and the lines that it or a background job must print.
 struct Step {
@@ -32,7 +33,8 @@ fn steps(page: &str) -> Vec<Step> {
     let mut steps = Vec::new();
     for block in page.split("```").skip(1).step_by(2) {
         if let Some(script) = block.strip_prefix("sh tour\n") {
-            steps.push(step(script));
+            let output = script.lines().filter_map(|line| line.strip_prefix("# => "));
+            steps.push(Step { output: output.map(str::to_owned).collect(), ..step(script) });
         }
         for line in block.strip_prefix("console\n").unwrap_or_default().lines() {
             match line.strip_prefix("$ ") {
@@ -44,20 +46,26 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Returns true if the `printed` line has the words of the `shown` one. Words that begin with a
-/// digit, such as tokens and times, may differ, and `…` stands for the rest of the line.
+/// Returns true if the `printed` line is the `shown` one, in which `…` stands for the rest.
 fn matches(shown: &str, printed: &str) -> bool {
-    let is_number = |word: &str| word.starts_with(|first: char| first.is_ascii_digit());
-    let mut printed = printed.split_whitespace();
-    for word in shown.split_whitespace() {
-        if word == "…" {
-            return true;
-        }
-        if !printed.next().is_some_and(|it| it == word || (is_number(it) && is_number(word))) {
-            return false;
+    let (shown, printed) = (normalized(shown), normalized(printed));
+    match shown.strip_suffix('…') {
+        Some(start) => printed.starts_with(start),
+        None => printed == shown,
+    }
+}
+
+/// Removes what differs between runs: the width of columns, times, and the numbers in JSON.
+fn normalized(line: &str) -> String {
+    let is_time = |word: &&str| word.starts_with("20") && word.ends_with('Z');
+    let words: Vec<&str> = line.split_whitespace().filter(|word| !is_time(word)).collect();
+    let mut text = String::new();
+    for character in words.join(" ").chars() {
+        if !(character.is_ascii_digit() && text.ends_with("\":")) {
+            text.push(character);
         }
     }
-    printed.next().is_none()
+    text
 }
 
 /// A bash that reads commands from a pipe. Dropping it ends its background jobs too.
@@ -101,7 +109,7 @@ impl Shell {
     fn perform(&mut self, step: &Step) {
         let Step { command, output } = step;
         let start = self.process.said().len();
-        let repeated = REPEATED.iter().any(|part| command.contains(part));
+        let repeated = command.contains(REPEATED);
         if !repeated {
             self.run(command);
         }
@@ -127,7 +135,7 @@ impl Drop for Shell {
 
 /// Runs all steps of a page of the repository against a new cluster of `quorumd dev`.
 pub fn follow(page: &str) {
-    if !has(&["bash", "jq"]) {
+    if !has(&["bash", "curl", "jq"]) {
         return;
     }
     let steps = steps(&fs::read_to_string(repository(page)).expect("the page exists"));
@@ -143,4 +151,11 @@ pub fn follow(page: &str) {
 #[test]
 fn tutorial_commands_print_what_it_shows() {
     follow("docs/guides/tutorial.md");
+}
+
+#[test]
+fn tokens_may_differ_from_the_page_but_statuses_may_not() {
+    assert!(matches(r#"{"name":"a","token":4,…"#, r#"{"name":"a","token":17,"revision":18}"#));
+    assert!(!matches(r#"{"name":"a","token":4}"#, r#"{"name":"b","token":4}"#));
+    assert!(!matches("status 200", "status 409"));
 }
