@@ -588,6 +588,9 @@ impl Cluster {
             Action::Snapshot(job) => self.work_on_state(node, StateWork::Snapshot(job)),
             Action::Send { to, message } => {
                 self.check_readable(node, &message);
+                if let PeerMessage::WithChanges { .. } = message {
+                    self.operator.differences_sent += 1;
+                }
                 self.send(node, to, message);
             }
             Action::Write { token, batch } => {

@@ -137,6 +137,20 @@ fn fixed_seeds_reach_divergence() {
     assert!(diverged > 1, "diverged: only {diverged} in all runs");
 }
 
+/// Too few of the fixed seeds change one learner while another one runs.
+#[test]
+fn learners_restore_configurations_from_differences() {
+    let mut total = Report::default();
+    for seed in 1..=200 {
+        let result = many::run_plan(&run::Plan::leaning(Lean::Members, seed));
+        total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
+        if total.get("differences sent") >= 10 {
+            return;
+        }
+    }
+    panic!("too few differences were sent: {total}");
+}
+
 /// Too few of the fixed seeds have this lean to exercise the supervisor.
 #[test]
 fn supervisors_start_work() {

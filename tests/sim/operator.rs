@@ -52,6 +52,8 @@ pub struct Operator {
     pub accepted: u64,
     /// Number of requests that were refused or whose outcome is unknown.
     pub refused: u64,
+    /// Number of appends that had a configuration as its difference to the one before.
+    pub differences_sent: u64,
     /// Number of hosts that were wiped.
     pub wiped: u64,
     /// Number of hosts that have found that their state is wrong.
@@ -85,6 +87,7 @@ impl Operator {
             wipe_pending: false,
             accepted: 0,
             refused: 0,
+            differences_sent: 0,
             wiped: 0,
             diverged: 0,
         }

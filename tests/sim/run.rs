@@ -271,6 +271,7 @@ impl Cluster {
         report.count("holders", self.oracle.holders.holders);
         report.count("member changes", self.oracle.configs.changes);
         report.count("joint members", self.oracle.configs.joint);
+        report.count("differences sent", self.operator.differences_sent);
         report.count("orders taken", self.operator.accepted);
         report.count("orders refused", self.operator.refused);
         report.count("hosts wiped", self.operator.wiped);
