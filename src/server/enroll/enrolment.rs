@@ -15,6 +15,7 @@ use quorumd_engine::wire::{FORMAT, JoinAnswer, JoinRequest};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, block_in_place};
 
+use super::file_notes::FileNotes;
 use super::issuer::Issuer;
 use super::keyring::Keyring;
 use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
@@ -100,6 +101,8 @@ pub struct Enrolment {
     rotation_failure: watch::Receiver<Option<String>>,
     /// The reason why this ephemeral learner cannot join again.
     pub(crate) rejoin_failure: watch::Sender<Option<String>>,
+    /// The problems that were last found in files, most of them by [`health`](Self::health).
+    pub(crate) file_notes: FileNotes,
     /// Closed when it is known whether this node has started a second cluster.
     split_undecided: watch::Receiver<()>,
     /// True if it was blocked for that at its start, or at any time since.
@@ -154,6 +157,7 @@ impl Enrolment {
             issuer,
             rotation_failure,
             rejoin_failure: watch::Sender::default(),
+            file_notes: FileNotes::default(),
             split_undecided,
             was_split,
             tasks,

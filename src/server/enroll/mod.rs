@@ -64,6 +64,7 @@ mod clock_steps;
 mod enrolment;
 mod ephemeral;
 mod error;
+mod file_notes;
 mod issuer;
 mod joins;
 mod keyring;

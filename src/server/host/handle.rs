@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quorumd_base::log;
 use tokio::sync::watch;
 
-use super::file_notes::FileNotes;
 use super::refusal_log::RefusalLog;
 use super::usage::{CountUsage, Usage, UsageSource};
 use super::{AccessRules, Bindings, Denied, SharedIds};
@@ -24,7 +23,6 @@ struct HostInner {
     /// The access rules in force. Each open stream receives new rules and checks its rights again.
     /// Only the newest value matters.
     access: watch::Sender<Arc<AccessRules>>,
-    file_notes: FileNotes,
     refusals: RefusalLog,
     shared_ids: SharedIds,
     usage: UsageSource,
@@ -36,12 +34,10 @@ impl Host {
         warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
         let bindings = Bindings::new(node.clone());
-        let file_notes = FileNotes::default();
         let refusals = RefusalLog::default();
         let usage = UsageSource::default();
         let shared_ids = SharedIds::default();
-        let inner = HostInner { node, bindings, access, file_notes, refusals, shared_ids, usage };
-        Self { shared: Arc::new(inner) }
+        Self { shared: Arc::new(HostInner { node, bindings, access, refusals, shared_ids, usage }) }
     }
 
     /// Returns the node.
@@ -57,10 +53,6 @@ impl Host {
     /// Returns who takes the steps of this host's leaders.
     pub fn shared_ids(&self) -> &SharedIds {
         &self.shared.shared_ids
-    }
-
-    pub(crate) fn file_notes(&self) -> &FileNotes {
-        &self.shared.file_notes
     }
 
     /// Returns the access rules in force.

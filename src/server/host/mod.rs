@@ -20,7 +20,6 @@ mod bindings;
 mod caller;
 mod credentials;
 mod fd_store;
-mod file_notes;
 mod handle;
 mod identity;
 mod lost_leases;

@@ -29,7 +29,7 @@ impl Observations {
     /// Does not wait for a disk that hangs.
     pub async fn of(services: &Services) -> Self {
         let for_reader = services.clone();
-        let files = services.host.file_notes().refresh(move || of_files(&for_reader)).await;
+        let files = services.enrolment.file_notes.refresh(move || of_files(&for_reader)).await;
         Self::with_files(services, files)
     }
 
