@@ -98,18 +98,22 @@ storage_stall() { hang_disks "${MACHINES[@]}"; }
 repair_storage_stall() { release_disks; }
 
 # The processes and their sockets remain, so that only a request shows the fault.
-hung_service() { inside "$holder" systemctl kill --signal=STOP "$service"; }
+hung_service() { inside "$holder" systemctl kill --signal=STOP "$server"; }
 repair_hung_service() {
-    inside "$holder" systemctl kill --signal=CONT "$service" ||
-        ! inside "$holder" systemctl is-active "$service"
+    inside "$holder" systemctl kill --signal=CONT "$server" ||
+        ! inside "$holder" systemctl is-active "$server"
 }
 
 # systemd restarts the units whose packages ask for it, and the repair starts the others.
-killed_daemon() { kill_daemons; }
-repair_killed_daemon() { inside "$holder" systemctl start "${UNITS[@]}"; }
+killed_daemon() { kill_daemons "${UNITS[0]}"; }
+repair_killed_daemon() { repair_killed_both; }
+killed_supervisor() { kill_daemons "${UNITS[-1]}"; }
+repair_killed_supervisor() { repair_killed_both; }
+killed_both() { kill_daemons "${UNITS[@]}"; }
+repair_killed_both() { inside "$holder" systemctl start "${UNITS[@]}"; }
 
 # Stops all processes of the units first, so that none of them cleans up after another.
 kill_units() {
-    inside "$holder" systemctl kill --signal=STOP "${UNITS[@]}"
-    inside "$holder" systemctl kill --signal=KILL "${UNITS[@]}"
+    inside "$holder" systemctl kill --signal=STOP "$@"
+    inside "$holder" systemctl kill --signal=KILL "$@"
 }

@@ -29,7 +29,7 @@ use crate::rounds::{Round, Span};
 /// The files in `failover/systems`.
 const SYSTEMS: [&str; 5] = ["quorumd", "quorumd-leader", "keepalived", "pacemaker", "patroni"];
 /// The functions in `failover/faults.sh`.
-const FAULTS: [&str; 10] = [
+const FAULTS: [&str; 12] = [
     "power-cut",
     "pulled-cable",
     "cannot-send",
@@ -37,6 +37,8 @@ const FAULTS: [&str; 10] = [
     "stopped-host",
     "hung-disk",
     "killed-daemon",
+    "killed-supervisor",
+    "killed-both",
     "hung-service",
     "storage-stall",
     "slow-leader",
@@ -116,7 +118,7 @@ impl Arguments {
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
-    if arguments.service == Service::Nginx {
+    if arguments.service != Service::Responder {
         arguments.systems.retain(|system| system != "patroni");
     }
 

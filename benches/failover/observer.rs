@@ -22,7 +22,9 @@ const HTTP_TIMEOUT: Duration = Duration::from_millis(900);
 pub enum Service {
     /// A UDP responder on every host, so that only the address moves
     Responder,
-    /// The service of the README, in which nginx moves with the address
+    /// nginx on every host, as in examples/web-server
+    WebServer,
+    /// nginx as a unit that moves with the address
     Nginx,
 }
 
@@ -30,6 +32,7 @@ impl Service {
     pub fn name(self) -> &'static str {
         match self {
             Self::Responder => "responder",
+            Self::WebServer => "web-server",
             Self::Nginx => "nginx",
         }
     }
@@ -74,7 +77,7 @@ pub fn observe(service: Service, address: Ipv4Addr, hosts: Vec<Ipv4Addr>) -> Res
         // A request that fails shows as a missing response, and must not delay the next request.
         match service {
             Service::Responder => _ = socket.send_to(&[0], (address, PORT)),
-            Service::Nginx => {
+            Service::WebServer | Service::Nginx => {
                 let responded = responded.clone();
                 thread::spawn(move || fetch_page(address).map(|host| responded.send(host)));
             }

@@ -1,7 +1,8 @@
 # keepalived with its default interval. `nopreempt` saves a second move when a host returns.
 # `higher_prio_send_advert` is what keepalived.conf(5) offers against the stale ARP entries that two
 # masters leave behind. The timeout of the check is below its interval, because keepalived would
-# otherwise skip a run. keepalived starts no units, so nginx runs on every host.
+# otherwise skip a run, except with the times of examples/web-server. keepalived starts no units, so
+# nginx runs on every host.
 # shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
 CYCLE_SECONDS=2 UNITS=(keepalived)
@@ -17,7 +18,7 @@ global_defs {
 }
 vrrp_script answers {
     script "$CHECK"
-    interval 2
+    interval $INTERVAL
     timeout 1
     fall 3
     rise 3
@@ -38,7 +39,7 @@ vrrp_instance service {
     }
 }
 END
-        inside "$name" systemctl enable --quiet --now "$service" "${UNITS[@]}"
+        inside "$name" systemctl enable --quiet --now "$server" "${UNITS[@]}"
     done
 }
 
@@ -53,4 +54,4 @@ healthy() {
 
 leader() { echo "$holder"; }
 
-kill_daemons() { kill_units; }
+kill_daemons() { kill_units "$@"; }

@@ -38,7 +38,7 @@ END
     wait_until leader
     inside web1 crm_attribute --name stonith-enabled --update false
     inside web1 crm_attribute --type rsc_defaults --name resource-stickiness --update 100
-    "configure_$service" | inside web1 cibadmin --modify --scope configuration --xml-pipe
+    "configure_${service//-/_}" | inside web1 cibadmin --modify --scope configuration --xml-pipe
 }
 
 configure_responder() {
@@ -54,6 +54,8 @@ configure_responder() {
 </configuration>
 END
 }
+
+configure_web_server() { configure_responder; }
 
 configure_nginx() {
     cat <<END
@@ -76,7 +78,7 @@ check_resource() {
     <nvpair id="check-threshold" name="migration-threshold" value="1"/>
   </meta_attributes>
   <operations>
-    <op id="check-monitor" name="monitor" interval="2s" timeout="5s"/>
+    <op id="check-monitor" name="monitor" interval="${INTERVAL}s" timeout="$((2 * INTERVAL + 1))s"/>
   </operations>
 </primitive>
 END
@@ -108,9 +110,9 @@ healthy() {
         return 1
     fi
     local checked='Started: \[ web1 web2 web3 \]'
-    [ "$service" = responder ] || checked="local:check.*Started $holder"
+    [ "$service" != nginx ] || checked="local:check.*Started $holder"
     grep -F 'Online: [ web1 web2 web3 ]' <<<"$status" && grep -E "$checked" <<<"$status" &&
         grep -E "IPaddr2.*Started $holder" <<<"$status"
 }
 
-kill_daemons() { kill_units; }
+kill_daemons() { kill_units "$@"; }

@@ -71,4 +71,4 @@ signal_services() {
 }
 
 # PostgreSQL is in Patroni's unit, and is spared.
-kill_daemons() { inside "$holder" systemctl kill --signal=KILL --kill-whom=main "${UNITS[@]}"; }
+kill_daemons() { inside "$holder" systemctl kill --signal=KILL --kill-whom=main "$@"; }

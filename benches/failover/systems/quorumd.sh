@@ -1,6 +1,6 @@
 # quorumd from its package, with a service file that has a virtual IP and a check. The check has the
 # same times as for keepalived, and all else is the default. The host that fails is a follower in
-# the cluster. With nginx, the service file is the one in the README.
+# the cluster. With nginx on every host, the service file is that of examples/web-server.
 # shellcheck shell=bash disable=SC2034,SC2154 # Shares its variables with `cluster`.
 
 CYCLE_SECONDS=2 UNITS=(quorumd quorumd-service@web)
@@ -19,7 +19,7 @@ set_up() {
             inside web1 quorumctl token create --role voter |
                 inside "$name" quorumd join --token-file - --voter "${place[@]}"
         fi
-        "configure_$service" | write "$name" /etc/quorumd/services/web.yaml
+        "configure_${service//-/_}" | write "$name" /etc/quorumd/services/web.yaml
         # Renewals need no disk, so an idle cluster would not notice that one hangs.
         write "$name" /etc/systemd/system/writes.service <<END
 [Service]
@@ -41,9 +41,15 @@ END
 }
 
 configure_nginx() {
-    sed -n "/^cat > web.yaml/,/^END/ { s/10.0.0.100/$ADDRESS/; /: /p }" "$here/../../README.md" |
-        grep .
+    cat <<END
+units: [nginx]
+addresses: [$ADDRESS]
+interface: eth0
+check: {command: [curl, -fsS, -o, /dev/null, "http://localhost/"]}
+END
 }
+
+configure_web_server() { sed "s/10.0.0.100/$ADDRESS/" "$here/../../examples/web-server/web.yaml"; }
 
 get() { inside "$1" curl -fs --max-time 2 --unix-socket /run/quorumd/quorumd.sock "http://q/$2"; }
 
@@ -58,4 +64,4 @@ healthy() {
 leader() { get web1 v1/status | jq -er .leader; }
 wanted_leader() { printf '%s\n' "${MACHINES[@]}" | grep -vx "$holder" | shuf -n 1; }
 
-kill_daemons() { kill_units; }
+kill_daemons() { kill_units "$@"; }
