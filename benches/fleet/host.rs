@@ -1,13 +1,14 @@
 //! Sets up, starts and stops the daemon of one host, with the commands that an operator uses.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
+use serde_json::json;
 
 use crate::api::{Api, retry};
 use crate::process;
@@ -51,13 +52,34 @@ impl Host {
 
     /// Starts `quorumd init` or `quorumd join`, with `arguments` and the settings of this host.
     pub fn start_setup(&mut self, arguments: &[&str]) -> Result<()> {
-        let listen = TcpListener::bind((self.address, 0))?.local_addr()?;
+        let listen = self.free_address()?;
         let mut command = Command::new(&self.program);
         command.args(arguments).args(["--name", &self.name, "--listen", &listen.to_string()]);
         command.arg("--config-dir").arg(self.directory.join("etc"));
         command.arg("--data-dir").arg(self.directory.join("data"));
         command.arg("--socket").arg(self.socket());
         self.spawn(command)
+    }
+
+    /// Writes the configuration of a learner that joins by itself when its daemon starts.
+    pub fn configure_with_token(&self, token: &str) -> Result<()> {
+        let settings = [
+            ("name", json!(self.name)),
+            ("listen", json!(self.free_address()?.to_string())),
+            ("data_dir", json!(self.directory.join("data"))),
+            ("socket", json!({ "path": self.socket() })),
+            ("token_file", json!("join.token")),
+        ];
+        let config = settings.map(|(key, value)| format!("{key}: {value}\n")).concat();
+
+        let etc = self.directory.join("etc");
+        fs::create_dir(&etc)?;
+        fs::write(etc.join("join.token"), token)?;
+        Ok(fs::write(etc.join("quorumd.yaml"), config)?)
+    }
+
+    fn free_address(&self) -> Result<SocketAddr> {
+        Ok(TcpListener::bind((self.address, 0))?.local_addr()?)
     }
 
     /// Starts the daemon. It ends with this program, even if this program is killed.
@@ -92,8 +114,15 @@ impl Host {
         Ok(())
     }
 
-    /// Waits until the running command has ended. Fails if the command has failed.
-    pub async fn wait_for_exit(&mut self) -> Result<()> {
+    /// Starts the daemon as soon as no other command runs. Fails if that command has failed.
+    pub async fn start_after_exit(&mut self) -> Result<()> {
+        if self.child.is_some() {
+            self.wait_for_exit().await?;
+        }
+        self.start_daemon()
+    }
+
+    async fn wait_for_exit(&mut self) -> Result<()> {
         let exit = retry(async || {
             // The counter disappears when the process is reaped.
             let cpu_seconds = self.cpu_seconds()?;

@@ -2,6 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench fleet -- --hosts 30 --hosts 300
+//! cargo bench --bench fleet -- --hosts 300 --phase churn
 //! ```
 //!
 //! Every host holds a lock under a lease of 3 s, and the run fails if a host loses its lease.
@@ -14,6 +15,7 @@
 )]
 
 mod api;
+mod churn;
 mod figures;
 mod holder;
 mod host;
@@ -36,20 +38,28 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use clap::{Parser, value_parser};
+use clap::{Parser, ValueEnum, value_parser};
+use tokio::task::LocalSet;
 
 use crate::figures::Column;
 use crate::holder::Bind;
-use crate::hosts::Fleet;
+use crate::hosts::{Fleet, Learners};
+use crate::phases::Phase;
 
 /// Runs a cluster of three voters and many learners on this machine
 #[derive(Parser)]
 struct Arguments {
     /// Number of hosts, including the three voters. Repeat it to compare sizes
-    // One join token admits up to 500 learners.
+    // One token admits up to 500 permanent learners.
     #[arg(long, value_name = "N", default_values_t = [30, 300])]
     #[arg(value_parser = value_parser!(u16).range(4..=503))]
     hosts: Vec<u16>,
+    /// What happens after the hosts have joined. Repeat it for several phases
+    #[arg(long, value_enum, default_values_t = Phase::value_variants().to_vec())]
+    phase: Vec<Phase>,
+    /// How the learners join and leave
+    #[arg(long, value_enum, default_value_t = Learners::Ephemeral)]
+    learners: Learners,
     /// What keeps the leases alive
     #[arg(long, value_enum, default_value_t = Bind::Process)]
     bind: Bind,
@@ -75,7 +85,7 @@ fn main() -> Result<()> {
     let mut columns = Vec::new();
     let result = arguments.hosts.iter().try_for_each(|&size| {
         let mut column = Column::new(size.into());
-        let result = runtime.block_on(run(&arguments, &mut column));
+        let result = LocalSet::new().block_on(&runtime, run(&arguments, &mut column));
         columns.push(column);
         result
     });
@@ -88,8 +98,9 @@ fn main() -> Result<()> {
 async fn run(arguments: &Arguments, column: &mut Column) -> Result<()> {
     let directory = tempfile::Builder::new().prefix("fleet-").tempdir_in(&arguments.dir)?.keep();
     let run = async {
-        let mut fleet = Fleet::new(&arguments.quorumd, &directory, arguments.bind);
-        phases::run_all(&mut fleet, column).await?;
+        let mut fleet =
+            Fleet::new(&arguments.quorumd, &directory, arguments.bind, arguments.learners);
+        phases::run(&arguments.phase, &mut fleet, column).await?;
         let losses = fleet.losses().await?;
         ensure!(losses.is_empty(), "locks lost: {}\n{}", losses.len(), losses.join("\n"));
         Ok(())

@@ -4,8 +4,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use clap::ValueEnum;
 use tokio::time::{sleep, sleep_until};
 
+use crate::churn;
 use crate::figures::{Column, Figure};
 use crate::holder::TTL;
 use crate::hosts::{Fleet, VOTERS};
@@ -20,20 +22,57 @@ const IDLE: Duration = Duration::from_secs(15);
 const CHANGES: usize = 40;
 const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs all phases, and adds their figures to `column`.
-pub async fn run_all(fleet: &mut Fleet, column: &mut Column) -> Result<()> {
-    let (size, learners) = (column.hosts, column.hosts - VOTERS);
-    let seconds = Events(IDLE.as_secs() as usize, "second");
+/// What can happen after the hosts have joined.
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Phase {
+    /// Nothing
+    Idle,
+    /// A key that all hosts watch changes twice a second
+    Changes,
+    /// One learner leaves and one joins every 2 s
+    Churn,
+    /// The leader is killed
+    LeaderFailure,
+    /// All hosts restart
+    Restarts,
+}
+
+/// Joins the hosts, runs the phases in their order, and adds all figures to `column`.
+pub async fn run(phases: &[Phase], fleet: &mut Fleet, column: &mut Column) -> Result<()> {
+    let size = column.hosts;
     let join = async |fleet: &mut Fleet| join_learners(fleet, size).await;
     fleet.add_voters().await?;
-    measure("joining", Events(learners, "join"), fleet, column, join).await?;
-    measure("idle", seconds, fleet, column, idle).await?;
-    measure("changes", Events(CHANGES, "change"), fleet, column, change_configuration).await?;
-    measure("leader failure", Events(1, "failure"), fleet, column, kill_leader).await?;
-    let restarts = |count| Events(count, "restart");
-    measure("restart of learners", restarts(learners), fleet, column, restart_learners).await?;
-    measure("restart of voters", restarts(VOTERS), fleet, column, restart_voters).await?;
-    measure("idle again", seconds, fleet, column, idle).await
+    measure("joining", Events(size - VOTERS, "join"), fleet, column, join).await?;
+
+    for &phase in phases {
+        run_phase(phase, fleet, column).await?;
+    }
+    Ok(())
+}
+
+async fn run_phase(phase: Phase, fleet: &mut Fleet, column: &mut Column) -> Result<()> {
+    let seconds = Events(IDLE.as_secs() as usize, "second");
+    match phase {
+        Phase::Idle => measure("idle", seconds, fleet, column, idle).await,
+        Phase::Changes => {
+            measure("changes", Events(CHANGES, "change"), fleet, column, change_configuration).await
+        }
+        Phase::Churn => {
+            let idle_load = churn::idle_load(fleet).await?;
+            let replace = async |fleet: &mut Fleet| churn::replace_learners(fleet, idle_load).await;
+            measure("churn", Events(churn::JOINS, "join"), fleet, column, replace).await
+        }
+        Phase::LeaderFailure => {
+            measure("leader failure", Events(1, "failure"), fleet, column, kill_leader).await
+        }
+        Phase::Restarts => {
+            let learners = Events(column.hosts - VOTERS, "restart");
+            measure("restart of learners", learners, fleet, column, restart_learners).await?;
+            let voters = Events(VOTERS, "restart");
+            measure("restart of voters", voters, fleet, column, restart_voters).await?;
+            measure("idle again", seconds, fleet, column, idle).await
+        }
+    }
 }
 
 /// Runs one phase, which returns the figures that only it has.
@@ -62,9 +101,9 @@ fn report_losses(fleet: &Fleet) {
 }
 
 async fn join_learners(fleet: &mut Fleet, size: usize) -> Result<Vec<Figure>> {
-    let token = fleet.join_token("learner", size - VOTERS).await?;
+    let token = fleet.learner_token(size - VOTERS).await?;
     for batch in learner_batches(size) {
-        fleet.add_hosts(batch.len(), &["join", &token]).await?;
+        fleet.add_learners(batch.len(), &token).await?;
     }
     Ok(Vec::new())
 }
