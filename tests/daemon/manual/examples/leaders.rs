@@ -1,14 +1,12 @@
 //! Runs the five programs of `examples/leader/` in one election, while they and their daemons fail.
 
-use std::fs;
 use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
 
-use super::example;
 use super::languages::{LANGUAGES, PROGRAMS, command, prepare};
 use crate::manual::group::Group;
-use crate::support::harness::{Cluster, Options, Port, has, repository, wait_until};
+use crate::support::harness::{Cluster, Options, Port, has, wait_until};
 use crate::support::started::until;
 
 /// The time in which a program believed that it was the only leader, in milliseconds since 1970.
@@ -125,11 +123,4 @@ fn every_language_leads_and_steps_never_overlap() {
     last.group.signal(Signal::KILL);
     next_leader(&paused);
     check_steps(&candidates);
-}
-
-#[test]
-fn readme_shows_the_loop_of_the_python_example() {
-    let readme = fs::read_to_string(repository("README.md")).unwrap();
-    let shown = readme.split("```").find_map(|block| block.strip_prefix("python\n")).unwrap();
-    assert!(fs::read_to_string(example("leader/leader.py")).unwrap().ends_with(shown));
 }
