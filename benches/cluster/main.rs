@@ -1,8 +1,8 @@
-//! Measures a cluster of three daemons on this machine, with etcd, ZooKeeper and another build of
-//! quorumd for comparison.
+//! Measures a cluster of three daemons on this machine, with etcd, ZooKeeper, Redis and another
+//! build of quorumd for comparison.
 //!
-//! `docs/benchmarks.md` explains how to run it and what each row means. `cluster/rows.rs` lists the
-//! rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them.
+//! `docs/reference/benchmarks.md` explains how to run it and what each row means. `cluster/rows.rs`
+//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them.
 
 #![allow(
     clippy::disallowed_types,
@@ -18,10 +18,12 @@ mod jute;
 mod limit;
 mod machine;
 mod messages;
+mod names;
 mod picture;
 mod process;
 mod quantity;
 mod quorumd;
+mod redis;
 mod report;
 mod results;
 mod rows;
@@ -58,6 +60,9 @@ struct Arguments {
     /// Measures ZooKeeper too. Debian's package has /usr/share/java/zookeeper.jar
     #[arg(long, value_name = "JAR")]
     zookeeper: Option<PathBuf>,
+    /// Measures the locks of this redis-server program too
+    #[arg(long, value_name = "PATH")]
+    redis: Option<PathBuf>,
     /// Measures this other build of quorumd too. It must be optimized like the one just built
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
@@ -219,6 +224,7 @@ impl Arguments {
         let programs = [
             (System::Etcd, self.etcd.as_ref()),
             (System::ZooKeeper, self.zookeeper.as_ref()),
+            (System::Redis, self.redis.as_ref()),
             (System::Baseline, self.baseline.as_ref()),
             (System::Quorumd, Some(&self.quorumd)),
         ];

@@ -88,7 +88,7 @@ impl Cluster for Quorumd {
 
     async fn session(&self, node: usize) -> Result<Client> {
         let socket = node_directory(&self.directory, node).join("quorumd.sock");
-        Ok(Client { http: Http::connect(&socket).await? })
+        Ok(Client { http: Http::connect(&socket).await?, revision: 0 })
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -116,6 +116,8 @@ impl Drop for Quorumd {
 /// A client of the local API with its own connection.
 pub struct Client {
     http: Http,
+    /// The revision of the last response to a long poll.
+    revision: u64,
 }
 
 impl Session for Client {
@@ -165,9 +167,10 @@ impl Session for Client {
         expect(status, &[200], body)
     }
 
-    async fn lock(&mut self, name: &str, lease: &str) -> Result<String> {
-        let (target, body) = (format!("/v1/locks/{name}"), format!(r#"{{"lease":"{lease}"}}"#));
-        let (status, body) = self.http.call("POST", &target, body.as_bytes()).await?;
+    /// A timed lock brings its own lease.
+    async fn lock(&mut self, name: &str, _lease: &str) -> Result<String> {
+        let target = format!("/v1/locks/{name}?for=10s&wait=1m");
+        let (status, body) = self.http.call("POST", &target, b"").await?;
         expect(status, &[200], body)?;
         Ok(serde_json::from_slice::<Held>(body)?.token.to_string())
     }
@@ -186,6 +189,17 @@ impl Session for Client {
 
     async fn event(&mut self) -> Result<()> {
         self.message(br#""type":"changes""#).await
+    }
+
+    /// Reads only the revision, as the client of etcd does not decode the keys either.
+    async fn poll(&mut self, prefix: &str) -> Result<()> {
+        let target = format!("/v1/kv?prefix={prefix}&wait_after={}&timeout=10m", self.revision);
+        let (status, body) = self.http.call("GET", &target, b"").await?;
+        expect(status, &[200], body)?;
+        let rest = body.strip_prefix(br#"{"revision":"#).context("the revision is not first")?;
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        self.revision = str::from_utf8(&rest[..digits])?.parse()?;
+        Ok(())
     }
 }
 

@@ -7,12 +7,13 @@ use crate::report::{number, table};
 use crate::rows::{Better, Row};
 use crate::system::{Outcome, System};
 
-const HEADERS: [&str; 10] = [
+const HEADERS: [&str; 11] = [
     "",
     "unit",
     "limit",
     "etcd",
     "ZooKeeper",
+    "Redis, 1 server",
     "baseline",
     "quorumd",
     "× limit",
@@ -52,7 +53,7 @@ impl Results {
         let lines: Vec<_> = rows.iter().map(|row| self.line(row)).collect();
         let is_used = |column: &usize| lines.iter().any(|line| !line[*column].is_empty());
         let used: Vec<usize> = (0..HEADERS.len()).filter(is_used).collect();
-        let select = |line: &[String; 10]| used.iter().map(|at| line[*at].clone()).collect();
+        let select = |line: &[String; 11]| used.iter().map(|at| line[*at].clone()).collect();
         let headers: Vec<String> = select(&HEADERS.map(str::to_owned));
         table(&headers, &lines.iter().map(select).collect::<Vec<_>>())
     }
@@ -78,7 +79,7 @@ impl Results {
     }
 
     /// Returns the cells of a row, in the order of [`HEADERS`].
-    fn line(&self, row: &Row) -> [String; 10] {
+    fn line(&self, row: &Row) -> [String; 11] {
         let limit = self.limit(row);
         let (baseline, quorumd) = (self.of(System::Baseline, row), self.of(System::Quorumd, row));
         [
@@ -87,6 +88,7 @@ impl Results {
             limit.cell(),
             self.of(System::Etcd, row).cell(),
             self.of(System::ZooKeeper, row).cell(),
+            self.of(System::Redis, row).cell(),
             baseline.cell(),
             quorumd.cell(),
             quorumd.divided_by(&limit).cell(),

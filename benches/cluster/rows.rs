@@ -9,7 +9,7 @@ use crate::quantity::Quantity::{
 use crate::quantity::{Quantity, StoreQuantity};
 use crate::report::number;
 use crate::scenario::Place::{Follower, Leader, Voters};
-use crate::scenario::Scenario::{self, Idle, Keepalives, LeaderKilled, Load, OneLock, Watch};
+use crate::scenario::Scenario::{self, Idle, Keepalives, LeaderKilled, Load, OneLock, Poll, Watch};
 use crate::scenario::Work::{Get, Lead, Lock, Put};
 
 /// A row of the table. Rows with the same scenario or store share one measurement.
@@ -28,6 +28,10 @@ pub enum Figure {
     /// quorumd and etcd have the same clients, which speak the protocol of etcd.
     EtcdClients(Scenario, Quantity),
     Footprint(Store, StoreQuantity),
+    /// The rate in this tenth of a million lock names, counted from 0.
+    NamesRate(usize),
+    /// The memory after that tenth.
+    NamesMemory(usize),
 }
 
 /// The direction in which a figure improves.
@@ -53,11 +57,12 @@ pub fn comparison() -> Vec<Row> {
         row("get, 1 client at a follower: p50", Load(Get, 1, Follower), P50).drawn(),
         row("lead repeated, 1 client at a follower: p50", Load(Lead, 1, Follower), P50),
         row("get, 64 clients: rate", Load(Get, 64, Voters), Rate).drawn(),
-        row("lock acquired, 1 client: p50", Load(Lock, 1, Follower), WriteP50).drawn(),
-        row("lock and unlock, 32 locks: rate", Load(Lock, 32, Voters), Rate).drawn(),
+        row("lock and release, 1 client: p50", Load(Lock, 1, Follower), P50).drawn(),
+        row("lock and release, 32 clients: rate", Load(Lock, 32, Voters), Rate).drawn(),
         row("hand-over of one lock, 32 waiters: p50", OneLock(32), WriteP50),
         row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
         row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
+        row("write until 1,000 long polls have 100 keys: p50", Poll(1_000), P50).drawn(),
         row("1,500 keepalives per second: server CPU", Keepalives, KeepaliveCores).drawn(),
         row("leader killed: first write", LeaderKilled, P50),
         etcd_row("etcd clients, 64 put: rate", Load(Put, 64, Voters), Rate),
@@ -75,6 +80,10 @@ pub fn variants() -> Vec<Row> {
         row("put, 256 clients at a follower: rate", Load(Put, 256, Follower), Rate),
         row("get, 1 client at the leader: p50", Load(Get, 1, Leader), P50),
         etcd_row("etcd client, 1 put at the leader: p50", Load(Put, 1, Leader), P50),
+        Row::new("a million lock names, first tenth: rate", Figure::NamesRate(0)),
+        Row::new("a million lock names, last tenth: rate", Figure::NamesRate(9)),
+        Row::new("a million lock names, after half of them: memory", Figure::NamesMemory(4)),
+        Row::new("a million lock names, after all: memory", Figure::NamesMemory(9)),
     ]
 }
 
@@ -133,13 +142,17 @@ impl Figure {
         match self {
             Self::Native(_, quantity) | Self::EtcdClients(_, quantity) => quantity.unit(),
             Self::Footprint(_, quantity) => quantity.unit(),
+            Self::NamesRate(_) => Rate.unit(),
+            Self::NamesMemory(_) => Memory.unit(),
         }
     }
 
     /// Returns the direction in which the values improve.
     pub fn better(self) -> Better {
         match self {
-            Self::Native(_, Rate) | Self::EtcdClients(_, Rate) => Better::Higher,
+            Self::Native(_, Rate) | Self::EtcdClients(_, Rate) | Self::NamesRate(_) => {
+                Better::Higher
+            }
             _ => Better::Lower,
         }
     }

@@ -19,6 +19,11 @@ use crate::service::{Cluster, Session};
 pub const VALUE: [u8; 256] = [b'v'; 256];
 /// The key that is watched.
 const WATCHED: &str = "bench-watched";
+/// The prefix that is polled, and the number of its keys.
+const POLLED: &str = "bench-polled/";
+const POLLED_KEYS: usize = 100;
+/// Pause between two changes of that prefix, in which all clients begin to wait again.
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// Number of keys that the clients of a load write to.
 const KEYS: usize = 10_000;
 /// Time before each measurement, in which connections, caches and batches become steady.
@@ -56,6 +61,8 @@ pub enum Scenario {
     OneLock(usize),
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
+    /// This number of clients read a prefix after each change that another client makes there.
+    Poll(usize),
     /// Clients renew 5,000 leases, with 1,500 keepalives per second.
     Keepalives,
     /// No client is connected. At the end, the leader is killed.
@@ -71,7 +78,7 @@ pub enum Work {
     Get,
     /// Requests the next step as the leader of an election. The warm-up has the first request.
     Lead,
-    /// Acquires and releases a lock that no other client uses. Only the acquisition is timed.
+    /// Acquires and releases a lock that no other client uses.
     Lock,
 }
 
@@ -221,7 +228,23 @@ impl Scenario {
                     clients.spawn_local(count_events(session, delivered.clone()));
                 }
                 let count = u32::try_from(watchers)?;
-                clients.spawn_local(write_watched(writer, delivered, count, times.clone()));
+                let writes = Writes { key: WATCHED.to_owned(), pause: Duration::ZERO };
+                clients.spawn_local(writes.repeat(writer, delivered, count, times.clone()));
+            }
+            Self::Poll(pollers) => {
+                let mut writer = cluster.session((leader + 2) % 3).await?;
+                for number in 0..POLLED_KEYS {
+                    writer.put(&format!("{POLLED}{number}"), &VALUE).await?;
+                }
+                let delivered = Rc::new(Semaphore::new(0));
+                for poller in 0..pollers {
+                    let mut session = cluster.session(poller % 3).await?;
+                    session.poll(POLLED).await?;
+                    clients.spawn_local(count_polls(session, delivered.clone()));
+                }
+                let count = u32::try_from(pollers)?;
+                let writes = Writes { key: format!("{POLLED}0"), pause: POLL_PAUSE };
+                clients.spawn_local(writes.repeat(writer, delivered, count, times.clone()));
             }
         }
         Ok(clients)
@@ -317,27 +340,13 @@ async fn repeat<S: Session>(
     for number in keys {
         let key = format!("bench/{:05}", number % KEYS);
         let sent = Instant::now();
-        let took = match work {
-            Work::Get => {
-                session.get(&own).await?;
-                sent.elapsed()
-            }
-            Work::Lead => {
-                session.request_step(&own).await?;
-                sent.elapsed()
-            }
-            Work::Lock => {
-                let held = session.lock(&own, &lease).await?;
-                let took = sent.elapsed();
-                session.unlock(&own, &held).await?;
-                took
-            }
-            Work::Put => {
-                session.put(&key, &VALUE).await?;
-                sent.elapsed()
-            }
-        };
-        times.borrow_mut().push(took);
+        match work {
+            Work::Get => session.get(&own).await?,
+            Work::Lead => session.request_step(&own).await?,
+            Work::Lock => session.lock_and_release(&own, &lease).await?,
+            Work::Put => session.put(&key, &VALUE).await?,
+        }
+        times.borrow_mut().push(sent.elapsed());
     }
     Ok(())
 }
@@ -365,22 +374,41 @@ async fn count_events<S: Session>(mut session: S, delivered: Rc<Semaphore>) -> R
     }
 }
 
-/// Writes the watched key again and again. Measures from sending a write until the last watcher has
-/// received it.
-async fn write_watched<S: Session>(
-    mut session: S,
-    delivered: Rc<Semaphore>,
-    watchers: u32,
-    times: Times,
-) -> Result<()> {
+async fn count_polls<S: Session>(mut session: S, delivered: Rc<Semaphore>) -> Result<()> {
     loop {
-        let sent = Instant::now();
-        let all_delivered = async {
-            delivered.acquire_many(watchers).await?.forget();
-            Ok(sent.elapsed())
-        };
-        let ((), took) = tokio::try_join!(session.put(WATCHED, &VALUE), all_delivered)?;
-        times.borrow_mut().push(took);
+        session.poll(POLLED).await?;
+        delivered.add_permits(1);
+    }
+}
+
+/// Changes of a key that other clients wait for.
+struct Writes {
+    key: String,
+    /// The time before each change.
+    pause: Duration,
+}
+
+impl Writes {
+    /// Measures from sending a write until the last of the readers has received it.
+    async fn repeat<S: Session>(
+        self,
+        mut session: S,
+        delivered: Rc<Semaphore>,
+        readers: u32,
+        times: Times,
+    ) -> Result<()> {
+        loop {
+            if !self.pause.is_zero() {
+                sleep(self.pause).await;
+            }
+            let sent = Instant::now();
+            let all_delivered = async {
+                delivered.acquire_many(readers).await?.forget();
+                Ok(sent.elapsed())
+            };
+            let ((), took) = tokio::try_join!(session.put(&self.key, &VALUE), all_delivered)?;
+            times.borrow_mut().push(took);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Starts, restarts and kills the three server processes of etcd or ZooKeeper.
+//! Starts, restarts and kills the server processes of another system.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -10,17 +10,19 @@ use anyhow::{Context, Result, bail};
 use crate::process::has_ended;
 use crate::service::node_name;
 
-/// Three running servers, which are killed when this value is dropped.
+/// Running servers, which are killed when this value is dropped.
 pub struct Servers {
-    commands: [Command; 3],
+    commands: Vec<Command>,
     children: Vec<Child>,
-    logs: [PathBuf; 3],
+    logs: Vec<PathBuf>,
 }
 
 impl Servers {
     /// Starts the servers. Each writes its errors to a file in `directory`.
-    pub fn start(mut commands: [Command; 3], directory: &Path) -> Result<Self> {
-        let logs = [0, 1, 2].map(|node| directory.join(format!("{}.log", node_name(node))));
+    pub fn start(commands: impl Into<Vec<Command>>, directory: &Path) -> Result<Self> {
+        let mut commands = commands.into();
+        let log = |node| directory.join(format!("{}.log", node_name(node)));
+        let logs: Vec<PathBuf> = (0..commands.len()).map(log).collect();
         for (command, log) in commands.iter_mut().zip(&logs) {
             command.stdout(Stdio::null()).stderr(File::create(log)?);
         }
@@ -44,7 +46,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Kills the servers that still run, and starts all three.
+    /// Kills the servers that still run, and starts all of them.
     pub fn restart(&mut self) -> Result<()> {
         self.stop()?;
         for command in &mut self.commands {

@@ -1,6 +1,6 @@
 //! Defines what the benchmark needs from a cluster, so that the same code measures all systems.
 //!
-//! `quorumd.rs`, `etcd.rs` and `zookeeper.rs` implement these traits.
+//! `quorumd.rs`, `etcd.rs`, `zookeeper.rs` and `redis.rs` implement these traits.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,15 +41,30 @@ pub trait Session {
     /// Creates a lease.
     async fn grant(&mut self, ttl: Duration) -> Result<String>;
     /// Renews a lease.
-    async fn keepalive(&mut self, lease: &str) -> Result<()>;
+    async fn keepalive(&mut self, _lease: &str) -> Result<()> {
+        bail!("this system has no leases that are independent of a connection")
+    }
     /// Waits for a lock and returns what is needed to release it.
     async fn lock(&mut self, name: &str, lease: &str) -> Result<String>;
     /// Releases a lock.
     async fn unlock(&mut self, name: &str, held: &str) -> Result<()>;
+    /// Acquires a free lock, and releases it.
+    async fn lock_and_release(&mut self, name: &str, lease: &str) -> Result<()> {
+        let held = self.lock(name, lease).await?;
+        self.unlock(name, &held).await
+    }
     /// Watches an existing key on this connection. Returns when the watch is active.
-    async fn watch(&mut self, key: &str) -> Result<()>;
+    async fn watch(&mut self, _key: &str) -> Result<()> {
+        bail!("this client cannot watch a key")
+    }
     /// Waits until the watched key has changed and the client has the new value.
-    async fn event(&mut self) -> Result<()>;
+    async fn event(&mut self) -> Result<()> {
+        bail!("this client cannot watch a key")
+    }
+    /// Reads all keys below a prefix: at once in the first call, and then after their next change.
+    async fn poll(&mut self, _prefix: &str) -> Result<()> {
+        bail!("this client cannot follow a prefix")
+    }
 }
 
 /// Returns the name of a node, which is the same in all systems.

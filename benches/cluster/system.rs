@@ -10,7 +10,9 @@ use tempfile::TempDir;
 use crate::etcd::{Etcd, EtcdPorts};
 use crate::footprint::{Footprint, Store};
 use crate::machine::Sample;
+use crate::names::{self, Tenth};
 use crate::quorumd::Quorumd;
+use crate::redis::Redis;
 use crate::rows::{Figure, Row};
 use crate::scenario::{Measured, Scenario, Window, Work, wait_until_ready, warm_up};
 use crate::service::Cluster;
@@ -21,6 +23,8 @@ use crate::zookeeper::ZooKeeper;
 pub enum System {
     Etcd,
     ZooKeeper,
+    /// A single server, which replicates nothing. It is therefore no peer in the ratios.
+    Redis,
     /// Another build of quorumd.
     Baseline,
     Quorumd,
@@ -43,6 +47,7 @@ pub struct Outcome {
     native: BTreeMap<Scenario, Sample<Measured>>,
     etcd_clients: BTreeMap<Scenario, Sample<Measured>>,
     stores: BTreeMap<Store, Footprint>,
+    names: Vec<Tenth>,
 }
 
 /// The measurements that a turn has to make.
@@ -51,6 +56,7 @@ struct Plan {
     native: BTreeSet<Scenario>,
     etcd_clients: BTreeSet<Scenario>,
     stores: BTreeSet<Store>,
+    has_names: bool,
 }
 
 impl System {
@@ -59,6 +65,7 @@ impl System {
         match self {
             Self::Etcd => "etcd",
             Self::ZooKeeper => "ZooKeeper",
+            Self::Redis => "Redis, 1 server",
             Self::Baseline => "baseline",
             Self::Quorumd => "quorumd",
         }
@@ -67,11 +74,18 @@ impl System {
     /// Returns true if the system has such a figure.
     fn has(self, figure: Figure) -> bool {
         match figure {
+            // The baseline may be a release without the requests of these three arms.
+            Figure::Native(Scenario::Load(Work::Lock, ..) | Scenario::OneLock(_), _) => {
+                self != Self::Baseline
+            }
+            Figure::Native(Scenario::Poll(_), _) => matches!(self, Self::Etcd | Self::Quorumd),
+            Figure::Native(Scenario::Load(Work::Lead, ..), _)
+            | Figure::NamesRate(_)
+            | Figure::NamesMemory(_) => self == Self::Quorumd,
+            _ if self == Self::Redis => false,
             Figure::EtcdClients(..) | Figure::Native(Scenario::Keepalives, _) => {
                 self != Self::ZooKeeper
             }
-            // The baseline may be a release without this request.
-            Figure::Native(Scenario::Load(Work::Lead, ..), _) => self == Self::Quorumd,
             Figure::Footprint(Store::Purged(..) | Store::LargeValues(_), _) => {
                 matches!(self, Self::Baseline | Self::Quorumd)
             }
@@ -83,10 +97,11 @@ impl System {
         let mut plan = Plan::default();
         for figure in rows.iter().map(|row| row.figure).filter(|figure| self.has(*figure)) {
             match figure {
-                Figure::Native(scenario, _) => plan.native.insert(scenario),
-                Figure::EtcdClients(scenario, _) => plan.etcd_clients.insert(scenario),
-                Figure::Footprint(store, _) => plan.stores.insert(store),
-            };
+                Figure::Native(scenario, _) => plan.native.extend([scenario]),
+                Figure::EtcdClients(scenario, _) => plan.etcd_clients.extend([scenario]),
+                Figure::Footprint(store, _) => plan.stores.extend([store]),
+                Figure::NamesRate(_) | Figure::NamesMemory(_) => plan.has_names = true,
+            }
         }
         plan
     }
@@ -98,7 +113,7 @@ impl Outcome {
         match figure {
             Figure::Native(scenario, _) => self.native.get(&scenario)?.disturbance(),
             Figure::EtcdClients(scenario, _) => self.etcd_clients.get(&scenario)?.disturbance(),
-            Figure::Footprint(..) => None,
+            Figure::Footprint(..) | Figure::NamesRate(_) | Figure::NamesMemory(_) => None,
         }
     }
 
@@ -110,6 +125,8 @@ impl Outcome {
                 quantity.of(&self.etcd_clients.get(&scenario)?.value)
             }
             Figure::Footprint(store, quantity) => quantity.of(self.stores.get(&store)?),
+            Figure::NamesRate(tenth) => Some(self.names.get(tenth)?.rate),
+            Figure::NamesMemory(tenth) => Some(self.names.get(tenth)?.memory_mb),
         }
     }
 }
@@ -127,6 +144,7 @@ impl Turn<'_> {
                 self.scenarios(Etcd::start, &plan.etcd_clients).await?,
             ),
             System::ZooKeeper => (self.measure(ZooKeeper::start, &plan).await?, BTreeMap::new()),
+            System::Redis => (self.measure(Redis::start, &plan).await?, BTreeMap::new()),
             System::Baseline | System::Quorumd => (
                 self.measure(Quorumd::start, &plan).await?,
                 self.scenarios(EtcdPorts::start, &plan.etcd_clients).await?,
@@ -135,7 +153,7 @@ impl Turn<'_> {
         Ok(Outcome { etcd_clients, ..outcome })
     }
 
-    /// Measures the scenarios of the system's own API, and then each store in a new cluster.
+    /// Measures the scenarios of the system's own API, and then each other load in a new cluster.
     async fn measure<C: Cluster>(&self, start: Start<C>, plan: &Plan) -> Result<Outcome> {
         let native = self.scenarios(start, &plan.native).await?;
         let mut outcome = Outcome { native, ..Outcome::default() };
@@ -144,6 +162,11 @@ impl Turn<'_> {
             let directory = self.new_directory()?;
             let mut cluster = self.start(start, directory.path()).await?;
             outcome.stores.insert(*store, store.run(&mut cluster, directory.path()).await?);
+        }
+        if plan.has_names {
+            eprintln!("  a million lock names");
+            let directory = self.new_directory()?;
+            outcome.names = names::run(&self.start(start, directory.path()).await?).await?;
         }
         Ok(outcome)
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -126,10 +126,6 @@ impl Session for Client {
     /// The session of this connection serves as the lease.
     async fn grant(&mut self, _ttl: Duration) -> Result<String> {
         Ok(self.connection.session_id.to_string())
-    }
-
-    async fn keepalive(&mut self, _lease: &str) -> Result<()> {
-        bail!("ZooKeeper has no leases apart from the session of each connection")
     }
 
     /// The znode with the lowest number holds the lock. Each waiter watches the znode before its
