@@ -5,6 +5,7 @@ import subprocess
 import sys
 from unittest import mock
 
+import quorumd
 from harness import PATIENCE, Case, needs, until
 
 GREEN = """
@@ -38,10 +39,17 @@ class Runtimes(Case):
         self.assertIsNone(process.poll())
 
     def test_other_systems_are_told_to_use_linux(self) -> None:
-        for missing in ["time.CLOCK_BOOTTIME", "os.register_at_fork"]:
-            code = f"import os, time; del {missing}; import quorumd; quorumd.Client().get('a')"
+        for change in ["import quorumd; sys.platform = 'darwin'", "del os.register_at_fork"]:
+            code = f"import os, sys; {change}; import quorumd; quorumd.Client().get('a')"
             ended = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
             self.assertIn(b"needs Linux", ended.stderr.splitlines()[-1])
+
+    def test_a_python_that_was_built_with_old_headers(self) -> None:
+        """conda's builds lack the name of the clock."""
+        code = "import time; vars(time).pop('CLOCK_BOOTTIME', 0)"
+        code += "; import quorumd; print(quorumd.now())"
+        ended = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
+        self.assertLessEqual(float(ended.stdout), quorumd.now())
 
     @needs("gevent")
     def test_gevent(self) -> None:

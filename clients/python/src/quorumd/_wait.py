@@ -12,6 +12,7 @@ import contextlib
 import contextvars
 import math
 import select
+import sys
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Literal, TypeVar, cast
@@ -23,6 +24,8 @@ T = TypeVar("T")
 
 POLLIN, POLLOUT = native_select.POLLIN, native_select.POLLOUT
 NEVER = math.inf
+# conda's builds of Python lack this name in `time`.
+_CLOCK_BOOTTIME = 7
 # Timers stand still while the host is suspended, so every wait reads the clock this often.
 _NAP_MAX = 1.0
 # Another thread cannot wake a greenlet, which therefore polls this often.
@@ -38,9 +41,9 @@ class DeadlinePassed(TimeoutError):
 
 def now() -> float:
     """Returns the seconds since the host booted, including suspend: the clock of `valid_until`."""
-    if not hasattr(time, "CLOCK_BOOTTIME"):
+    if sys.platform != "linux":
         raise NotImplementedError(NEEDS_LINUX)
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 def block(coroutine: Coroutine[Any, Any, T], undo: list[Callable[[], None]] | None = None) -> T:

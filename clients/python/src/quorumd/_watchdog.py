@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+_CLOCK_BOOTTIME = 7
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _STOP_SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM}
@@ -30,7 +31,7 @@ _KILL_PAUSE = 0.01
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 def _prctl(option: int, value: int) -> None:
