@@ -6,7 +6,7 @@
 
 use super::time::Span;
 
-// Access rules (docs/configuration.md).
+// Access rules (docs/reference/configuration.md).
 
 /// Maximum number of access rules in a configuration: each request is checked against each rule.
 pub const ACCESS_RULES_MAX: usize = 256;
@@ -17,7 +17,7 @@ pub const RESERVATION_BYTES_MAX: usize = 16 * 1024;
 /// Maximum length in bytes of the name of such a record.
 pub const RESERVATION_NAME_BYTES_MAX: usize = 63;
 
-// Keys and requests. A larger request is refused with 413 `too_large` (docs/api.md).
+// Keys and requests. A larger request is refused with 413 `too_large` (docs/reference/api.md).
 
 /// Maximum length of a key in bytes.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
@@ -56,7 +56,7 @@ pub const BOUND_LEASES_BATCH_MAX: usize = ENTRY_CHANGES_MAX / 2;
 /// Maximum length in bytes of the text that identifies a process: a boot id and three numbers.
 pub const PROCESS_IDENTITY_BYTES_MAX: usize = 128;
 /// Maximum length in bytes of an idempotency key, which consists of visible ASCII characters
-/// (docs/api.md).
+/// (docs/reference/api.md).
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Maximum number of slots of a semaphore.
 pub const SLOTS_MAX: u32 = 10_000;
@@ -332,7 +332,7 @@ pub const PENDING_REQUESTS_RESERVE: usize = CONNECTIONS_RESERVE;
 pub const MAILBOX_EVENTS_MAX: usize = 65_536;
 /// Maximum `timeout` that a request may set.
 pub const TIMEOUT_MAX: Span = Span::from_secs(600);
-/// `timeout` of a request that sets none (docs/api.md).
+/// `timeout` of a request that sets none (docs/reference/api.md).
 pub const TIMEOUT_DEFAULT: Span = Span::from_secs(5);
 
 // Peers.
@@ -415,7 +415,8 @@ pub const HEAD_TIMEOUT: Span = Span::from_secs(10);
 pub const BODY_TIMEOUT: Span = Span::from_secs(30);
 /// Maximum idle time of a connection between two requests.
 pub const IDLE_TIMEOUT: Span = Span::from_secs(300);
-/// Time without a message after which a watch stream gets a progress message (docs/api.md).
+/// Time without a message after which a watch stream gets a progress message
+/// (docs/reference/api.md).
 pub const PROGRESS_INTERVAL: Span = Span::from_secs(5);
 /// Number of the newest revisions that a node keeps for active watchers even when they are
 /// compacted: a compaction at the newest revision must not end watches that are a moment behind.
@@ -432,6 +433,8 @@ pub const WATCH_UNREAD_REVISION_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum size in bytes of the encoded watch messages that are kept to be sent to further
 /// watchers.
 pub const WATCH_RENDER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size in bytes of the responses to long polls that are kept for further polls.
+pub const POLL_CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const _: () = assert!(VALUE_BYTES_MAX < REQUEST_BYTES_MAX, "a longest value must fit in a request");
 const _: () = assert!(

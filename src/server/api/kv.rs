@@ -117,12 +117,13 @@ async fn changed_after(
         None => after,
     };
 
-    until_changed(context, permit, Filter::Key(key.clone()), from, store_version.epoch, deadline)
-        .await
+    let filter = Filter::Key(key.clone());
+    until_changed(context, permit, filter, from, store_version.epoch, deadline).await.is_some()
 }
 
 /// Waits for a change after this revision of this epoch, or until that cannot be known. Returns
-/// false at the deadline, and when the request must end.
+/// the version of the store that includes the change. Returns `None` at the deadline, and when the
+/// request must end.
 pub(super) async fn until_changed(
     context: &Context,
     permit: &AccessPermit,
@@ -130,7 +131,7 @@ pub(super) async fn until_changed(
     after: Revision,
     epoch: Epoch,
     deadline: Instant,
-) -> bool {
+) -> Option<StoreVersion> {
     let request = WatchRequest {
         filter,
         from: Some(Revision(after.get().saturating_add(1))),
@@ -139,21 +140,25 @@ pub(super) async fn until_changed(
         resume_after: None,
         epoch: Some(epoch),
     };
+    let current = || StoreVersion::of(&context.node.view());
     // The history no longer reaches back so far. The caller gets the current value instead.
-    let Ok(mut watcher) = context.node.watch(request) else { return true };
+    let Ok(mut watcher) = context.node.watch(request) else { return Some(current()) };
 
     let change = async {
         loop {
             match watcher.next(limits::PAGE_BYTES_MAX).await {
-                Delivery::Changes { .. } | Delivery::Ended(_) => return true,
+                Delivery::Changes { events, .. } => {
+                    return StoreVersion { revision: events.revision, epoch };
+                }
+                Delivery::Ended(_) => return current(),
                 _ => {}
             }
         }
     };
     tokio::select! {
-        changed = change => changed,
-        () = tokio::time::sleep_until(deadline) => false,
-        () = context.must_end(permit) => false,
+        version = change => Some(version),
+        () = tokio::time::sleep_until(deadline) => None,
+        () = context.must_end(permit) => None,
     }
 }
 

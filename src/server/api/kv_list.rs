@@ -4,20 +4,21 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Epoch, Revision, limits};
 use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
-use quorumd_engine::state::{RangeContent, RangeQuery, Record, Selection};
+use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
 use quorumd_engine::watch::Filter;
 use tokio::time::Instant;
 
 use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
+use super::http::response::{StoreVersion, encode, encoded_json, json};
 use super::http::room::fit;
 use super::kv::{check_prefix, until_changed};
 use super::shared::context::Context;
-use super::shared::memory::{MANY_RECORDS, json_bytes};
+use super::shared::memory::{Account, MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
 use super::shared::permit::{AccessPermit, read_prefix};
+use super::shared::poll_cache::{Encoded, Polled};
 use super::shared::views::record_view;
 
 const PAGE_PARAMETERS: &[&str] = &[
@@ -42,7 +43,8 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
     check_prefix(context, &prefix)?;
     let permit = context.permit(&request.subject, vec![read_prefix(&prefix)])?;
-    let content = match (params.flag("keys_only")?, params.flag("count_only")?) {
+    let keys_only = params.flag("keys_only")?;
+    let content = match (keys_only, params.flag("count_only")?) {
         (_, true) => RangeContent::Count,
         (true, false) => RangeContent::Keys,
         (false, false) => RangeContent::Records,
@@ -55,53 +57,29 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         at: params.revision("revision")?,
         content,
     };
-    if is_poll {
-        poll(context, &params, prefix, &permit).await?;
-    } else {
-        context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    }
 
-    // Most lists are short, and need no room for their records.
     let account = request.account();
-    let short = RangeQuery { limit: query.limit.min(MANY_RECORDS), ..query.clone() };
-    let (mut page, mut store_version) = read_page(context, &short).await?;
-    if page.more && page.records.len() == MANY_RECORDS {
-        drop(page);
-        account.reserve_records(query.limit).await?;
-        (page, store_version) = read_page(context, &query).await?;
-    }
-    if is_poll && page.more {
-        let unit = format!("keys, or of {} bytes", limits::PAGE_BYTES_MAX);
-        let error = ApiError::too_large("the content of the prefix", limits::LIST_KEYS_MAX, &unit);
-        return Err(error.with_advice(Some("poll a longer prefix, or use GET /v1/watch")));
+    if is_poll {
+        let oldest = wait(context, &params, prefix.clone(), &permit).await?;
+        return respond_to_poll(context, &account, &query, Polled { prefix, keys_only }, oldest)
+            .await;
     }
 
-    store_version.revision = page.revision;
-    let with_value = content == RangeContent::Records;
-    let view = |record: &Record| match with_value {
-        true => record_view(record),
-        false => RecordView { value: None, ..record_view(record) },
-    };
-    let list = ListAnswer {
-        revision: page.revision.get(),
-        count: page.count,
-        keys: page.records.iter().map(view).collect(),
-        more: page.more,
-    };
-    let response = PrefixAnswer::new(list, is_poll.then_some(store_version.epoch.get()));
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let (page, version) = read(context, &account, &query).await?;
     let estimate = json_bytes(&page.records);
-    drop(page);
-    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, store_version)).await?)
+    let response = PrefixAnswer::new(list_view(page, content), None);
+    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
 }
 
 /// Waits for a change after the caller's position, for the timeout, or not at all if the position
-/// is not one of this history.
-async fn poll(
+/// is not one of this history. Returns the oldest version of the store that the response may show.
+async fn wait(
     context: &Context,
     params: &Params<'_>,
     prefix: Bytes,
     permit: &AccessPermit,
-) -> Result<(), ApiError> {
+) -> Result<StoreVersion, ApiError> {
     let after = Revision(params.number("wait_after")?.unwrap_or_default());
     let epoch = params.number("epoch")?.map(Epoch);
     let freshness = params.consistency()?;
@@ -110,13 +88,84 @@ async fn poll(
     context.wait_until_fresh(freshness, timeout).await?;
 
     // A revision that this node lacks is from another cluster, unless the epoch says otherwise.
-    let current = StoreVersion::of(&context.node.view());
+    let fresh = StoreVersion::of(&context.node.view());
     let may_lag = freshness.local && epoch.is_some();
-    if after > Revision(0) && (after <= current.revision || may_lag) {
-        let epoch = epoch.unwrap_or(current.epoch);
-        until_changed(context, permit, Filter::Prefix(prefix), after, epoch, deadline).await;
+    let mut change = None;
+    if after > Revision(0) && (after <= fresh.revision || may_lag) {
+        let (filter, epoch) = (Filter::Prefix(prefix), epoch.unwrap_or(fresh.epoch));
+        change = until_changed(context, permit, filter, after, epoch, deadline).await;
     }
 
     // The access rules may have changed during the wait.
-    context.check(permit)
+    context.check(permit)?;
+
+    // Writes to other keys go on while many polls wake up, and must not outdate their response.
+    let current = StoreVersion::of(&context.node.view());
+    let is_during_wait =
+        |change: &StoreVersion| change.epoch == current.epoch && change.revision > fresh.revision;
+    Ok(change.filter(is_during_wait).unwrap_or(current))
+}
+
+/// Responds with all keys of the prefix. The polls that one change wakes share the body.
+async fn respond_to_poll(
+    context: &Context,
+    account: &Account,
+    query: &RangeQuery,
+    polled: Polled,
+    oldest: StoreVersion,
+) -> ApiResult {
+    let cache = &context.poll_cache;
+    let respond = |Encoded { body, version }| encoded_json(StatusCode::OK, body, version);
+    if let Some(shared) = cache.get(&polled, oldest) {
+        return Ok(fit(account, shared.body.len(), || respond(shared.clone())).await?);
+    }
+
+    let (page, version) = read(context, account, query).await?;
+    if page.more {
+        let unit = format!("keys, or of {} bytes", limits::PAGE_BYTES_MAX);
+        let error = ApiError::too_large("the content of the prefix", limits::LIST_KEYS_MAX, &unit);
+        return Err(error.with_advice(Some("poll a longer prefix, or use GET /v1/watch")));
+    }
+
+    let estimate = json_bytes(&page.records);
+    let response = PrefixAnswer::new(list_view(page, query.content), Some(version.epoch.get()));
+    let encode_and_keep = || {
+        let encoded = Encoded { body: encode(&response), version };
+        cache.keep(&polled, &encoded);
+        encoded
+    };
+    // Another poll may have encoded the response while this one read the keys or waited for room.
+    let encoded = || respond(cache.get(&polled, oldest).unwrap_or_else(encode_and_keep));
+    Ok(fit(account, estimate, encoded).await?)
+}
+
+/// Reads a page, and returns it with its version.
+async fn read(
+    context: &Context,
+    account: &Account,
+    query: &RangeQuery,
+) -> Result<(Page, StoreVersion), ApiError> {
+    // Most lists are short, and need no room for their records.
+    let short = RangeQuery { limit: query.limit.min(MANY_RECORDS), ..query.clone() };
+    let (mut page, mut version) = read_page(context, &short).await?;
+    if page.more && page.records.len() == MANY_RECORDS {
+        drop(page);
+        account.reserve_records(query.limit).await?;
+        (page, version) = read_page(context, query).await?;
+    }
+    version.revision = page.revision;
+    Ok((page, version))
+}
+
+fn list_view(page: Page, content: RangeContent) -> ListAnswer {
+    let view = |record: &Record| match content {
+        RangeContent::Records => record_view(record),
+        _ => RecordView { value: None, ..record_view(record) },
+    };
+    ListAnswer {
+        revision: page.revision.get(),
+        count: page.count,
+        keys: page.records.iter().map(view).collect(),
+        more: page.more,
+    }
 }

@@ -65,6 +65,29 @@ fn a_long_poll_follows_changes_compaction_a_restore_and_a_new_cluster() {
 }
 
 #[test]
+fn long_polls_share_a_response_only_if_it_is_theirs_and_new_enough() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let empty = first(node);
+    let waiting = ["", "&keys_only=true", "", "&keys_only=true"].map(|more| {
+        let request = http::request(&format!("GET {}{more}", target(&empty, "10m")), &[], b"");
+        BufReader::new(http::send(&node.socket, &request).unwrap())
+    });
+
+    node.put("app/a", "1");
+    let seen = waiting.map(|mut connection| {
+        let list = read_answer(&mut connection, false).unwrap().expect(200).json();
+        (list["count"].clone(), list["keys"][0]["value"].clone())
+    });
+    let (whole, only_keys) = ((json!(1), json!("1")), (json!(1), Value::Null));
+    assert_eq!(seen, [whole.clone(), only_keys.clone(), whole, only_keys]);
+
+    // The same change wakes this poll, but a later one was acknowledged before it began.
+    node.put("app/a", "2");
+    assert_eq!(values(&poll(node, &empty, || {})), ["2"]);
+}
+
+#[test]
 fn a_long_poll_never_returns_a_part_of_the_keys() {
     let cluster = single_node();
     let node = &cluster.nodes[0];

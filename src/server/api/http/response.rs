@@ -1,5 +1,6 @@
 //! Creates JSON responses, and the headers that name the revision and epoch of a response.
 
+use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use quorumd_base::{Epoch, Revision};
@@ -46,9 +47,23 @@ pub fn json<T: Serialize>(
     value: &T,
     store_version: StoreVersion,
 ) -> Response<Body> {
+    encoded_json(status, encode(value), store_version)
+}
+
+/// Returns the body of a JSON response.
+pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let mut text = Vec::with_capacity(128);
     write_json_line(&mut text, value).expect("the types of the API can be serialized");
-    let mut response = Response::new(Body::full(text));
+    text.into()
+}
+
+/// Like [`json`], with a body from [`encode`].
+pub fn encoded_json(
+    status: StatusCode,
+    body: Bytes,
+    store_version: StoreVersion,
+) -> Response<Body> {
+    let mut response = Response::new(Body::full(body));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -64,7 +79,7 @@ pub fn etag(headers: &mut HeaderMap, revision: Revision) {
 }
 
 /// Returns a response with text of this media type.
-pub fn text(text: impl Into<bytes::Bytes>, media_type: HeaderValue) -> Response<Body> {
+pub fn text(text: impl Into<Bytes>, media_type: HeaderValue) -> Response<Body> {
     let mut response = Response::new(Body::full(text));
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     response

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::handovers::Handovers;
+use super::poll_cache::PollCache;
 use super::services::Services;
 use super::usage;
 use super::views::entry_view;
@@ -92,6 +93,7 @@ pub struct Context {
     pub candidate_joined: Arc<Notify>,
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
+    pub poll_cache: Arc<PollCache>,
     steps: Arc<Mutex<Steps>>,
     /// The number of open streams of each user.
     streams: Arc<Mutex<BTreeMap<u32, usize>>>,
@@ -137,6 +139,7 @@ impl Context {
             stop,
             candidate_joined: Arc::default(),
             handovers: Arc::default(),
+            poll_cache: Arc::default(),
             steps,
             streams: Arc::default(),
         }

@@ -4,7 +4,7 @@
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
 //! - Large requests and responses: `memory/`.
-//! - Reading: `page.rs` and `views.rs`.
+//! - Reading: `page.rs`, `views.rs`, and `poll_cache.rs` for long polls.
 //! - Acquiring: `waiter.rs` joins the queue of a lock, election or barrier, and `queue.rs` finds
 //!   and removes a queue entry. The entry's lease comes from `new_lease.rs`, and `bound.rs` ends it
 //!   with the connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
@@ -18,6 +18,7 @@ pub(super) mod memory;
 pub(super) mod new_lease;
 pub(super) mod page;
 pub(super) mod permit;
+pub(super) mod poll_cache;
 pub(super) mod queue;
 pub(super) mod quota;
 pub(super) mod reboots;
