@@ -163,7 +163,7 @@ fn view(member: MemberView, response: Result<(StatusAnswer, i64), String>) -> Cl
 }
 
 /// Returns the status of this node as JSON, for another member that requests it.
-pub fn status_for_member(services: &Services) -> Bytes {
+pub async fn status_for_member(services: &Services) -> Bytes {
     #[derive(Serialize)]
     struct Response {
         #[serde(flatten)]
@@ -174,9 +174,10 @@ pub fn status_for_member(services: &Services) -> Bytes {
         silences: Silences,
     }
 
+    let observations = Observations::of(services).await;
     let handovers = behind::handovers(services.host.node());
     let silences = silences(&services.host.node().status());
-    let status = shorten(status_of(services, &Observations::blocking(services)));
+    let status = shorten(status_of(services, &observations));
     let mut response = Response { status, handovers, silences };
     loop {
         let json = serde_json::to_vec(&response).expect("the types of the API can be serialized");

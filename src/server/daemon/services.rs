@@ -46,7 +46,7 @@ pub(super) fn start(
     tokio::spawn(joins.serve(move |requester, request| {
         let services = for_hosts.clone();
         async move {
-            let status = || status_for_member(&services);
+            let status = status_for_member(&services);
             services.enrolment.answer(&requester, &request, status).await
         }
     }));

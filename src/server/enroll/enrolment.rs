@@ -255,7 +255,7 @@ impl Enrolment {
         &self,
         requester: &JoinRequester,
         request: &JoinRequest,
-        own_status: impl FnOnce() -> Bytes,
+        own_status: impl Future<Output = Bytes>,
     ) -> JoinAnswer {
         self.issuer.decide(requester, request, own_status).await.unwrap_or_else(JoinAnswer::Refused)
     }

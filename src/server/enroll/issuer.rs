@@ -56,22 +56,28 @@ impl Issuer {
         &self,
         requester: &JoinRequester,
         request: &JoinRequest,
-        own_status: impl FnOnce() -> Bytes,
+        own_status: impl Future<Output = Bytes>,
     ) -> Result<JoinAnswer, JoinRefusal> {
         let status = self.node.status();
-        match (request, self.keyring.signer(&self.node, &status)) {
-            (JoinRequest::Status, _) => {
+
+        // This reads the CA's key, for which a request for the status must not wait.
+        let signer = || self.keyring.signer(&self.node, &status);
+        match request {
+            JoinRequest::Status => {
                 self.member_of(requester, &status)?;
                 match requester.expired {
                     Some(_) => Err(JoinRefusal::NotMember),
-                    None => Ok(JoinAnswer::Status { json: own_status() }),
+                    None => Ok(JoinAnswer::Status { json: own_status.await }),
                 }
             }
-            (_, None) => self.others(&status),
-            (JoinRequest::Join(order), Some(signer)) => self.join(&signer, requester, order).await,
-            (JoinRequest::Renew { request }, Some(signer)) => {
-                self.renew(&signer, requester, request).await
-            }
+            JoinRequest::Join(order) => match signer() {
+                Some(signer) => self.join(&signer, requester, order).await,
+                None => self.others(&status),
+            },
+            JoinRequest::Renew { request } => match signer() {
+                Some(signer) => self.renew(&signer, requester, request).await,
+                None => self.others(&status),
+            },
         }
     }
 

@@ -30,14 +30,6 @@ impl Observations {
     pub async fn of(services: &Services) -> Self {
         let for_reader = services.clone();
         let files = services.enrolment.file_notes.refresh(move || of_files(&for_reader)).await;
-        Self::with_files(services, files)
-    }
-
-    pub fn blocking(services: &Services) -> Self {
-        Self::with_files(services, of_files(services))
-    }
-
-    fn with_files(services: &Services, files: Vec<HealthNote>) -> Self {
         let reboots = RebootReport::of(services.host.node());
         Self { files, limits: headroom::readings(services), reboots }
     }

@@ -56,7 +56,8 @@ fn the_status_and_the_metrics_outlast_a_read_that_hangs() {
     if !has(&["mkfifo"]) {
         return;
     }
-    let hosts = Hosts::init(&[]);
+    let mut hosts = Hosts::init(&[]);
+    let other = hosts.join_new_host("web2", false);
     let node = &hosts.nodes[0];
     let (key, pipe) = (node.home.join("etc/ca/ca.key"), node.home.join("pipe"));
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
@@ -68,4 +69,7 @@ fn the_status_and_the_metrics_outlast_a_read_that_hangs() {
     for target in ["/metrics", "/v1/status"] {
         assert!(node.get(target).expect(200).text().contains("key_exposed"), "{target}");
     }
+
+    let cluster = hosts.nodes[other].get("/v1/cluster").expect(200).json();
+    assert!(cluster.to_string().contains("key_exposed"), "{cluster}");
 }
