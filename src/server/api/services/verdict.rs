@@ -256,9 +256,14 @@ fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
     let missing = [away, lost].concat();
     let missing = (view.problem.is_none() && !missing.is_empty()).then(|| reasons(&missing));
 
+    // A pause is the time to repair a host, for example one with a stale mount.
+    let unfit = in_states(view, &[CandidateState::Unfit]);
+    let to_repair = (entry.pause.is_some() && view.problem.is_none() && !unfit.is_empty())
+        .then(|| reasons(&unfit));
+
     // Only the most important of these is mentioned.
     let circumstance = view.note.clone().or(moving).or(missing);
-    last_step.into_iter().chain(circumstance).collect()
+    last_step.into_iter().chain(circumstance).chain(to_repair).collect()
 }
 
 /// Describes the start or stop of a holder, if it has failed or takes too long.

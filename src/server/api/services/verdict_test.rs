@@ -7,13 +7,13 @@ use super::verdict::judge;
 
 const NOW_MS: u64 = 100_000_000;
 
-/// Judges the hosts a, b and c, and returns the state and the problem.
+/// Judges the hosts a, b and c.
 ///
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
 /// `program` (instead of a supervisor), `edited`, `future` (by a day), and `=UNITS` for its file.
-fn verdict(id: &str, reports: &str) -> String {
+fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
     let mut hosts = Hosts { now_ms: NOW_MS, marks_followers: true, ..Hosts::default() };
@@ -66,7 +66,12 @@ fn verdict(id: &str, reports: &str) -> String {
         hosts.rebooting.extend(host_if("slot"));
         hosts.members.extend(host_if("removed").is_none().then(|| host.to_owned()));
     }
-    let view = judge(entry, &hosts);
+    judge(entry, &hosts)
+}
+
+/// Returns the state and the problem.
+fn verdict(id: &str, reports: &str) -> String {
+    let view = judged(id, reports);
     let problem = view.problem.map(|problem| format!(" {}!", problem.code));
     format!("{}{}", view.state, problem.unwrap_or_default())
 }
@@ -107,6 +112,17 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("running holds failed, standby waits failed released", "running"),
     ] {
         assert_eq!(verdict("service/db", reports), wanted, "{reports}");
+    }
+}
+
+#[test]
+fn a_pause_does_not_hide_an_unfit_host() {
+    for (reports, wanted) in [
+        ("standby paused, standby", "paused a"),
+        ("standby paused, unfit, standby drained", "paused a; b: why"),
+        ("standby, unfit, standby waits target", "moving to c"),
+    ] {
+        assert_eq!(judged("service/db", reports).note.unwrap(), wanted, "{reports}");
     }
 }
 
