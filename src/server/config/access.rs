@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use nix::unistd::{Group, User};
 use quorumd_base::limits;
-use quorumd_support::yaml::{Node, Report, Section, Setting, Value, found, values};
+use quorumd_support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
 
 use super::options::Config;
 use crate::host::{AccessOptions, AccessRuleOptions};
@@ -66,6 +66,11 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
         }
     }
     Some(rules)
+}
+
+/// Returns the warning about a section `access` without content, if it is among `warnings`.
+pub fn empty_access(warnings: &[Finding]) -> Option<String> {
+    warnings.iter().find(|warning| warning.message == EMPTY).map(Finding::to_string)
 }
 
 fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOptions {
@@ -235,11 +240,6 @@ fn cgroup(text: &str) -> Result<String, String> {
 }
 
 impl Config {
-    /// Returns the message about a section `access` without content, if the file has one.
-    pub(crate) fn empty_access(&self) -> Option<String> {
-        self.is_access_empty.then(|| EMPTY.to_owned())
-    }
-
     /// Returns the options of the access rules. Without a section `access`, only the groups of the
     /// socket have rights.
     pub fn access_options(&self) -> AccessOptions {

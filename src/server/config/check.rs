@@ -102,7 +102,6 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
             format: file.log_format.or(LogOptions::default().format),
         },
         access: file.access,
-        is_access_empty: file.is_access_empty,
         shutdown_grace: file.shutdown_grace.or(options::SHUTDOWN_GRACE),
     })
 }

@@ -59,7 +59,6 @@ pub(super) struct File {
     pub log_level: Setting<LogLevel>,
     pub log_format: Setting<LogFormat>,
     pub access: Option<Vec<AccessRuleOptions>>,
-    pub is_access_empty: bool,
     pub shutdown_grace: Setting<Span>,
 }
 
@@ -178,7 +177,6 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         log_level: log.text("level", report, log_level),
         log_format: log.text("format", report, log_format),
         access: access::read(access, report),
-        is_access_empty: access.is_some_and(|node| node.value == Value::Null),
         shutdown_grace: top.duration("shutdown_grace", report, (0, 600_000)),
         declared: declared::Settings::read(&mut top, report),
     };

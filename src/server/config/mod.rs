@@ -24,6 +24,7 @@ mod options;
 #[cfg(test)]
 mod config_test;
 
+pub use access::empty_access;
 pub use check::{load, parse};
 pub use declared::Declared;
 pub(crate) use declared::{has_data, is_local};

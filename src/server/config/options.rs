@@ -68,8 +68,6 @@ pub struct Config {
     pub log: LogOptions,
     /// The access rules of the local API. `None` if the file has no section `access`.
     pub access: Option<Vec<AccessRuleOptions>>,
-    /// True if the section `access` has no content, which counts like no section.
-    pub is_access_empty: bool,
     /// The time after which an orderly stop becomes an abrupt one.
     pub shutdown_grace: Span,
 }

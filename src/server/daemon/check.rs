@@ -50,7 +50,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
 
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
-    let errors = authority.into_iter().chain(config.empty_access()).collect();
+    let errors = authority.into_iter().chain(config::empty_access(&warnings)).collect();
     let checked_files = read_named_files(config, warnings, errors);
     let checked_files = checked_files.map_err(|Failure { code, error }| match user {
         Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
@@ -96,7 +96,7 @@ fn check_before_first_start(path: &Path) -> Result<(), Failure> {
     let usage = |error| Failure::new(ExitCode::Usage, error);
     let (config, warnings) = read(path)?;
     config.token_file().map(sockets::read_token).transpose().map_err(usage)?;
-    if let Some(error) = config.empty_access() {
+    if let Some(error) = config::empty_access(&warnings) {
         return Err(usage(anyhow!(error)));
     }
 

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::check::{self, CheckedFiles};
 use super::run_options::GENERATED;
 use crate::api::{self, ReloadRequest};
-use crate::config::Config;
+use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
 use crate::host::{AccessRules, Host, check_open_files};
 use crate::pki::{Credentials, LiveTls};
@@ -258,8 +258,8 @@ impl Reloader {
         checked_files: CheckedFiles,
         intent: Intent,
     ) -> Result<Vec<String>, String> {
-        let CheckedFiles { config, credentials, token, .. } = checked_files;
-        let empty_access = config.empty_access();
+        let CheckedFiles { config, credentials, token, warnings } = checked_files;
+        let empty_access = empty_access(&warnings);
 
         let mut errors: Vec<String> = needs_restart(&self.config, &config)
             .into_iter()
@@ -418,7 +418,6 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     config.http.clone_from(&new.http);
     config.metrics_elections.clone_from(&new.metrics_elections);
     config.access.clone_from(&new.access);
-    config.is_access_empty = new.is_access_empty;
     config.limits.clone_from(&new.limits);
     config.log.level = new.log.level;
     config.shutdown_grace = new.shutdown_grace;
