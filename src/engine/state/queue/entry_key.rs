@@ -10,6 +10,8 @@ use crate::state::{Mode, QueueKind, QueueName};
 
 /// The end of the key of a shared queue entry.
 const SHARED: &str = ".shared";
+/// The digits of an escaped byte in a name.
+const NAME_DIGITS: &[u8; 16] = b"0123456789ABCDEF";
 
 /// Returns the key of a lease's queue entry: `_locks/<name>/<lease>`, `_elections/<name>/<lease>`
 /// or `_barriers/<name>/<lease>`. The lease is in hexadecimal. In the name, every byte but
@@ -33,10 +35,10 @@ fn prefix_with_room(queue: &QueueName) -> Vec<u8> {
     let mut key = Vec::with_capacity(queue.name.len() + 48);
     key.extend_from_slice(kind_prefix(queue.kind));
     for &byte in &queue.name {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'~' | b'-') {
+        if is_plain(byte) {
             key.push(byte);
         } else {
-            let digit = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
+            let digit = |nibble: u8| NAME_DIGITS[usize::from(nibble)];
             key.extend_from_slice(&[b'%', digit(byte >> 4), digit(byte & 15)]);
         }
     }
@@ -62,13 +64,11 @@ pub fn parse_queue_key(key: &[u8]) -> Option<(QueueName, LeaseId, Mode)> {
         Some(lease) if kind == QueueKind::Lock => (lease, Mode::Shared),
         _ => (lease, Mode::Exclusive),
     };
-    let lease = LeaseId(u64::from_str_radix(lease, 16).ok()?);
-    let queue = QueueName { kind, name: decode(&rest[..slash])?.into() };
 
     // Another spelling of the same name and lease is not a queue entry, because one entry would
     // have two keys.
-    let exact = lease != LeaseId(0) && queue_key(&queue, lease, mode) == key;
-    exact.then_some((queue, lease, mode))
+    let lease = decode_lease(lease)?;
+    Some((QueueName { kind, name: decode_name(&rest[..slash])?.into() }, lease, mode))
 }
 
 /// Returns the prefix of the keys of all entries in queues of a kind.
@@ -80,17 +80,62 @@ pub fn kind_prefix(kind: QueueKind) -> &'static [u8] {
     }
 }
 
-fn decode(mut name: &[u8]) -> Option<Vec<u8>> {
+/// Returns true for the bytes that stand for themselves in a key.
+fn is_plain(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'~' | b'-')
+}
+
+fn decode_name(mut name: &[u8]) -> Option<Vec<u8>> {
+    let nibble = |digit: u8| NAME_DIGITS.iter().position(|it| *it == digit);
     let mut decoded = Vec::with_capacity(name.len());
-    while let Some((&byte, rest)) = name.split_first() {
-        name = rest;
-        if byte != b'%' {
-            decoded.push(byte);
-            continue;
-        }
-        let digits = std::str::from_utf8(name.get(..2)?).ok()?;
-        decoded.push(u8::from_str_radix(digits, 16).ok()?);
-        name = &name[2..];
+    loop {
+        let byte;
+        (byte, name) = match *name {
+            [] => return Some(decoded),
+            [byte, ref rest @ ..] if is_plain(byte) => (byte, rest),
+            [b'%', high, low, ref rest @ ..] => {
+                let byte = u8::try_from(nibble(high)? << 4 | nibble(low)?).ok()?;
+                (Some(byte).filter(|byte| !is_plain(*byte))?, rest)
+            }
+            _ => return None,
+        };
+        decoded.push(byte);
     }
-    Some(decoded)
+}
+
+fn decode_lease(digits: &str) -> Option<LeaseId> {
+    let is_digit = |digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+    if digits.starts_with('0') || !digits.bytes().all(is_digit) {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok().map(LeaseId)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_key_of_a_queue_entry_is_parsed(name: Vec<u8>, lease in 1_u64.., is_shared: bool) {
+            let queue = QueueName { kind: QueueKind::Lock, name: name.into() };
+            let mode = if is_shared { Mode::Shared } else { Mode::Exclusive };
+            let key = queue_key(&queue, LeaseId(lease), mode);
+            prop_assert_eq!(parse_queue_key(&key), Some((queue, LeaseId(lease), mode)));
+        }
+    }
+
+    #[test]
+    fn no_other_spelling_is_parsed() {
+        assert!(parse_queue_key(b"_locks/a%2F/1f.shared").is_some());
+        for name in ["%2f", "%61", "%+2", "%2", "%", " ", "é", "a/b"] {
+            assert_eq!(parse_queue_key(format!("_locks/{name}/1f").as_bytes()), None, "{name}");
+        }
+        for lease in ["", "0", "01f", "1F", "+1f", "1f.", ".shared", "10000000000000000"] {
+            assert_eq!(parse_queue_key(format!("_locks/a/{lease}").as_bytes()), None, "{lease}");
+        }
+        assert_eq!(parse_queue_key(b"_elections/a/1f.shared"), None);
+    }
 }
