@@ -297,16 +297,18 @@ fn links(facts: &Facts) -> Vec<Finding> {
         let mut first = None;
         for link in status.links.iter().filter(|link| !link.connected) {
             let Some(address) = answered.get(&*link.name) else { continue };
+            // The first attempt is still under way, as just after a promotion.
+            let Some(error) = &link.last_error else { continue };
             if reported.insert((&*link.name, &*member.name))
                 && reported.insert((&*member.name, &*link.name))
             {
                 peers.push(link.name.clone());
-                first.get_or_insert((link.last_error.as_deref(), address));
+                first.get_or_insert((error, address));
             }
         }
 
         let Some((error, address)) = first else { continue };
-        let error = escaped(error.unwrap_or("not connected yet").as_bytes());
+        let error = escaped(error.as_bytes());
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         findings.push(Finding {
             what: format!("{} has no connection with {}: {error}", member.name, names(&peers)),
@@ -448,6 +450,10 @@ mod tests {
             "n3 has no connection with n1, n2: no route\n  why:  if a firewall separates voters, \
              the cluster can lose its leader\n  run (on n3): nc -vz n1 7400",
         );
+        let dialing = after(|members| {
+            status(&mut members[0]).links = vec![LinkView { last_error: None, ..link("n3") }];
+        });
+        assert!(dialing.is_empty(), "{dialing:?}");
         let found = after(|members| {
             status(&mut members[0]).links = vec![link("n3")];
             status(&mut members[2]).links = vec![link("n1")];
