@@ -15,6 +15,7 @@ use super::urgency::DueEntries;
 
 /// The role of a node in its current term, with its data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::large_enum_variant, reason = "a node has only one state")]
 pub(super) enum State {
     Candidate(Campaigner),
     Follower(Follower),

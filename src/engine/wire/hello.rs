@@ -180,7 +180,10 @@ pub enum HelloRefusal {
     #[error("the configuration files of the two nodes list different members: correct one of them")]
     ListedMembersDiffer,
     /// The dialer reached another node than it wanted to.
-    #[error("the address belongs to another node: correct the address of this member")]
+    #[error(
+        "the address belongs to another node: correct the address of this member, unless a new \
+         node is replacing it"
+    )]
     WrongNode,
     /// No member has this name.
     #[error(
