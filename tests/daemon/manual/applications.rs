@@ -12,6 +12,7 @@ use crate::manual::group::{Group, run};
 use crate::support::harness::{
     Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
 };
+use crate::support::http::ask;
 
 const PAGE: &str = "docs/guides/applications.md";
 
@@ -111,6 +112,8 @@ fn gunicorn_workers_elect_a_leader_and_follow_settings() {
     let gunicorn = Group::start(on_host(&cluster, "gunicorn").args(arguments));
     until_greeting_is("hello");
     cluster.restart_node(0);
+    // A value that is not text must not keep the other settings from arriving.
+    ask(&cluster.nodes[0].socket, "PUT /v1/kv/shop/logo", &[], b"\xff\x00").expect(201);
     for greeting in ["hi", "welcome"] {
         cluster.nodes[0].put("shop/greeting", greeting);
         until_greeting_is(greeting);
