@@ -2,8 +2,10 @@
 //! threads.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +13,8 @@ use quorumd_base::{Revision, Span};
 use quorumd_engine::replica::Seed;
 use quorumd_engine::state::{Condition, Operation, Outcome};
 use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
+use tokio::net::TcpSocket;
+use tokio::time::sleep;
 
 use super::{Consistency, Node, Options, StartError, StartPhase, Starting, Topic};
 use crate::pki::{Authority, Credentials, LiveTls, Validity};
@@ -19,10 +23,12 @@ const CLUSTER: &str = "test";
 const TIMEOUT: Span = Span::from_secs(10);
 /// A test that runs longer than this has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Host {
     name: String,
-    listener: Option<TcpListener>,
+    /// Is bound but never listens, so that nobody else gets the port while the node is down.
+    port: Arc<TcpSocket>,
     tls: LiveTls,
 }
 
@@ -39,8 +45,10 @@ impl Cluster {
         let mut seeds = BTreeMap::new();
         for number in 1..=size {
             let name = format!("n{number}");
-            let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
-            let address = listener.local_addr().expect("it is bound").to_string();
+            let port = Arc::new(TcpSocket::new_v4().expect("a socket can be made"));
+            port.set_reuseaddr(true).expect("the option exists");
+            port.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("loopback has a free port");
+            let address = port.local_addr().expect("it is bound").to_string();
             let validity = Validity::from_now(Duration::from_secs(3_600));
             let issued =
                 authority.issue(&name, validity).expect("the authority issues the certificate");
@@ -52,7 +60,7 @@ impl Cluster {
             );
             let tls = LiveTls::new(&credentials.expect("the credentials are valid"))
                 .expect("the credentials make valid TLS settings");
-            hosts.push(Host { name: name.clone(), listener: Some(listener), tls });
+            hosts.push(Host { name: name.clone(), port, tls });
             seeds.insert(name, Seed { address, voter: true });
         }
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
@@ -75,12 +83,8 @@ impl Cluster {
         path: &Path,
         starting: &Starting,
     ) -> Result<Node, StartError> {
-        let address = self.seeds[&self.hosts[index].name].address.clone();
-        let host = &mut self.hosts[index];
-        let listener = host
-            .listener
-            .take()
-            .unwrap_or_else(|| TcpListener::bind(address).expect("its former port is free again"));
+        let host = &self.hosts[index];
+        let listener = listen(host.port.local_addr().expect("it is bound")).await;
         let options = Options {
             cluster_name: CLUSTER.to_owned(),
             name: host.name.clone(),
@@ -101,7 +105,7 @@ impl Cluster {
                 directory: tempfile::tempdir().expect("a temporary directory can be made"),
                 hosts: vec![Host {
                     name: self.hosts[index].name.clone(),
-                    listener: self.hosts[index].listener.take(),
+                    port: self.hosts[index].port.clone(),
                     tls: self.hosts[index].tls.clone(),
                 }],
                 seeds: self.seeds.clone(),
@@ -113,6 +117,16 @@ impl Cluster {
             nodes.push(node.await.expect("no panic").expect("all nodes start"));
         }
         nodes
+    }
+}
+
+/// Waits until the previous node has closed the port. After a cancelled start, another thread does.
+async fn listen(address: SocketAddr) -> TcpListener {
+    loop {
+        match TcpListener::bind(address) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => sleep(POLL_INTERVAL).await,
+            listener => return listener.expect("the port is reserved for this node"),
+        }
     }
 }
 
