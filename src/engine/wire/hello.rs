@@ -166,8 +166,8 @@ pub enum HelloRefusal {
     /// A member has this name, but another data directory: it was wiped or exchanged.
     #[error(
         "a member of this name exists with another data directory: the refused node's directory \
-         was wiped or replaced, and the votes and acknowledgements in it are lost; restore the \
-         directory, or replace the member with `quorumctl members replace NAME`"
+         was wiped or replaced, and the votes and acknowledgements in it are lost; if its disk \
+         is not just unmounted, replace the member with `quorumctl members replace NAME`"
     )]
     Incarnation,
     /// The node was removed from the cluster, as far as the refusing node knows.
