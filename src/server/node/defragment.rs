@@ -1,22 +1,17 @@
 //! Decides when the replica thread moves the keys to new allocations, so that the memory of deleted
-//! keys and of replaced values among them can return to the operating system.
+//! keys among them can return to the operating system.
 //!
-//! A pass needs freed versions of half the size of the store, so it moves at most twice the bytes
-//! that were freed. It follows at once if the store has shrunk by that much. Otherwise new values
-//! are filling the gaps, and the pass waits for the end of the writes.
-//!
-//! Shared values are not moved, so the pass waits until the saver thread has dropped the saved rows
-//! or the state that a snapshot replaced, and the watchers' history has dropped the compacted
-//! revisions.
+//! A pass needs a store that has shrunk by a third, so it moves at most twice the bytes that were
+//! deleted. Shared values are not moved, so the pass waits until the saver thread has dropped the
+//! saved rows or the state that a snapshot replaced, and the watchers' history has dropped the
+//! compacted revisions.
 
 use bytes::Bytes;
 use quorumd_base::{Instant, Span, limits, log};
 use quorumd_engine::replica::View;
 
-/// Fewer freed bytes are not worth a pass.
-const FREED_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// Time without a freed version after which the writes have ended, and their rows are saved.
-const CALM: Span = Span::from_secs(35);
+/// A store that has shrunk by less than this is not worth a pass.
+const SHRUNK_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// Bytes of the store that one step moves, while requests and heartbeats wait.
 const STEP_BYTES: u64 = 1024 * 1024;
 /// Pause between two steps.
@@ -29,10 +24,6 @@ const GRACE_PAUSE: Span = Span::from_secs(1);
 pub(super) struct Defragmenter {
     /// The largest size of the store since the last pass was planned.
     peak_bytes: u64,
-    store_bytes: u64,
-    /// The sum of all decreases of that size since then, and the time of the last one.
-    freed_bytes: u64,
-    freed_at: Instant,
     /// The latest end of the grace periods that began before this pass.
     grace_ends: Instant,
     next_step: Option<Step>,
@@ -48,41 +39,20 @@ struct Step {
 impl Defragmenter {
     /// Creates the schedule for a store that was loaded with this size.
     pub(super) fn new(store_bytes: u64) -> Self {
-        Self {
-            peak_bytes: store_bytes,
-            store_bytes,
-            freed_bytes: 0,
-            freed_at: Instant::ZERO,
-            grace_ends: Instant::ZERO,
-            next_step: None,
-        }
+        Self { peak_bytes: store_bytes, grace_ends: Instant::ZERO, next_step: None }
     }
 
     /// Notes the current size of the store.
-    pub(super) fn store_changed(&mut self, bytes: u64, now: Instant) {
-        if bytes < self.store_bytes {
-            self.freed_bytes += self.store_bytes - bytes;
-            self.freed_at = now;
-        }
-        self.store_bytes = bytes;
+    pub(super) fn store_changed(&mut self, bytes: u64) {
         self.peak_bytes = self.peak_bytes.max(bytes);
     }
 
     /// Returns true, once, if the store has shrunk enough for a pass.
-    pub(super) fn plan_pass_after_save(&mut self) -> bool {
-        self.plan_pass(self.peak_bytes - self.store_bytes)
-    }
-
-    /// Returns true, once, if enough values were replaced for a pass, and the writes have ended.
-    pub(super) fn plan_pass_if_calm(&mut self, now: Instant) -> bool {
-        now >= self.freed_at + CALM && self.plan_pass(self.freed_bytes)
-    }
-
-    fn plan_pass(&mut self, freed_bytes: u64) -> bool {
-        let is_worthwhile = freed_bytes >= FREED_BYTES_MIN.max(self.store_bytes / 2);
+    pub(super) fn plan_pass(&mut self, store_bytes: u64) -> bool {
+        let shrunk = self.peak_bytes.saturating_sub(store_bytes);
+        let is_worthwhile = shrunk >= SHRUNK_BYTES_MIN.max(self.peak_bytes / 3);
         if is_worthwhile {
-            self.peak_bytes = self.store_bytes;
-            self.freed_bytes = 0;
+            self.peak_bytes = store_bytes;
         }
         is_worthwhile
     }
@@ -109,7 +79,7 @@ impl Defragmenter {
         let last = view.machine.reallocate(after.as_ref(), STEP_BYTES);
         if last.is_none() {
             let store_bytes = view.machine.history_bytes();
-            log::info!(store_bytes, "repacked the remaining keys after large deletions or changes");
+            log::info!(store_bytes, "repacked the remaining keys after a large deletion");
         }
         self.next_step = last.map(|last| Step { at: now + STEP_PAUSE, after: Some(last) });
     }
@@ -122,17 +92,15 @@ fn keeps_compacted_revisions(View { history, machine, .. }: &View) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::{Instant, Span};
-
-    use super::{CALM, Defragmenter};
+    use super::Defragmenter;
 
     /// Loads a store with the first of these sizes in MiB, and changes it to each of the others.
     /// Returns the sizes at which a pass was planned.
     fn passes(sizes: &[u64]) -> Vec<u64> {
         let mut defragmenter = Defragmenter::new(sizes[0] << 20);
         let plans_pass = |size: &u64| {
-            defragmenter.store_changed(size << 20, Instant::ZERO);
-            defragmenter.plan_pass_after_save()
+            defragmenter.store_changed(size << 20);
+            defragmenter.plan_pass(size << 20)
         };
         sizes[1..].iter().copied().filter(plans_pass).collect()
     }
@@ -145,19 +113,6 @@ mod tests {
     #[test]
     fn a_pass_follows_each_loss_of_a_third() {
         assert_eq!(passes(&[30, 90, 70, 61, 60, 59, 41, 40, 90, 10]), [60, 40, 10]);
-    }
-
-    #[test]
-    fn replaced_values_cause_one_pass_after_the_writes() {
-        let mut defragmenter = Defragmenter::new(90 << 20);
-        let mut now = Instant::ZERO;
-        for _ in 0..100 {
-            now += Span::from_secs(1);
-            defragmenter.store_changed(91 << 20, now);
-            defragmenter.store_changed(90 << 20, now);
-            assert!(!defragmenter.plan_pass_after_save() && !defragmenter.plan_pass_if_calm(now));
-        }
-        assert_eq!([(); 2].map(|()| defragmenter.plan_pass_if_calm(now + CALM)), [true, false]);
     }
 
     #[test]

@@ -140,7 +140,6 @@ impl Runner {
 
             let round_start = self.handle_batch(first);
             let actions = self.replica.poll(Clock.now());
-            self.defragmenter.store_changed(self.store_bytes(), round_start);
             self.perform_all(actions)?;
 
             self.defragment(round_start);
@@ -228,9 +227,6 @@ impl Runner {
             }
             Mail::Shrink { log_bytes_min } => {
                 heap::collect();
-                if self.defragmenter.plan_pass_if_calm(now.instant) {
-                    self.send_to_saver(Work::Defragment);
-                }
                 self.send_to_saver(Work::Shrink);
                 self.send_to_writer(Write::Shrink { bytes_min: log_bytes_min });
             }
@@ -290,6 +286,7 @@ impl Runner {
                 }
                 let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
                 self.shared.wakeups.publish(&published, &view.machine);
+                self.defragmenter.store_changed(view.machine.history_bytes());
             }
             Action::Save(changes) => {
                 self.send_to_saver(Work::Save(changes));
@@ -322,13 +319,10 @@ impl Runner {
         let _ = self.saves.send(work);
     }
 
-    fn store_bytes(&self) -> u64 {
-        self.shared.view.read().unwrap_or_else(PoisonError::into_inner).machine.history_bytes()
-    }
-
     /// If the store has shrunk, defragments it after the saver's current work.
     fn plan_defragmentation(&mut self) {
-        if self.defragmenter.plan_pass_after_save() {
+        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        if self.defragmenter.plan_pass(view.machine.history_bytes()) {
             self.send_to_saver(Work::Defragment);
         }
     }
