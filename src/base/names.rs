@@ -28,6 +28,17 @@ pub const MOVE_PREFIX: &str = "_moves/";
 /// The key that lists the drained hosts.
 pub const DRAINED_KEY: &str = "_drained/hosts";
 
+/// The prefix of the records of join tokens, by id.
+pub const TOKEN_PREFIX: &str = "_tokens/";
+/// The prefix of the records of hosts that have a certificate but are not members yet, by name.
+pub const JOIN_PREFIX: &str = "_joins/";
+/// The prefix of the records of ephemeral learners, by incarnation.
+pub const EPHEMERAL_PREFIX: &str = "_ephemeral/";
+/// The prefix of the records about each member's certificate and trusted CAs, by name.
+pub const CERTIFICATE_PREFIX: &str = "_ca/nodes/";
+/// The prefix of the records of members that hold the CA key, by name.
+pub const SIGNER_PREFIX: &str = "_ca/signers/";
+
 /// The keys that record what runs where. They can be written to a full store, and are no data to
 /// export. A restore keeps those with a feature from its format on, and reserved keys always.
 pub static ACTIVITY_RECORDS: [(KeyRange, Option<Feature>); 7] = {

@@ -5,8 +5,9 @@
 
 use percent_encoding::percent_decode;
 use quorumd_base::{
-    DRAINED_KEY, JOB_KEY_PREFIX, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, REBOOT_KEY, RESET_KEY,
-    Revision, SERVICE_REPORT_PREFIX, UNMANAGED_PREFIX, is_reserved,
+    CERTIFICATE_PREFIX, DRAINED_KEY, JOB_KEY_PREFIX, JOIN_PREFIX, MOVE_PREFIX, Maintenance,
+    PAUSE_PREFIX, REBOOT_KEY, RESET_KEY, Revision, SERVICE_REPORT_PREFIX, SIGNER_PREFIX,
+    TOKEN_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
 use quorumd_client::messages::{Drained, Move, Reboot, Reboots};
 use serde_json::Value;
@@ -19,11 +20,11 @@ const DESCRIBED_BY_KEY: [(&str, &str, &str); 8] = [
     ("_access/", "reservation ", "restricts names to certain nodes"),
     ("_alarms/", "alarm ", "stops writes through the etcd-compatible API"),
     ("_ca/authority", "the current CA", "is recorded here"),
-    ("_ca/nodes/", "node ", "has reported its certificate"),
+    (CERTIFICATE_PREFIX, "node ", "has reported its certificate"),
     ("_ca/rotation", "a CA rotation", "is in progress"),
-    ("_ca/signers/", "node ", "can sign certificates"),
-    ("_joins/", "node ", "is joining the cluster"),
-    ("_tokens/", "join token ", "was issued"),
+    (SIGNER_PREFIX, "node ", "can sign certificates"),
+    (JOIN_PREFIX, "node ", "is joining the cluster"),
+    (TOKEN_PREFIX, "join token ", "was issued"),
 ];
 
 /// The prefixes of queue entries, and the kinds of their queues.

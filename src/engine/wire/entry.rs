@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Feature, Index, NodeId, Term, limits};
 
-use super::codec::{BYTES, Field, Reader, Value, Writer, message, one_of};
+use super::codec::{Field, Reader, Value, Writer, message, one_of};
 use super::command::check_epoch;
 use super::seal::{open, seal, seal_with};
 use super::values::Size;
@@ -247,12 +247,7 @@ fn write_members(
     roles: impl Fn(NodeId) -> u32,
 ) {
     for (&node, member) in members {
-        // These are the fields of `MemberRow`, which would need a copy of the member.
-        out.field(number, BYTES, |out| {
-            node.write_field(1, &(), out);
-            member.write(out);
-            roles(node).write_field(4, &(), out);
-        });
+        out.value(number, &MemberRow { node, member: member.clone(), roles: roles(node) }, &());
     }
 }
 

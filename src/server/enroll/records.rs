@@ -5,25 +5,19 @@
 
 use bytes::Bytes;
 use quorumd_base::NodeId;
+pub(super) use quorumd_base::{
+    CERTIFICATE_PREFIX as NODES, EPHEMERAL_PREFIX as EPHEMERAL, JOIN_PREFIX as JOINS,
+    SIGNER_PREFIX as SIGNERS, TOKEN_PREFIX as TOKENS,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(super) use crate::node::JOINS;
 use crate::node::Membership;
-
-/// Prefix of the records of tokens, by id.
-pub(super) const TOKENS: &str = "_tokens/";
-/// Prefix of the records of ephemeral learners, by incarnation.
-pub(super) const EPHEMERAL: &str = "_ephemeral/";
-/// Prefix of the records of members that hold the CA key, by name.
-pub(super) const SIGNERS: &str = "_ca/signers/";
 
 /// The key of the current CA's record, which exists once the CA was replaced.
 pub(super) const AUTHORITY: &str = "_ca/authority";
 /// The key of the current rotation's record.
 pub(super) const ROTATION: &str = "_ca/rotation";
-/// Prefix of the records about each member's certificate and trusted CAs, by name.
-pub(super) const NODES: &str = "_ca/nodes/";
 
 /// The role that a host can have in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,7 +70,6 @@ pub use handle::{Consistency, Node};
 pub use heap::Allocator;
 pub(crate) use housekeeping::sleep_at_most;
 pub use introduce::{Introduced, IntroductionError};
-pub(crate) use peer_auth::JOINS;
 pub use start::Options;
 pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub use status::{NodeStatus, StorageStatus};

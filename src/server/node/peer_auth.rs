@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
-use quorumd_base::{NodeId, limits};
+use quorumd_base::{JOIN_PREFIX, NodeId, limits};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
@@ -15,9 +15,6 @@ use super::empty_voter::{Obstacle, Signs};
 use super::error::Ended;
 use super::original::SelfProbe;
 use crate::peer::PeerAuth;
-
-/// Prefix of the records of hosts that have a certificate but are not members yet, by name.
-pub(crate) const JOINS: &str = "_joins/";
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
@@ -243,7 +240,7 @@ impl PeerAuth for NodePeerAuth {
     fn is_joining(&self, name: &str) -> bool {
         let Some(view) = self.view.get() else { return false };
         let view = view.read().unwrap_or_else(PoisonError::into_inner);
-        matches!(view.machine.get(format!("{JOINS}{name}").as_bytes(), None), Ok(Some(_)))
+        matches!(view.machine.get(format!("{JOIN_PREFIX}{name}").as_bytes(), None), Ok(Some(_)))
     }
 }
 

@@ -23,7 +23,6 @@ use crate::signals::status_of;
 use crate::timing::WorkKind;
 
 pub(crate) struct UnitRun<'a> {
-    units: &'a UnitGroup,
     monitor: StopMonitor<'a>,
     pub(crate) notes: RuntimeDir,
     killer: Killer,
@@ -59,18 +58,18 @@ impl<'a> UnitRun<'a> {
         // The list of services shows a job as running until its stop has ended.
         let monitor = StopMonitor { units, client, reporter, listing: Listing::default(), lease };
         let activity = Box::pin(run_to_end(monitor.clone()));
-        Ok(Self { units, monitor, notes, killer: Killer::default(), activity, was_skipped: false })
+        Ok(Self { monitor, notes, killer: Killer::default(), activity, was_skipped: false })
     }
 }
 
 impl Work for UnitRun<'_> {
     fn kind(&self) -> WorkKind {
-        self.units.kind()
+        self.monitor.units.kind()
     }
 
     fn inform_guard(&mut self, hold: &Hold) {
         // With an older note, `unit-stop` only stops the unit sooner.
-        let _ = self.notes.write(self.units, hold);
+        let _ = self.notes.write(self.monitor.units, hold);
     }
 
     fn terminate(&mut self, _: Cause) -> io::Result<()> {
@@ -83,7 +82,7 @@ impl Work for UnitRun<'_> {
     }
 
     fn kill(&mut self) -> io::Result<bool> {
-        self.killer.kill(self.units);
+        self.killer.kill(self.monitor.units);
         Ok(true)
     }
 

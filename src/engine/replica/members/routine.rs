@@ -1,14 +1,14 @@
 //! Names the commands that learners need not get at once (`raft/urgency.rs`): those that a host
 //! causes by joining and leaving, and that no application on another host waits for.
 
-use quorumd_base::Revision;
+use quorumd_base::{CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, JOIN_PREFIX, Revision, TOKEN_PREFIX};
 
 use crate::raft::{Role, Urgency};
 use crate::replica::{Replica, Ticket};
 use crate::state::{Bind, Operation, Selection, TxnOperation};
 
 /// The prefixes of the records with which voters admit and remove hosts (`server/enroll/`).
-const RECORDS: [&[u8]; 4] = [b"_ca/nodes/", b"_ephemeral/", b"_joins/", b"_tokens/"];
+const RECORDS: [&str; 4] = [CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, JOIN_PREFIX, TOKEN_PREFIX];
 /// The ticket of a read whose result nobody needs.
 const NOBODY: Ticket = Ticket(u64::MAX);
 
@@ -26,7 +26,7 @@ pub(crate) fn urgency(operation: &Operation) -> Urgency {
 fn changes_record(operation: &TxnOperation) -> bool {
     match operation {
         TxnOperation::Put { key, .. } | TxnOperation::Delete(Selection::Key(key)) => {
-            RECORDS.iter().any(|prefix| key.starts_with(prefix))
+            RECORDS.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         }
         _ => false,
     }

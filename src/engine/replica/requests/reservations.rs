@@ -19,7 +19,8 @@ use std::slice;
 
 use bytes::Bytes;
 use quorumd_base::{
-    KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX, Term, limits, log,
+    CERTIFICATE_PREFIX, KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX,
+    SIGNER_PREFIX, Term, limits, log,
 };
 use serde::{Deserialize, Deserializer};
 
@@ -33,7 +34,7 @@ pub(crate) const PREFIX: &[u8] = b"_access/";
 /// Prefixes of the keys of queue entries. Only the state machine writes these keys.
 const PLACES: [&[u8]; 3] = [b"_barriers/", b"_elections/", b"_locks/"];
 /// Prefixes under which each node writes one key with its own name (`enroll/records.rs`).
-const REPORTS: [&[u8]; 2] = [b"_ca/nodes/", b"_ca/signers/"];
+const REPORTS: [&[u8]; 2] = [CERTIFICATE_PREFIX.as_bytes(), SIGNER_PREFIX.as_bytes()];
 
 /// All reservations of the cluster.
 #[derive(Debug, Default)]
