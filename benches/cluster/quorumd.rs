@@ -169,7 +169,7 @@ impl Session for Client {
 
     /// A timed lock brings its own lease.
     async fn lock(&mut self, name: &str, _lease: &str) -> Result<String> {
-        let target = format!("/v1/locks/{name}?for=10s&wait=1m");
+        let target = format!("/v1/locks/{name}?for=5s&wait=1m");
         let (status, body) = self.http.call("POST", &target, b"").await?;
         expect(status, &[200], body)?;
         Ok(serde_json::from_slice::<Held>(body)?.token.to_string())

@@ -129,19 +129,23 @@ impl Attempt {
     async fn run(mut self, mut request: TimedRequest) {
         let result = self.serve(&mut request).await;
         let Self { context, timeout, caller, .. } = self;
-        let give_up = async {
+        let tidy_up = async |operation: Option<Operation>| {
             // If this fails, the lease expires.
-            if let Some(forgo) = request.give_up() {
-                let _ = context.node.submit(forgo, None, timeout).await;
+            if let Some(operation) = operation {
+                let _ = context.node.submit(operation, None, timeout).await;
             }
         };
 
         // A refused caller has left the queue by the time that it reads the response.
         if result.is_err() {
-            give_up.await;
+            tidy_up(request.give_up()).await;
             let _ = caller.send(result);
         } else if caller.send(result).is_err() {
-            give_up.await;
+            tidy_up(request.give_up()).await;
+        } else if request.has_late_claim() {
+            tokio::time::sleep(TimedRequest::LATE_CLAIM_AFTER.as_duration()).await;
+            let claim = request.late_claim(&context.node.view());
+            tidy_up(claim).await;
         }
     }
 

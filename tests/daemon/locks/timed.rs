@@ -4,6 +4,7 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use quorumd::base::limits::TIMED_WAITER_TTL;
 use quorumd::client::{Client, Code, TimedLockOptions};
 use serde_json::{Value, json};
 
@@ -70,6 +71,23 @@ fn a_lock_outlasts_its_daemon_and_its_waiters_are_served_in_order() {
 
     assert_eq!(lock(n1, &format!("for=1s&token={first}")).expect(404).code(), "lock_not_held");
     assert_eq!(n1.get("/v1/services").json()["services"], json!([]));
+}
+
+#[test]
+fn a_short_lock_that_was_handed_over_ends_before_the_lease_of_its_waiter_would() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let first = token(lock(node, "for=1h"));
+    let sent = Instant::now();
+    let request = http::request(&format!("POST {PATH}?for=500ms&wait=5m"), &[], b"");
+    let mut next = BufReader::new(http::send(&node.socket, &request).unwrap());
+    until_waiters(node, 1);
+
+    release(node, first);
+    let until_ms = read_answer(&mut next, false).unwrap().json()["until_ms"].as_u64().unwrap();
+    token(lock(node, "for=1h&wait=5m"));
+    let held = Duration::from_millis(until_ms)..TIMED_WAITER_TTL.as_duration();
+    assert!(held.contains(&sent.elapsed()), "{:?}", sent.elapsed());
 }
 
 #[test]

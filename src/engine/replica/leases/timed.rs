@@ -2,10 +2,12 @@
 //!
 //! A grant is safe because the queue entry outlasts it:
 //!
-//! - Each grant follows a write that this node has sent after the request arrived, and that has
+//! - A grant follows a write that this node has sent after the request arrived, and that has
 //!   started the lease again for long enough. Nobody needs to renew the lease afterwards.
 //! - Such a claim also covers all earlier grants, and is void if another one came in between
 //!   (`state/queue/claim.rs`).
+//! - A waiter needs no such write if its last renewal covers the grant. Its claim then follows the
+//!   response, only to end the lock sooner, and most short locks are released before that.
 //! - A request that gives up removes the entry only if no other request has claimed it.
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits, mutant};
@@ -43,6 +45,8 @@ pub struct TimedRequest {
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
     renewal_due: Instant,
+    /// The claim that a grant under the waiter's lease has left out.
+    late_claim: Option<Claim>,
 }
 
 /// What to do next for a [`TimedRequest`].
@@ -65,6 +69,9 @@ pub enum TimedAction {
 }
 
 impl TimedRequest {
+    /// How long after a grant to ask for its [late claim](Self::late_claim).
+    pub const LATE_CLAIM_AFTER: Span = Span::from_millis(100);
+
     /// Returns a request for a new lock. It sets the time to live and the wait policy of `acquire`.
     pub fn new(
         mut acquire: Acquire,
@@ -89,6 +96,7 @@ impl TimedRequest {
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived + RENEW_WAITER_EVERY,
+            late_claim: None,
         }
     }
 
@@ -119,16 +127,14 @@ impl TimedRequest {
             return TimedAction::NotHeld;
         };
 
-        let is_unclaimed = lease.generation == Claim::NONE_YET;
-        if self.is_extension && is_unclaimed {
-            return TimedAction::NotHeld;
-        }
         if machine.is_waiting(&queue, token) {
             return self.wait(lease.id, token, now);
         }
 
+        let is_unclaimed = lease.generation == Claim::NONE_YET;
+        let is_first_grant = is_unclaimed && !self.is_extension;
         if machine.is_outdated(token) {
-            if !is_unclaimed {
+            if !is_first_grant {
                 return TimedAction::Outdated;
             }
             // The waiter enters again, for a token that databases accept.
@@ -137,19 +143,25 @@ impl TimedRequest {
             return TimedAction::Submit(forgo, None);
         }
 
-        let claimed_at = view.promises.claimed_at(lease);
+        if is_first_grant && let Some(until) = self.grant_as_waiter(view, lease.id, now) {
+            let ttl = ttl_for(self.length, now.since(self.arrived));
+            self.late_claim = Some(Claim { queue, token, generation: Claim::NONE_YET, ttl });
+            return TimedAction::Grant(token, until);
+        }
+
+        let claimed_at = view.promises.claimed_at(lease).filter(|_| !is_unclaimed);
         // An outcome that an idempotency key has repeated says nothing about the present.
         let own_claim = claimed_at.filter(|since| self.has_written && *since >= self.arrived);
-        if !is_unclaimed && let Some(since) = own_claim {
+        if let Some(since) = own_claim {
             match self.grant(lease, since, now) {
                 Some(until) => return TimedAction::Grant(token, until),
                 None => self.extra_allowance = now.since(since),
             }
         }
 
-        // Another node, or an earlier boot, may just have granted all that the lease covers.
+        // Another node, an earlier boot or a waiter may just have granted all that the lease covers.
         let granted = match claimed_at {
-            _ if is_unclaimed => Span::ZERO,
+            _ if is_first_grant => Span::ZERO,
             Some(since) => lease.ttl.less(now.since(since)),
             None => lease.ttl,
         };
@@ -171,6 +183,18 @@ impl TimedRequest {
         }
     }
 
+    /// Returns true if the lock was granted without a claim.
+    pub fn has_late_claim(&self) -> bool {
+        self.late_claim.is_some()
+    }
+
+    /// Returns the claim to submit after the response, unless the lock has ended or was extended.
+    pub fn late_claim(self, view: &View) -> Option<Operation> {
+        let claim = self.late_claim?;
+        let lease = view.machine.entry_lease(&claim.queue, claim.token)?;
+        (lease.generation == claim.generation).then_some(Operation::Claim(claim))
+    }
+
     /// Returns the operation to submit if the caller will not learn of a grant.
     pub fn give_up(self) -> Option<Operation> {
         let token = self.token.filter(|_| !self.is_extension)?;
@@ -181,7 +205,9 @@ impl TimedRequest {
     }
 
     fn wait(&mut self, lease: LeaseId, token: Token, now: Instant) -> TimedAction {
-        if now >= self.wait_ends {
+        if self.is_extension {
+            TimedAction::NotHeld
+        } else if now >= self.wait_ends {
             TimedAction::Refuse
         } else if now >= self.renewal_due {
             self.renewal_due = now + RENEW_WAITER_EVERY;
@@ -189,6 +215,18 @@ impl TimedRequest {
         } else {
             TimedAction::Wait(token, self.wait_ends.min(self.renewal_due))
         }
+    }
+
+    /// Returns the time to grant, if the last renewal of the waiter covers it.
+    fn grant_as_waiter(&self, view: &View, lease: LeaseId, now: Instant) -> Option<Span> {
+        // A request with the same key could take the entry for a waiter's, and give it up.
+        if self.has_idempotency_key() {
+            return None;
+        }
+
+        let until = now.since(self.arrived) + self.length;
+        let valid_for = view.promises.promise(lease, now)?.valid_for;
+        (self.arrived + on_own_clock(until) <= now + valid_for).then_some(until)
     }
 
     /// Returns the time to grant, if the lease covers it and some of it is left.
