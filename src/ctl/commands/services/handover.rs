@@ -99,6 +99,14 @@ impl<'a> Handover<'a> {
         }
     }
 
+    /// Says how the service has failed on a destination since the hand-over began, if it has.
+    pub(super) fn new_failure(&self, target: &CandidateView) -> Option<String> {
+        let CandidateView { host, failure, .. } = target;
+        let failure = failure.as_ref().filter(|it| self.old_failures.get(host) != Some(it))?;
+        let is_destination = self.destination.includes(host);
+        is_destination.then(|| format!("it has failed on {host}: {}", failure.detail))
+    }
+
     fn observe_host(
         &mut self,
         target: &CandidateView,
@@ -106,10 +114,8 @@ impl<'a> Handover<'a> {
         now: Instant,
     ) -> Progress {
         let host = &target.host;
-        if let Some(failure) = &target.failure
-            && self.old_failures.get(host) != Some(failure)
-        {
-            return Progress::Failed(format!("it has failed on {host}: {}", failure.detail));
+        if let Some(reason) = self.new_failure(target) {
+            return Progress::Failed(reason);
         }
 
         // A move keeps a dead host listed as a standby, so only a holder can explain the wait.

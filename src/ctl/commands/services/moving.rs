@@ -25,6 +25,8 @@ use crate::session::{Session, duration};
 
 /// How long the other hosts stay away after this command was killed.
 const TTL: Duration = Duration::from_secs(6);
+/// Without a health check, work counts as running from its start, although it may fail at once.
+const WATCHED_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -78,9 +80,10 @@ pub(crate) async fn move_to(
     let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
 
+    let mut handover = None;
     let mut is_ordered = false;
     let moved = async {
-        let handover = Handover::begin(client, view, Destination::Host(to)).await;
+        let handover = handover.insert(Handover::begin(client, view, Destination::Host(to)).await);
         order(client, &view.id(), to, lease).await?;
         is_ordered = true;
         let arrived = timeout(wait, until_arrived(client, handover)).await;
@@ -98,6 +101,11 @@ pub(crate) async fn move_to(
 
     // If this fails, the lease expires.
     let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
+    if let (Ok(_), Some(handover)) = (&moved, &handover)
+        && let Ok(why) = timeout(WATCHED_FOR, until_failed(client, handover)).await
+    {
+        moved = Err(cannot_move(view, &why));
+    }
     until_standbys_return(client, |it, _| it.id() == view.id()).await;
     if is_ordered
         && let Err(failure) = &mut moved
@@ -196,7 +204,10 @@ async fn keep_alive(client: &Client, lease: HexId) {
 
 /// Waits until the service runs on its target. Fails as soon as that host fails or leaves, so that
 /// the other hosts may run the service again.
-async fn until_arrived(client: &Client, mut handover: Handover<'_>) -> Result<ServiceView, String> {
+async fn until_arrived(
+    client: &Client,
+    handover: &mut Handover<'_>,
+) -> Result<ServiceView, String> {
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(all) = read(client).await else { continue };
@@ -211,6 +222,19 @@ async fn until_arrived(client: &Client, mut handover: Handover<'_>) -> Result<Se
             }
             Progress::Failed(reason) => return Err(reason),
         }
+    }
+}
+
+/// Returns the reason when the service fails on its target.
+async fn until_failed(client: &Client, handover: &Handover<'_>) -> String {
+    loop {
+        let all = read(client).await.map(|all| all.services).unwrap_or_default();
+        let view = all.iter().find(|view| view.id() == handover.id);
+        let mut candidates = view.iter().flat_map(|view| &view.candidates);
+        if let Some(reason) = candidates.find_map(|it| handover.new_failure(it)) {
+            return reason;
+        }
+        sleep(LOOK_EVERY).await;
     }
 }
 

@@ -162,6 +162,21 @@ fn a_drain_is_withdrawn_if_the_service_fails_on_every_standby() {
 }
 
 #[test]
+fn a_move_fails_if_the_work_ends_as_soon_as_it_runs() {
+    let site = Site::start();
+    let _holder = site.spawn(0, "elect web --restart -- sleep 1d");
+    site.until("web", "running [n1] []");
+    let _broken = site.spawn(1, "elect web --restart -- timeout 0.5 sleep 1d");
+    site.until("web", "running [n1] [n2]");
+
+    let said = site.expect(4, "move web");
+    assert!(
+        said.contains("it has failed on n2") && said.contains("interrupted it on n1"),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
     let site = Site::start();
     let grant = post(site.cluster.socket(0), "/v1/leases", r#"{"ttl": "1h", "bind": "none"}"#);
