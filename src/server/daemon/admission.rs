@@ -18,11 +18,14 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 
-use crate::peer::{JoinCall, PeerError, PeerFault};
+use crate::peer::{JoinCall, PeerError, PeerFault, first_success};
 use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
 
 /// Maximum number of members to contact in one round, including those that other members named.
 const MEMBERS_TRIED_MAX: usize = 32;
+const OTHER_CA: &str = "the server there has no certificate of the authority that the token names: \
+                        it belongs to another cluster, or it intercepts the connection; nothing \
+                        was sent to it (a token from before `quorumctl ca rotate` must be replaced)";
 
 /// Returns the key of an earlier attempt, or creates one and writes it to disk.
 pub(super) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
@@ -72,14 +75,6 @@ pub(super) enum Round {
     },
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the server there has no certificate of the authority that the token names: it belongs to \
-     another cluster, or it intercepts the connection; nothing was sent to it (a token from before \
-     `quorumctl ca rotate` must be replaced)"
-)]
-struct OtherCa;
-
 impl Applicant<'_> {
     /// Contacts the members until one of them decides. Calls `asking` with each address.
     pub(super) async fn round(&self, mut asking: impl FnMut(&str)) -> anyhow::Result<Round> {
@@ -90,14 +85,35 @@ impl Applicant<'_> {
         let mut has_met_other_ca = false;
         let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
 
-        while let Some(address) = queue.pop_front() {
-            if tried.len() >= MEMBERS_TRIED_MAX || !tried.insert(address.clone()) {
-                continue;
+        while tried.len() < MEMBERS_TRIED_MAX {
+            queue.retain(|address| !tried.contains(address));
+            if queue.is_empty() {
+                break;
             }
-            asking(&address);
-            let response = self.request(&address).await;
+
+            // A member that hangs does not delay the others, but only one gets the request.
+            let client = pinned_client(self.token.pin)?;
+            let dial = |address: String| {
+                asking(&address);
+                let client = client.clone();
+                async move { Ok::<_, PeerError>((JoinCall::dial(client, &address).await?, address)) }
+            };
+            let (call, address) = match first_success(Vec::from(queue.clone()), dial).await {
+                Ok(dialed) => dialed,
+                Err(errors) => {
+                    for (address, error) in queue.iter().zip(errors.into_values()) {
+                        let is_other_ca = error == PeerError::Fault(PeerFault::CertificateIssuer);
+                        has_met_other_ca |= is_other_ca;
+                        let reason = if is_other_ca { OTHER_CA.into() } else { error.to_string() };
+                        reasons.push(format!("{address}: {reason}"));
+                    }
+                    break;
+                }
+            };
+
+            tried.insert(address.clone());
+            let response = self.request(call).await;
             has_met_member |= response.is_ok();
-            has_met_other_ca |= response.as_ref().is_err_and(|error| error.is::<OtherCa>());
             match response {
                 Ok((_, JoinAnswer::Issued(admission))) => {
                     self.check(&admission)?;
@@ -106,6 +122,7 @@ impl Applicant<'_> {
                 // These members probably have the CA key, so contact them first.
                 Ok((_, JoinAnswer::Ask { addresses })) => {
                     signers.extend(addresses.clone());
+                    queue.retain(|other| !addresses.contains(other));
                     addresses.into_iter().rev().for_each(|other| queue.push_front(other));
                 }
                 Ok((by, JoinAnswer::Status { .. })) => {
@@ -126,12 +143,8 @@ impl Applicant<'_> {
         Ok(Round::Undecided { reasons, signers })
     }
 
-    /// Returns the name of the member at `address`, and its response.
-    async fn request(&self, address: &str) -> anyhow::Result<(String, JoinAnswer)> {
-        let call = match JoinCall::dial(pinned_client(self.token.pin)?, address).await {
-            Err(PeerError::Fault(PeerFault::CertificateIssuer)) => bail!(OtherCa),
-            call => call?,
-        };
+    /// Returns the name of the member that was dialed, and its response.
+    async fn request(&self, call: JoinCall) -> anyhow::Result<(String, JoinAnswer)> {
         if call.identity().cluster() != self.token.cluster {
             bail!(
                 "the node there belongs to cluster {}, but the token is for {}",

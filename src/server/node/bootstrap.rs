@@ -22,6 +22,8 @@ use crate::pki::LiveTls;
 
 /// The pauses between two rounds. They grow while nothing changes.
 pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// How long the first round waits for further responses once a running cluster has responded.
+const FIRST_PATIENCE: Duration = Duration::from_millis(250);
 /// How long a node with an unknown past listens before it bootstraps a cluster alone. Members dial
 /// a lost peer at least once a second, and give up an attempt after two.
 pub(super) const LISTEN: Span = Span::from_secs(4);
@@ -70,6 +72,8 @@ struct Round {
     unlisted: Option<(bool, String)>,
     /// Set if another blank node rejected this one: its name and the reason.
     refused: Option<(String, HelloRefusal)>,
+    /// True if some members had not responded yet.
+    was_cut_short: bool,
 }
 
 /// Returns the cluster's identity once it is known. Retries for ever while members are missing, or
@@ -97,6 +101,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 
     let mut pauses = PAUSES;
+    let mut patience = FIRST_PATIENCE;
     loop {
         for (name, claim) in newcomer.peer_auth.hellos() {
             bootstrap.seen(&name, &claim);
@@ -107,8 +112,12 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
 
         let mut round = Round::default();
-        if let Some(genesis) = greet_all(newcomer, &mut bootstrap, &mut round).await {
+        if let Some(genesis) = greet_all(newcomer, &mut bootstrap, &mut round, patience).await {
             return Ok(genesis);
+        }
+        // The only member that knows this node may be the slowest one.
+        if round.was_cut_short {
+            patience *= 2;
         }
         newcomer.starting.waits(newcomer.phase_after(round, &bootstrap)?);
 
@@ -119,14 +128,23 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Queries all nodes once. Returns the identity of the cluster as soon as it is known.
+/// Queries all nodes once. Returns the identity of the cluster as soon as it is known. A member that
+/// hangs gets only `patience` after another one has responded, which may add this node meanwhile.
 async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,
     round: &mut Round,
+    patience: Duration,
 ) -> Option<Genesis> {
     let mut introductions = newcomer.greet(&bootstrap.waiting_for());
-    while let Some(introduced) = introductions.join_next().await {
+    loop {
+        let introduced = tokio::select! {
+            introduced = introductions.join_next() => introduced?,
+            () = tokio::time::sleep(patience), if round.unlisted.is_some() => {
+                round.was_cut_short = true;
+                return None;
+            }
+        };
         let Ok((name, Ok(response))) = introduced else { continue };
         match bootstrap.answered(&name, &response) {
             BootstrapStep::Adopt(genesis) => return Some(genesis),
@@ -138,7 +156,6 @@ async fn greet_all(
             BootstrapStep::Wait => {}
         }
     }
-    None
 }
 
 impl BlankNode<'_> {

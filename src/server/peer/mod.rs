@@ -148,5 +148,5 @@ pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;
-pub(crate) use socket::dial_member;
 pub use socket::listen;
+pub(crate) use socket::{dial_member, first_success};

@@ -103,13 +103,14 @@ where
 
 /// Tries the addresses in order, without waiting for the end of a silent attempt. Fails with all
 /// errors, by the position of their address.
-async fn first_success<A, T, F>(
+pub(crate) async fn first_success<A, T, E, F>(
     addresses: Vec<A>,
-    dial: impl Fn(A) -> F,
-) -> Result<T, BTreeMap<usize, PeerError>>
+    mut dial: impl FnMut(A) -> F,
+) -> Result<T, BTreeMap<usize, E>>
 where
     T: Send + 'static,
-    F: Future<Output = Result<T, PeerError>> + Send + 'static,
+    E: Send + 'static,
+    F: Future<Output = Result<T, E>> + Send + 'static,
 {
     let mut untried = addresses.into_iter().enumerate();
     let mut attempts = JoinSet::new();

@@ -14,9 +14,11 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
+use quorumd::base::limits::HANDSHAKE_TIMEOUT;
 use quorumd::server::pki::{Authority, Credentials, JoinToken, TlsConfigs, Validity};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::setup::join::hosts::{Hosts, configure, said};
@@ -64,6 +66,27 @@ fn voters_and_learners_join_with_one_command_each() {
     assert_eq!(again.status.code(), Some(3), "{}", said(&again));
     let second = hosts.join(1, "qd1.x", &[]);
     assert_eq!(second.status.code(), Some(2), "{}", said(&second));
+}
+
+#[test]
+fn a_hung_voter_does_not_delay_a_join() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    hosts.join_new_host("web3", true);
+    let addresses = [2, 0].map(|node| hosts.nodes[node].port.address);
+    let token = with_addresses(&hosts.token(0, &[]), &addresses);
+    let learner = hosts.host("web4");
+    hosts.nodes[2].signal(Signal::STOP);
+
+    let begun = Instant::now();
+    let output = hosts.join(learner, &token, &[]);
+    assert!(output.status.success(), "{}", said(&output));
+    assert!(begun.elapsed() < HANDSHAKE_TIMEOUT.as_duration(), "{}", said(&output));
+
+    let started = Instant::now();
+    hosts.nodes[learner].run();
+    hosts.nodes[learner].until_ready();
+    assert!(started.elapsed() < HANDSHAKE_TIMEOUT.as_duration(), "{:?}", started.elapsed());
 }
 
 #[test]
