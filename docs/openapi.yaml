@@ -3309,10 +3309,11 @@ components:
       properties:
         blocks_ca_rotation: {"description":"True if a rotation of the CA waits for the member.","type":"boolean"}
         blocks_format: {"description":"True if the cluster waits for the member before it writes a newer format.","type":"boolean"}
+        has_lost_data: {"description":"True if a daemon without the member's data runs at its address.","type":"boolean"}
         name: {"description":"The name of the member.","type":"string"}
         removed_after_ms: {"description":"For an ephemeral learner, the silence after which it is removed. Null if the member stays.","format":"int64","type":["integer","null"]}
         silent_ms: {"description":"Milliseconds since its last response, or since the leader was elected.","format":"int64","type":"integer"}
-      required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation"]
+      required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation","has_lost_data"]
       type: "object"
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."

@@ -291,6 +291,8 @@ pub struct SilentMember {
     pub blocks_format: bool,
     /// True if a rotation of the CA waits for the member.
     pub blocks_ca_rotation: bool,
+    /// True if a daemon without the member's data runs at its address.
+    pub has_lost_data: bool,
 }
 
 impl SilentMember {

@@ -28,8 +28,8 @@ use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::{own_status, status_of};
-use crate::enroll::Enrolment;
-use crate::node::NodeStatus;
+use crate::enroll::member_status::{self, NoStatus};
+use crate::node::{Node, NodeStatus};
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
@@ -63,45 +63,49 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
             let own =
                 shorten(own_status(&context.services, &Observations::of(&context.services).await));
             let silences = silences(&status);
-            requests.spawn(async { (view(member, Ok((own, 0))), silences) });
+            requests.spawn(async { (view(member, Ok((own, 0))), silences, false) });
             continue;
         }
 
-        let enrolment = Arc::clone(enrolment);
+        let node = context.node.clone();
         let permits = Arc::clone(&permits);
         requests.spawn(async move {
             let request = async {
                 // The semaphore is never closed.
                 let _permit = permits.acquire().await;
-                timeout(
-                    limits::MEMBER_STATUS_TIMEOUT.as_duration(),
-                    request_status(&enrolment, &member),
-                )
-                .await
+                timeout(limits::MEMBER_STATUS_TIMEOUT.as_duration(), request_status(&node, &member))
+                    .await
             };
 
-            let late = || "it did not answer in time".to_owned();
+            let late = || NoStatus::because("it did not answer in time");
             let response = timeout(time_limit, request).await;
             let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
             match response {
                 Ok((status, difference, silences)) => {
-                    (view(member, Ok((status, difference))), silences)
+                    (view(member, Ok((status, difference))), silences, false)
                 }
-                Err(error) => (view(member, Err(error)), Silences::default()),
+                Err(NoStatus { reason, has_lost_data }) => {
+                    (view(member, Err(reason)), Silences::default(), has_lost_data)
+                }
             }
         });
     }
 
     // The responses are in the order in which they arrived.
-    let (mut members, silences): (Vec<_>, Vec<_>) = requests.join_all().await.into_iter().unzip();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut responses = requests.join_all().await;
+    responses.sort_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
 
     let silent = status.replica.members.iter().filter_map(|member| {
-        let silent_ms = silences.iter().find_map(|it| it.silent_ms.get(&member.name))?;
-        Some(enrolment.describe_silent(member, Span::from_millis(*silent_ms)))
+        let silent_ms = responses.iter().find_map(|(_, it, _)| it.silent_ms.get(&member.name))?;
+        let mut silent = enrolment.describe_silent(member, Span::from_millis(*silent_ms));
+        silent.has_lost_data =
+            responses.iter().any(|(it, _, lost)| *lost && it.name == member.name);
+        Some(silent)
     });
+    let silent = silent.collect();
+    let members = responses.into_iter().map(|(member, ..)| member).collect();
     let cluster = ClusterAnswer { node: status.name.clone(), members };
-    let response = FullClusterAnswer::new(cluster, silent.collect());
+    let response = FullClusterAnswer::new(cluster, silent);
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
@@ -111,7 +115,7 @@ pub(super) async fn name_if_responding(context: &Context, node: NodeId) -> Optio
     let mut members = member_views(&status).into_iter();
     let member = members.find(|member| member.incarnation == Incarnation(node.get()))?;
     if node != status.replica.node {
-        let request = request_status(&context.services.enrolment, &member);
+        let request = request_status(&context.node, &member);
         timeout(limits::MEMBER_STATUS_TIMEOUT.as_duration(), request).await.ok()?.ok()?;
     }
     Some(member.name)
@@ -119,17 +123,19 @@ pub(super) async fn name_if_responding(context: &Context, node: NodeId) -> Optio
 
 /// Returns the status of a member, how far its clock is ahead in milliseconds, and whom it misses.
 async fn request_status(
-    enrolment: &Enrolment,
+    node: &Node,
     member: &MemberView,
-) -> Result<(StatusAnswer, i64, Silences), String> {
+) -> Result<(StatusAnswer, i64, Silences), NoStatus> {
     let before = millis_since_1970(SystemTime::now());
-    let text = enrolment.member_status(&member.name, &member.address).await?;
+    let text = member_status::request(node, &member.name, &member.address).await?;
     let after = millis_since_1970(SystemTime::now());
     let status: StatusAnswer = serde_json::from_slice(&text).map_err(|error| {
-        format!("its response is invalid ({error}): compare the versions of both nodes")
+        NoStatus::because(format!(
+            "its response is invalid ({error}): compare the versions of both nodes"
+        ))
     })?;
     if status.incarnation != member.incarnation {
-        return Err("the node there has another data directory than the member".to_owned());
+        return Err(NoStatus::because("the node there has another data directory than the member"));
     }
     let difference = clock_difference(status.time_ms, before, after);
     Ok((status, difference, serde_json::from_slice(&text).unwrap_or_default()))

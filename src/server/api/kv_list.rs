@@ -122,9 +122,11 @@ async fn respond_to_poll(
 
     let (page, version) = read(context, account, query).await?;
     if page.more {
-        let unit = format!("keys, or of {} bytes", limits::PAGE_BYTES_MAX);
-        let error = ApiError::too_large("the content of the prefix", limits::LIST_KEYS_MAX, &unit);
-        return Err(error.with_advice(Some("poll a longer prefix, or use GET /v1/watch")));
+        let rest = format!(
+            "keys, or of {} bytes: poll a longer prefix, or use GET /v1/watch",
+            limits::PAGE_BYTES_MAX
+        );
+        return Err(ApiError::too_large("the content of the prefix", limits::LIST_KEYS_MAX, &rest));
     }
 
     let estimate = json_bytes(&page.records);

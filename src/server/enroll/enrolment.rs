@@ -262,7 +262,7 @@ impl Enrolment {
 
     /// Returns the status of another member as JSON, or why there is none. May take some seconds.
     pub async fn member_status(&self, name: &str, address: &str) -> Result<Bytes, String> {
-        member_status::request(&self.node, name, address).await
+        member_status::request(&self.node, name, address).await.map_err(|it| it.reason)
     }
 
     /// Returns the problems that an operator should know about, each with a code and a message.

@@ -8,39 +8,58 @@ use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use crate::node::{NO_MAJORITY, Node};
 use crate::peer::PeerError;
 
-/// Returns the status of the member `name` at `address`, or the reason why there is none.
-pub(super) async fn request(node: &Node, name: &str, address: &str) -> Result<Bytes, String> {
-    match node.ask_member(name, address, &JoinRequest::Status).await {
-        Ok(JoinAnswer::Status { json }) => Ok(json),
+/// The reason why a member has sent no status.
+pub(crate) struct NoStatus {
+    pub(crate) reason: String,
+    /// True if a daemon without the member's data has responded.
+    pub(crate) has_lost_data: bool,
+}
+
+impl NoStatus {
+    pub(crate) fn because(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), has_lost_data: false }
+    }
+
+    pub(crate) fn lost_data(reason: impl ToString) -> Self {
+        Self { has_lost_data: true, ..Self::because(reason) }
+    }
+}
+
+/// Returns the status of the member `name` at `address` as JSON. May take some seconds.
+pub(crate) async fn request(node: &Node, name: &str, address: &str) -> Result<Bytes, NoStatus> {
+    Err(match node.ask_member(name, address, &JoinRequest::Status).await {
+        Ok(JoinAnswer::Status { json }) => return Ok(json),
         Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {
             let there = node.introduce(name, address).await;
             let status = node.status();
             let members = &status.replica.members;
-            Err(match there {
-                Ok(there) if members.iter().all(|member| member.node != there.node) => format!(
-                    "the daemon there has lost its data: {NO_MAJORITY}; otherwise run `quorumctl \
-                     members replace {name}` on a voter"
-                ),
-                _ => "the daemon there is still starting, or is stopping".to_owned(),
-            })
+            match there {
+                Ok(there) if members.iter().all(|member| member.node != there.node) => {
+                    NoStatus::lost_data(format!(
+                        "the daemon there has lost its data: {NO_MAJORITY}; otherwise run \
+                         `quorumctl members replace {name}` on a voter"
+                    ))
+                }
+                _ => NoStatus::because("the daemon there is still starting, or is stopping"),
+            }
         }
         Ok(JoinAnswer::Refused(JoinRefusal::NotMember)) => {
-            Err("the node there does not know this node as a member".to_owned())
+            NoStatus::because("the node there does not know this node as a member")
         }
-        Ok(JoinAnswer::Refused(refusal)) => Err(refusal.to_string()),
+        Ok(JoinAnswer::Refused(refusal)) => NoStatus::because(refusal),
         Ok(JoinAnswer::Ask { .. } | JoinAnswer::Issued(_)) => {
-            Err("the node there sent a response to a different request".to_owned())
+            NoStatus::because("the node there sent a response to a different request")
         }
         Err(error @ (PeerError::Unreachable(_) | PeerError::Unresolved))
             if is_connected(node, name) =>
         {
-            Err(format!(
+            NoStatus::because(format!(
                 "{error}; {name} is connected, but not reachable at {address}: if it has moved, \
-             correct its own entry under `members` in its quorumd.yaml"
+                 correct its own entry under `members` in its quorumd.yaml"
             ))
         }
-        Err(error) => Err(format!("{error} (dialed {address})")),
-    }
+        Err(error) => NoStatus::because(format!("{error} (dialed {address})")),
+    })
 }
 
 fn is_connected(node: &Node, name: &str) -> bool {

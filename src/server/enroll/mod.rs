@@ -71,7 +71,7 @@ mod keyring;
 mod leftovers;
 mod listed;
 mod member_file;
-mod member_status;
+pub(crate) mod member_status;
 mod membership;
 mod ownership;
 mod records;

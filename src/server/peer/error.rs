@@ -132,13 +132,13 @@ impl PeerError {
     /// Returns true if the error is expected in normal operation: the peer is down or not ready
     /// yet, or the members have changed. The status reports a link that stays down.
     pub(super) fn is_ordinary(self) -> bool {
-        use HelloRefusal::{NotReady, Removed, Unknown};
+        use HelloRefusal::{NotReady, Removed, Unknown, WrongNode};
 
         matches!(
             self,
             PeerError::Closed
-                | PeerError::Fault(PeerFault::HelloRefused(NotReady | Removed))
-                | PeerError::Refused(NotReady | Removed | Unknown)
+                | PeerError::Fault(PeerFault::HelloRefused(NotReady | Removed | WrongNode))
+                | PeerError::Refused(NotReady | Removed | Unknown | WrongNode)
                 | PeerError::TimedOut
                 | PeerError::Unreachable(_)
                 | PeerError::Unresolved

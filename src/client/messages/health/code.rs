@@ -122,7 +122,7 @@ codes! {
     OutdatedToken = "outdated_token", Notice, There, "quorumctl status",
         "a database that has seen a later token refuses the holder";
     PeerUnreachable = "peer_unreachable", Warning, Any, "quorumctl doctor",
-        "that member may be down, and writes fail if a quorum needs it";
+        "that member may be down; writes need a majority of the voters, but no learner";
     QueueNearlyFull = "queue_nearly_full", Warning, Any, "quorumctl lease list",
         "at the limit, applications cannot join it; stop what leaks waiters";
     RebootOverdue = "reboot_overdue", Warning, Any, "quorumctl reboot list",

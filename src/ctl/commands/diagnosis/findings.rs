@@ -227,6 +227,10 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         if let exposed @ [_, ..] = &without_standby(facts, &member.name)[..] {
             why += &format!("; there is no standby for {}", escaped(names(exposed).as_bytes()));
         }
+        if missed.is_some_and(|silent| silent.has_lost_data) {
+            let command = format!("quorumctl members replace {}", member.name);
+            return Some(Finding { what, why, command, hosts: Vec::new() });
+        }
         Some(Finding {
             what,
             why: missed.map(|silent| format!("{why}; {}", consequences(silent))).unwrap_or(why),
@@ -264,7 +268,8 @@ fn consequences(silent: &SilentMember) -> String {
 fn restarts(facts: &Facts) -> Vec<Finding> {
     let is_missed = |name: &str| {
         let mut links = answers(facts).flat_map(|(_, status)| &status.links);
-        links.any(|link| !link.connected && link.name == name)
+        // Without an error, the first attempt is still under way.
+        links.any(|link| !link.connected && link.last_error.is_some() && link.name == name)
     };
     let started = answers(facts).filter(|(_, status)| status.uptime_ms < JUST_STARTED_MS);
     let finding = |(member, _): (&ClusterMemberView, _)| Finding {
@@ -452,6 +457,7 @@ mod tests {
         );
         let dialing = after(|members| {
             status(&mut members[0]).links = vec![LinkView { last_error: None, ..link("n3") }];
+            status(&mut members[2]).uptime_ms = 300;
         });
         assert!(dialing.is_empty(), "{dialing:?}");
         let found = after(|members| {

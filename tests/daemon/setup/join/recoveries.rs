@@ -99,10 +99,18 @@ fn first_host_that_lost_its_data_founds_no_second_cluster() {
     hosts.nodes[2].run();
     assert_eq!(printed_command(&hosts.nodes[0], "another data directory"), command);
     hosts.nodes[1].until_readable();
-    let doctor = said(&quorumctl(&hosts.nodes[1].socket).arg("doctor").output().unwrap());
-    assert!(doctor.contains(&command), "{doctor}");
+    let doctor = wait_until("the leader misses the host", || {
+        let doctor = said(&quorumctl(&hosts.nodes[1].socket).arg("doctor").output().unwrap());
+        assert!(doctor.contains(&command), "{doctor}");
+        doctor.contains(&format!("run: {command}")).then_some(doctor)
+    });
+    assert!(!doctor.contains("members remove"), "{doctor}");
     run(&hosts.nodes[1], &command);
     until_whole(&mut hosts);
+    for log in hosts.nodes.iter().map(Node::log) {
+        let is_alarm = |line: &&str| line.contains("WARN") && line.contains("to another node");
+        assert_eq!(log.lines().find(is_alarm), None);
+    }
 }
 
 #[test]

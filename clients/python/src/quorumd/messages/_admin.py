@@ -192,6 +192,7 @@ class SilentMember:
     removed_after_ms: int | None = None
     blocks_format: bool
     blocks_ca_rotation: bool
+    has_lost_data: bool
 
 
 @dataclass(frozen=True, kw_only=True)
