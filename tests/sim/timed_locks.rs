@@ -172,7 +172,9 @@ impl Cluster {
                 let deadline = self.deadline(host);
                 self.handle(host, Event::Keepalive { ticket, lease, deadline });
             }
-            TimedAction::Wait(..) => self.plan(LOOK_EVERY, SimEvent::TimedCaller(caller)),
+            TimedAction::AwaitClaim(..) | TimedAction::Wait(..) => {
+                self.plan(LOOK_EVERY, SimEvent::TimedCaller(caller))
+            }
         }
     }
 

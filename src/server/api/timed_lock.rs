@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use quorumd_base::{Feature, Instant, Span, Token, limits};
+use quorumd_base::{Feature, Instant, LeaseId, Span, Token, limits};
 use quorumd_client::messages::{AcquireRequest, TimedLockAnswer};
 use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
 use quorumd_engine::state::{
@@ -162,6 +162,10 @@ impl Attempt {
             let now = Clock.instant();
             let action = request.decide(&node.view(), now);
             match action {
+                TimedAction::AwaitClaim(lease, until) => {
+                    self.until_claimed(lease, until).await;
+                    deadline = Clock.instant() + self.timeout;
+                }
                 TimedAction::Grant(token, until) => {
                     if !request.is_extension() {
                         let waited = now.since(started).as_duration();
@@ -207,6 +211,15 @@ impl Attempt {
             // The entry has changed meanwhile, which the next decision sees.
             outcome @ Outcome::Refused(Refusal::NotHeld) => Ok(outcome),
             outcome => self.context.accepted_outcome(outcome),
+        }
+    }
+
+    async fn until_claimed(&self, lease: LeaseId, until: Instant) {
+        let node = &self.context.node;
+        let mut changes = node.follow(Topic::Lease(lease));
+        if node.view().machine.lease(lease).is_some_and(|it| it.generation == Claim::NONE_YET) {
+            let patience = until.since(Clock.instant()).as_duration();
+            let _ = tokio::time::timeout(patience, changes.changed()).await;
         }
     }
 

@@ -52,6 +52,8 @@ pub struct TimedRequest {
 /// What to do next for a [`TimedRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimedAction {
+    /// Decide again when this lease changes, or at this time.
+    AwaitClaim(LeaseId, Instant),
     /// Respond that the caller holds the lock until this long after it sent the request.
     Grant(Token, Span),
     /// Respond that the queue entry is gone.
@@ -147,6 +149,12 @@ impl TimedRequest {
             let ttl = ttl_for(self.length, now.since(self.arrived));
             self.late_claim = Some(Claim { queue, token, generation: Claim::NONE_YET, ttl });
             return TimedAction::Grant(token, until);
+        }
+
+        // Only the late claim knows what was granted. Without it, the lock lasts as long as a waiter.
+        let claim_due = self.arrived + Self::LATE_CLAIM_AFTER + WRITE_ALLOWANCE;
+        if is_unclaimed && self.is_extension && now < claim_due {
+            return TimedAction::AwaitClaim(lease.id, claim_due);
         }
 
         let claimed_at = view.promises.claimed_at(lease).filter(|_| !is_unclaimed);

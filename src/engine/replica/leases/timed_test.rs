@@ -148,14 +148,32 @@ fn a_late_claim_ends_the_lock_on_time() {
 }
 
 #[test]
-fn an_extension_before_the_late_claim_is_not_shortened_and_shortens_nothing() {
+fn an_extension_waits_for_the_late_claim() {
+    for node in [HERE, THERE] {
+        let mut scene = Scene::new();
+        let mut waiter = scene.request(1, 60);
+        let (token, _) = scene.hand_over(&mut waiter, 1);
+        let mut extension = scene.request(1, 0).extending(token);
+        assert!(matches!(scene.serve(node, &mut extension), TimedAction::AwaitClaim(..)));
+
+        let claim = waiter.late_claim(&scene.0.replicas[&HERE].view());
+        scene.submit(HERE, claim.unwrap());
+        scene.granted(node, extension);
+        assert_eq!([scene.after(2), scene.after(1)], [1, 0]);
+    }
+}
+
+#[test]
+fn an_extension_that_overtakes_the_late_claim_is_not_shortened_and_shortens_nothing() {
     for (node, length, lasts) in [(HERE, 1, 6), (THERE, 1, 6), (THERE, 60, 60)] {
         let mut scene = Scene::new();
         let mut waiter = scene.request(6, 60);
         let (token, _) = scene.hand_over(&mut waiter, 1);
         let under_way = waiter.clone().late_claim(&scene.0.replicas[&HERE].view());
 
-        scene.granted(node, scene.request(length, 0).extending(token));
+        let extension = scene.request(length, 0).extending(token);
+        scene.after(1);
+        scene.granted(node, extension);
         assert_eq!(waiter.late_claim(&scene.0.replicas[&HERE].view()), None);
         scene.submit(HERE, under_way.unwrap());
         assert_eq!(scene.after(lasts + 1), 1);
