@@ -4,6 +4,7 @@
 //! move that is interrupted leaves nothing behind.
 
 use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
@@ -80,6 +81,7 @@ pub(crate) async fn move_to(
     let request = GrantLeaseRequest { ttl, info, bind: Some(Bind::None), ..Default::default() };
     let lease = client.grant_lease(&request, &WriteOptions::default()).await?.answer.lease;
 
+    let mut interrupted = pin!(interrupted);
     let mut handover = None;
     let mut is_ordered = false;
     let moved = async {
@@ -95,16 +97,18 @@ pub(crate) async fn move_to(
     };
     let mut moved = tokio::select! {
         moved = moved => moved,
-        interrupted = interrupted => interrupted,
+        interrupted = &mut interrupted => interrupted,
         () = keep_alive(client, lease) => Err(cannot_move(view, "this host was offline too long")),
     };
 
     // If this fails, the lease expires.
     let _ = client.revoke_lease(lease, &WriteOptions::default()).await;
-    if let (Ok(_), Some(handover)) = (&moved, &handover)
-        && let Ok(why) = timeout(WATCHED_FOR, until_failed(client, handover)).await
-    {
-        moved = Err(cannot_move(view, &why));
+    if let (Ok(_), Some(handover)) = (&moved, &handover) {
+        tokio::select! {
+            why = until_failed(client, handover) => moved = Err(cannot_move(view, &why)),
+            interrupted = interrupted => moved = interrupted,
+            () = sleep(WATCHED_FOR) => {}
+        }
     }
     until_standbys_return(client, |it, _| it.id() == view.id()).await;
     if is_ordered
