@@ -23,9 +23,10 @@ use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace
 
 /// Maximum number of members to contact in one round, including those that other members named.
 const MEMBERS_TRIED_MAX: usize = 32;
-const OTHER_CA: &str = "the server there has no certificate of the authority that the token names: \
-                        it belongs to another cluster, or it intercepts the connection; nothing \
-                        was sent to it (a token from before `quorumctl ca rotate` must be replaced)";
+const OTHER_CA: &str = "the server there has no certificate of the authority that the token \
+                        names: it belongs to another cluster, or it intercepts the connection; \
+                        nothing was sent to it (a token from before `quorumctl ca rotate` must be \
+                        replaced)";
 
 /// Returns the key of an earlier attempt, or creates one and writes it to disk.
 pub(super) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
@@ -96,7 +97,7 @@ impl Applicant<'_> {
             let dial = |address: String| {
                 asking(&address);
                 let client = client.clone();
-                async move { Ok::<_, PeerError>((JoinCall::dial(client, &address).await?, address)) }
+                async move { JoinCall::dial(client, &address).await.map(|call| (call, address)) }
             };
             let (call, address) = match first_success(Vec::from(queue.clone()), dial).await {
                 Ok(dialed) => dialed,

@@ -128,8 +128,8 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Queries all nodes once. Returns the identity of the cluster as soon as it is known. A member that
-/// hangs gets only `patience` after another one has responded, which may add this node meanwhile.
+/// Queries all nodes once. Returns the identity of the cluster as soon as it is known. Once a member
+/// has responded, the cluster may add this node at any time, so the others get only `patience`.
 async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,

@@ -151,7 +151,7 @@ impl TimedRequest {
             return TimedAction::Grant(token, until);
         }
 
-        // Only the late claim knows what was granted. Without it, the lock lasts as long as a waiter.
+        // Only the late claim knows what was granted. Without it, the waiter's TTL would stay.
         let claim_due = self.arrived + Self::LATE_CLAIM_AFTER + WRITE_ALLOWANCE;
         if is_unclaimed && self.is_extension && now < claim_due {
             return TimedAction::AwaitClaim(lease.id, claim_due);
@@ -167,7 +167,7 @@ impl TimedRequest {
             }
         }
 
-        // Another node, an earlier boot or a waiter may just have granted all that the lease covers.
+        // Another node, an earlier boot or a waiter may have granted all that the lease covers.
         let granted = match claimed_at {
             _ if is_first_grant => Span::ZERO,
             Some(since) => lease.ttl.less(now.since(since)),

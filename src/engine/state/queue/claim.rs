@@ -2,8 +2,8 @@
 //!
 //! Both wait under a short lease, so that a dead host blocks nobody for long. A *claim* then gives
 //! the lease the time that its holder needs. Each claim names the generation of the lease that its
-//! sender has seen, and raises it. So a late or repeated claim does nothing, and no candidate relies
-//! on a lease that is still in its first generation.
+//! sender has seen, and raises it. So a late or repeated claim does nothing, and no candidate
+//! relies on a lease that is still in its first generation.
 
 use std::collections::BTreeSet;
 
