@@ -128,8 +128,10 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Queries all nodes once. Returns the identity of the cluster as soon as it is known. Once a member
-/// has responded, the cluster may add this node at any time, so the others get only `patience`.
+/// Queries all nodes once. Returns the identity of the cluster as soon as it is known.
+///
+/// Once a member has responded, its cluster may add this node at any time. So the round then waits
+/// only `patience` for each of the others.
 async fn greet_all(
     newcomer: &BlankNode<'_>,
     bootstrap: &mut Bootstrap,
