@@ -137,7 +137,7 @@ impl PeerError {
         matches!(
             self,
             PeerError::Closed
-                | PeerError::Fault(PeerFault::HelloRefused(NotReady | Removed | WrongNode))
+                | PeerError::Fault(PeerFault::HelloRefused(NotReady | Removed))
                 | PeerError::Refused(NotReady | Removed | Unknown | WrongNode)
                 | PeerError::TimedOut
                 | PeerError::Unreachable(_)

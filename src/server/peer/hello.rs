@@ -347,6 +347,8 @@ async fn receive_hello(
         HelloAnswer::Refused(HelloRefusal::Unknown) if shared.peer_auth.is_joining(&hello.name) => {
             Ok(None)
         }
+        // The members dial this node's predecessor until they have replaced it.
+        HelloAnswer::Refused(HelloRefusal::WrongNode) if names.is_ok() => Ok(None),
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
