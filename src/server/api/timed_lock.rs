@@ -29,6 +29,9 @@ use super::shared::views::entry_view;
 use crate::host::Caller;
 use crate::node::{Clock, Topic};
 
+/// A late claim would delay a release right after the grant, but an extension waits for it.
+const LATE_CLAIM_AFTER: Span = Span::from_millis(10);
+
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
 
@@ -143,7 +146,7 @@ impl Attempt {
         } else if caller.send(result).is_err() {
             tidy_up(request.give_up()).await;
         } else if request.has_late_claim() {
-            tokio::time::sleep(TimedRequest::LATE_CLAIM_AFTER.as_duration()).await;
+            tokio::time::sleep(LATE_CLAIM_AFTER.as_duration()).await;
             let claim = request.late_claim(&context.node.view());
             tidy_up(claim).await;
         }

@@ -7,7 +7,7 @@
 //! - Such a claim also covers all earlier grants, and is void if another one came in between
 //!   (`state/queue/claim.rs`).
 //! - A waiter needs no such write if its last renewal covers the grant. Its claim then follows the
-//!   response, only to end the lock sooner, and most short locks are released before that.
+//!   response, only to end the lock sooner, unless the lock is released before that.
 //! - A request that gives up removes the entry only if no other request has claimed it.
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits, mutant};
@@ -19,6 +19,8 @@ use crate::state::{Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Out
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
 /// time that is left for the work.
 const WRITE_ALLOWANCE: Span = Span::from_millis(500);
+/// How long an extension waits for the late claim, whose daemon may have failed.
+const LATE_CLAIM_WITHIN: Span = Span::from_millis(600);
 /// How often the lease of a waiter is renewed.
 const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
 
@@ -71,9 +73,6 @@ pub enum TimedAction {
 }
 
 impl TimedRequest {
-    /// How long after a grant to ask for its [late claim](Self::late_claim).
-    pub const LATE_CLAIM_AFTER: Span = Span::from_millis(100);
-
     /// Returns a request for a new lock. It sets the time to live and the wait policy of `acquire`.
     pub fn new(
         mut acquire: Acquire,
@@ -152,7 +151,7 @@ impl TimedRequest {
         }
 
         // Only the late claim knows what was granted. Without it, the waiter's TTL would stay.
-        let claim_due = self.arrived + Self::LATE_CLAIM_AFTER + WRITE_ALLOWANCE;
+        let claim_due = self.arrived + LATE_CLAIM_WITHIN;
         if is_unclaimed && self.is_extension && now < claim_due {
             return TimedAction::AwaitClaim(lease.id, claim_due);
         }
