@@ -1,6 +1,7 @@
 //! Puts a cluster to work in one of several ways, and measures it meanwhile.
 
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::rc::Rc;
@@ -46,6 +47,8 @@ pub const KEEPALIVE_RATE: f64 = KEEPERS as f64 / KEEPALIVE_PAUSE.as_secs_f64();
 /// Longest time until a cluster acknowledges a write, or until all clients of a scenario have
 /// started. The benchmark fails if it takes longer.
 const READY_MAX: Duration = Duration::from_secs(300);
+/// The pause of [`nudge`].
+const NUDGE_EVERY: Duration = Duration::from_secs(5);
 
 /// The work that a cluster does while it is measured.
 ///
@@ -175,7 +178,10 @@ impl Scenario {
         let time = if self == Self::Idle { IDLE_TIME } else { window.time };
         let times = Times::default();
         let start = timeout(READY_MAX, self.start(cluster, leader, &times));
-        let mut clients = start.await.context("a server has not responded to a new client")??;
+        let mut clients = tokio::select! {
+            started = start => started.context("a server has not responded to a new client")??,
+            never = nudge(cluster) => match never {},
+        };
         sleep(WARM_UP).await;
 
         let next = async || sample(measure(cluster, directory, &times, time)).await;
@@ -258,6 +264,18 @@ impl Place {
             Self::Follower => (leader + 1) % 3,
             Self::Leader => leader,
             Self::Voters => client % 3,
+        }
+    }
+}
+
+/// Opens sessions now and then. ZooKeeper 3.8.0 can leave a request unanswered until another one
+/// arrives, and the clients connect one after the other.
+async fn nudge<C: Cluster>(cluster: &C) -> Infallible {
+    loop {
+        sleep(NUDGE_EVERY).await;
+        for node in 0..3 {
+            // A server that is down fails the clients too.
+            let _ = cluster.session(node).await;
         }
     }
 }
