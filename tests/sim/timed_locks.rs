@@ -30,8 +30,8 @@ pub struct TimedCallers {
 
 #[derive(Clone, Copy, Debug)]
 enum Submitted {
+    Removal,
     Renewal(LeaseId),
-    Unawaited,
     /// The request of this caller waits for the outcome.
     Write(usize),
 }
@@ -42,8 +42,6 @@ struct Caller {
     lock: Lock,
     held: Option<(LeaseId, Token)>,
     open: Option<Open>,
-    /// The last request, while its daemon has yet to claim the lock.
-    unclaimed: Option<Open>,
     /// The key and the length of the last request, if it can be repeated.
     repeatable: Option<(IdempotencyKey, Span)>,
 }
@@ -72,7 +70,6 @@ impl Cluster {
                 lock,
                 held: None,
                 open: None,
-                unclaimed: None,
                 repeatable: None,
             });
             self.pause_timed(caller);
@@ -80,9 +77,6 @@ impl Cluster {
     }
 
     pub(crate) fn timed_step(&mut self, caller: usize) {
-        if self.rng.chance(1, 2) {
-            self.claim_late(caller);
-        }
         if self.timed_caller(caller).open.is_some() {
             return self.decide_timed(caller);
         }
@@ -99,7 +93,7 @@ impl Cluster {
                 self.timed_caller(caller).repeatable = None;
                 let queue = self.timed_caller(caller).lock.queue.clone();
                 let release = Operation::Release { queue, token, by: Some(7) };
-                self.submit_timed(host, Submitted::Unawaited, release, None);
+                self.submit_timed(host, Submitted::Removal, release, None);
                 self.pause_timed(caller);
             }
             (Some((_, token)), 2) => self.request_timed(caller, host, Some(token)),
@@ -172,9 +166,7 @@ impl Cluster {
                 let deadline = self.deadline(host);
                 self.handle(host, Event::Keepalive { ticket, lease, deadline });
             }
-            TimedAction::AwaitClaim(..) | TimedAction::Wait(..) => {
-                self.plan(LOOK_EVERY, SimEvent::TimedCaller(caller))
-            }
+            TimedAction::Wait(..) => self.plan(LOOK_EVERY, SimEvent::TimedCaller(caller)),
         }
     }
 
@@ -202,28 +194,7 @@ impl Cluster {
             "timed locks granted"
         });
         self.timed_caller(caller).held = Some((lease, token));
-        if open.request.has_late_claim() {
-            self.candidates.count("timed locks granted without a claim");
-            self.timed_caller(caller).unclaimed = Some(open);
-        }
         self.pause_timed(caller);
-    }
-
-    fn claim_late(&mut self, caller: usize) {
-        let Some(Open { host, boot, request, .. }) = self.timed_caller(caller).unclaimed.take()
-        else {
-            return;
-        };
-        if self.nodes[host].boot != boot || !self.serves_timed_locks(host) {
-            return;
-        }
-
-        let view = &self.nodes[host].process.as_ref().expect("it serves").view;
-        let claim = request.late_claim(&read(view));
-        if let Some(claim) = claim {
-            self.candidates.count("timed locks claimed late");
-            self.submit_timed(host, Submitted::Unawaited, claim, None);
-        }
     }
 
     fn give_up_timed(&mut self, caller: usize) {
@@ -234,7 +205,7 @@ impl Cluster {
             && self.serves_timed_locks(host)
             && let Some(forgo) = request.give_up()
         {
-            self.submit_timed(host, Submitted::Unawaited, forgo, None);
+            self.submit_timed(host, Submitted::Removal, forgo, None);
         }
     }
 
@@ -243,7 +214,7 @@ impl Cluster {
         let (_, submitted) =
             self.candidates.timed.submitted.remove(&ticket).expect("it is awaited");
         match (submitted, result) {
-            (Submitted::Unawaited, _) => {}
+            (Submitted::Removal, _) => {}
             (Submitted::Renewal(lease), _) => self.oracle.lease_ends.renewed(lease),
             (Submitted::Write(caller), Ok(Outcome::Refused(refusal)))
                 if refusal != Refusal::NotHeld =>
@@ -268,7 +239,7 @@ impl Cluster {
         let lost = self.candidates.timed.submitted.extract_if(.., |_, (at, _)| *at == host);
         for (_, (_, submitted)) in Vec::from_iter(lost) {
             match submitted {
-                Submitted::Unawaited => {}
+                Submitted::Removal => {}
                 Submitted::Renewal(lease) => self.oracle.lease_ends.renewed(lease),
                 Submitted::Write(caller) => {
                     self.timed_caller(caller).open = None;

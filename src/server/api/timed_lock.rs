@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use quorumd_base::{Feature, Instant, LeaseId, Span, Token, limits};
+use quorumd_base::{Feature, Instant, Span, Token, limits};
 use quorumd_client::messages::{AcquireRequest, TimedLockAnswer};
 use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
 use quorumd_engine::state::{
@@ -28,9 +28,6 @@ use super::shared::split::check_not_split;
 use super::shared::views::entry_view;
 use crate::host::Caller;
 use crate::node::{Clock, Topic};
-
-/// A late claim would delay a release right after the grant, but an extension waits for it.
-const LATE_CLAIM_AFTER: Span = Span::from_millis(10);
 
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
@@ -132,23 +129,19 @@ impl Attempt {
     async fn run(mut self, mut request: TimedRequest) {
         let result = self.serve(&mut request).await;
         let Self { context, timeout, caller, .. } = self;
-        let tidy_up = async |operation: Option<Operation>| {
+        let give_up = async {
             // If this fails, the lease expires.
-            if let Some(operation) = operation {
-                let _ = context.node.submit(operation, None, timeout).await;
+            if let Some(forgo) = request.give_up() {
+                let _ = context.node.submit(forgo, None, timeout).await;
             }
         };
 
         // A refused caller has left the queue by the time that it reads the response.
         if result.is_err() {
-            tidy_up(request.give_up()).await;
+            give_up.await;
             let _ = caller.send(result);
         } else if caller.send(result).is_err() {
-            tidy_up(request.give_up()).await;
-        } else if request.has_late_claim() {
-            tokio::time::sleep(LATE_CLAIM_AFTER.as_duration()).await;
-            let claim = request.late_claim(&context.node.view());
-            tidy_up(claim).await;
+            give_up.await;
         }
     }
 
@@ -165,10 +158,6 @@ impl Attempt {
             let now = Clock.instant();
             let action = request.decide(&node.view(), now);
             match action {
-                TimedAction::AwaitClaim(lease, until) => {
-                    self.until_claimed(lease, until).await;
-                    deadline = Clock.instant() + self.timeout;
-                }
                 TimedAction::Grant(token, until) => {
                     if !request.is_extension() {
                         let waited = now.since(started).as_duration();
@@ -214,15 +203,6 @@ impl Attempt {
             // The entry has changed meanwhile, which the next decision sees.
             outcome @ Outcome::Refused(Refusal::NotHeld) => Ok(outcome),
             outcome => self.context.accepted_outcome(outcome),
-        }
-    }
-
-    async fn until_claimed(&self, lease: LeaseId, until: Instant) {
-        let node = &self.context.node;
-        let mut changes = node.follow(Topic::Lease(lease));
-        if node.view().machine.lease(lease).is_some_and(|it| it.generation == Claim::NONE_YET) {
-            let patience = until.since(Clock.instant()).as_duration();
-            let _ = tokio::time::timeout(patience, changes.changed()).await;
         }
     }
 

@@ -158,7 +158,9 @@ pub async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, F
     match prepare_handover(client, &notes).await {
         Handover::ByGuard => _ = stop_leftovers(&mut runner, &notes).await?,
         Handover::ByNextSupervisor => {
-            reporter.print_note("no other host waits, so the virtual IPs stay during the restart");
+            reporter.print_note(
+                "no other host waits, so the virtual IPs stay until the next supervisor starts",
+            );
         }
     }
     Ok(SUCCESS)

@@ -5,7 +5,7 @@ use quorumd_testkit::caught_by;
 
 use super::timed::{TimedAction, TimedRequest};
 use crate::replica::tests::cluster::{Cluster, timed_lock};
-use crate::state::{IdempotencyKey, Operation, Outcome};
+use crate::state::{Operation, Outcome};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const HERE: NodeId = NodeId(1);
@@ -55,22 +55,6 @@ impl Scene {
         }
     }
 
-    /// Lets a request wait for a holder, which releases after these seconds. Returns the token of
-    /// the waiter, and the number of writes between the release and its grant.
-    fn hand_over(&mut self, waiter: &mut TimedRequest, seconds: u64) -> (Token, u64) {
-        let token = self.granted(THERE, self.request(600, 0));
-        for _ in 0..seconds {
-            assert!(matches!(self.serve(HERE, waiter), TimedAction::Wait(..)));
-            self.after(1);
-        }
-        self.submit(THERE, Operation::Release { queue: timed_lock("l").queue, token, by: None });
-
-        let applied = |scene: &Self| scene.0.replicas[&HERE].view().machine.applied_index();
-        let released = applied(self);
-        let TimedAction::Grant(token, _) = self.serve(HERE, waiter) else { panic!() };
-        (token, applied(self).since(released))
-    }
-
     /// Returns the length of the queue after this time.
     fn after(&mut self, seconds: u64) -> usize {
         self.0.advance(Span::from_secs(seconds));
@@ -109,76 +93,18 @@ caught_by!(ExtensionShortensLock, a_short_extension_does_not_shorten_the_lock())
 fn a_grant_covers_the_wait_on_a_slow_clock() {
     let mut scene = Scene::new();
     scene.granted(THERE, scene.request(40, 0));
-    let mut waiter = scene.request(10, 60);
+    let mut waiter = scene.request(1, 60);
     while let TimedAction::Wait(..) = scene.serve(HERE, &mut waiter) {
         scene.after(1);
     }
 
     // After 49 s, a clock that NTP slows is five seconds behind.
     let TimedAction::Grant(_, until) = scene.serve(HERE, &mut waiter) else { panic!() };
-    assert!(until >= Span::from_secs(59), "{until:?}");
-    assert_eq!([scene.after(16), scene.after(5)], [1, 0]);
+    assert!(until >= Span::from_secs(50), "{until:?}");
+    assert_eq!([scene.after(7), scene.after(3)], [1, 0]);
 }
 
 caught_by!(TimedLockIgnoresWait, a_grant_covers_the_wait_on_a_slow_clock());
-
-#[test]
-fn a_waiter_needs_a_write_only_if_its_lease_may_not_cover_the_grant() {
-    let key = Some(IdempotencyKey::new(7, "k"));
-    for (length, waited, key, writes) in
-        [(5, 1, None, 0), (5, 10, None, 0), (8, 1, None, 1), (5, 30, None, 1), (5, 1, key, 1)]
-    {
-        let mut scene = Scene::new();
-        let [span, wait] = [length, 60].map(Span::from_secs);
-        let mut waiter = TimedRequest::new(timed_lock("l"), key, span, wait, scene.0.now);
-        assert_eq!(scene.hand_over(&mut waiter, waited).1, writes, "{length} after {waited}");
-        assert_eq!(waiter.has_late_claim(), writes == 0);
-        assert_eq!(scene.after(length + 1), 1);
-    }
-}
-
-#[test]
-fn a_late_claim_ends_the_lock_on_time() {
-    let mut scene = Scene::new();
-    let mut waiter = scene.request(1, 60);
-    scene.hand_over(&mut waiter, 1);
-    let claim = waiter.late_claim(&scene.0.replicas[&HERE].view());
-    scene.submit(HERE, claim.unwrap());
-    assert_eq!([scene.after(2), scene.after(1)], [1, 0]);
-}
-
-#[test]
-fn an_extension_waits_for_the_late_claim() {
-    for node in [HERE, THERE] {
-        let mut scene = Scene::new();
-        let mut waiter = scene.request(1, 60);
-        let (token, _) = scene.hand_over(&mut waiter, 1);
-        let mut extension = scene.request(1, 0).extending(token);
-        assert!(matches!(scene.serve(node, &mut extension), TimedAction::AwaitClaim(..)));
-
-        let claim = waiter.late_claim(&scene.0.replicas[&HERE].view());
-        scene.submit(HERE, claim.unwrap());
-        scene.granted(node, extension);
-        assert_eq!([scene.after(2), scene.after(1)], [1, 0]);
-    }
-}
-
-#[test]
-fn an_extension_that_overtakes_the_late_claim_is_not_shortened_and_shortens_nothing() {
-    for (node, length, lasts) in [(HERE, 1, 6), (THERE, 1, 6), (THERE, 60, 60)] {
-        let mut scene = Scene::new();
-        let mut waiter = scene.request(6, 60);
-        let (token, _) = scene.hand_over(&mut waiter, 1);
-        let under_way = waiter.clone().late_claim(&scene.0.replicas[&HERE].view());
-
-        let extension = scene.request(length, 0).extending(token);
-        scene.after(1);
-        scene.granted(node, extension);
-        assert_eq!(waiter.late_claim(&scene.0.replicas[&HERE].view()), None);
-        scene.submit(HERE, under_way.unwrap());
-        assert_eq!(scene.after(lasts + 1), 1);
-    }
-}
 
 #[test]
 fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
@@ -187,9 +113,8 @@ fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
     let waits = [(); 5].map(|()| scene.serve(THERE, &mut scene.request(3_600, 300)));
     assert_eq!(scene.after(3), 5);
 
-    let TimedAction::Wait(second, _) = waits[1] else { panic!("{waits:?}") };
-    let mut extension = scene.request(1, 60).extending(second);
-    assert_eq!(scene.serve(HERE, &mut extension), TimedAction::NotHeld);
+    let TimedAction::Wait(first, _) = waits[0] else { panic!("{waits:?}") };
+    assert_eq!(scene.serve(HERE, &mut scene.request(1, 0).extending(first)), TimedAction::NotHeld);
     assert_eq!(scene.after(8), 0);
 }
 
