@@ -21,7 +21,7 @@ use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, Join
 use crate::peer::{JoinCall, PeerError, PeerFault, first_success};
 use crate::pki::{Credentials, JoinToken, KeyRequest, Pin, pinned_client, replace_file};
 
-/// Maximum number of members to contact in one round, including those that other members named.
+/// Maximum number of members that get the request in one round.
 const MEMBERS_TRIED_MAX: usize = 32;
 const OTHER_CA: &str = "the server there has no certificate of the authority that the token \
                         names: it belongs to another cluster, or it intercepts the connection; \
@@ -86,6 +86,7 @@ impl Applicant<'_> {
         let mut has_met_other_ca = false;
         let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
 
+        let client = pinned_client(self.token.pin)?;
         while tried.len() < MEMBERS_TRIED_MAX {
             queue.retain(|address| !tried.contains(address));
             if queue.is_empty() {
@@ -93,7 +94,6 @@ impl Applicant<'_> {
             }
 
             // A member that hangs does not delay the others, but only one gets the request.
-            let client = pinned_client(self.token.pin)?;
             let dial = |address: String| {
                 asking(&address);
                 let client = client.clone();
