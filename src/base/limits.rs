@@ -203,8 +203,11 @@ pub const TTL_DEFAULT: Span = Span::from_secs(10);
 pub const STEP_MAX: Span = Span::from_secs(12 * 60 * 60);
 /// Maximum time to live of a candidate before its first step. Must be equal on all replicas.
 pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);
-/// Time to live of a request that waits for a timed lock. Must be equal on all replicas.
-pub const TIMED_WAITER_TTL: Span = Span::from_secs(10);
+/// Minimum time to live of a request that waits for a timed lock, so that it outlasts an election.
+/// Must be equal on all replicas.
+pub const TIMED_WAITER_TTL_MIN: Span = Span::from_secs(6);
+/// Maximum time to live of such a request, whose host may be dead. Must be equal on all replicas.
+pub const TIMED_WAITER_TTL_MAX: Span = Span::from_secs(10);
 /// Maximum `wait` for a timed lock. The margin for the caller's clock grows with the wait.
 pub const TIMED_WAIT_MAX: Span = Span::from_secs(5 * 60);
 /// Maximum length in bytes of the `id` of a candidate.

@@ -179,7 +179,6 @@ fn candidates_reach_their_cases() {
         ("slow callers served", 1),
         ("timed locks granted", 20),
         ("timed locks granted without a claim", 3),
-        ("timed locks claimed late", 1),
         ("timed locks extended", 5),
         ("timed locks awaited", 5),
         ("timed requests repeated", 1),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorumd_base::{Feature, LeaseId, Priority, Span, Token};
 use quorumd_engine::replica::{Event, RequestError, Ticket, TimedAction, TimedRequest};
 use quorumd_engine::state::{
-    Bind, Holder, IdempotencyKey, Operation, Outcome, Refusal, WaitPolicy,
+    Bind, Claim, Holder, IdempotencyKey, Operation, Outcome, Refusal, WaitPolicy,
 };
 
 use crate::cluster::{Cluster, SimEvent};
@@ -112,8 +112,10 @@ impl Cluster {
             None => {
                 let name = format!("timed {}", self.rng.next_u64());
                 let key = self.rng.chance(1, 2).then(|| IdempotencyKey::new(7, &name));
-                let longest = [20, 500, 4_000][self.rng.below(3) as usize];
-                (key, Span::from_millis(self.rng.between(1, longest)))
+                // A waiter may need no claim for a length in the last range.
+                let ranges = [(1, 20), (1, 500), (1, 4_000), (4_000, 7_000)];
+                let (shortest, longest) = ranges[self.rng.below(4) as usize];
+                (key, Span::from_millis(self.rng.between(shortest, longest)))
             }
         };
         let wait = match self.candidates.are_slow {
@@ -174,9 +176,10 @@ impl Cluster {
         let open = self.timed_caller(caller).open.take().expect("it is open");
         let Lock { queue, slots, mode } = self.timed_caller(caller).lock.clone();
         let node = &self.nodes[open.host];
-        let (lease, epoch) = {
+        let (lease, generation, epoch) = {
             let machine = &read(&node.process.as_ref().expect("it serves").view).machine;
-            (machine.place(&queue, token).expect("a holder has an entry").lease, machine.epoch())
+            let lease = machine.entry_lease(&queue, token).expect("a holder has a lease");
+            (lease.id, lease.generation, machine.epoch())
         };
 
         // The program counts on the clock that NTP slews.
@@ -194,6 +197,9 @@ impl Cluster {
             "timed locks granted"
         });
         self.timed_caller(caller).held = Some((lease, token));
+        if generation == Claim::NONE_YET {
+            self.candidates.count("timed locks granted without a claim");
+        }
         self.pause_timed(caller);
     }
 

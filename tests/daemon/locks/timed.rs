@@ -4,7 +4,7 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use quorumd::base::limits::TIMED_WAITER_TTL;
+use quorumd::base::limits::TIMED_WAITER_TTL_MIN;
 use quorumd::client::{Client, Code, TimedLockOptions};
 use serde_json::{Value, json};
 
@@ -86,7 +86,7 @@ fn a_short_lock_that_was_handed_over_ends_before_the_lease_of_its_waiter_would()
     release(node, first);
     let until_ms = read_answer(&mut next, false).unwrap().json()["until_ms"].as_u64().unwrap();
     token(lock(node, "for=1h&wait=5m"));
-    let held = Duration::from_millis(until_ms)..TIMED_WAITER_TTL.as_duration();
+    let held = Duration::from_millis(until_ms)..TIMED_WAITER_TTL_MIN.as_duration();
     assert!(held.contains(&sent.elapsed()), "{:?}", sent.elapsed());
 }
 

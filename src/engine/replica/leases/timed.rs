@@ -6,8 +6,8 @@
 //!   started the lease again for long enough. Nobody needs to renew the lease afterwards.
 //! - Such a claim also covers all earlier grants, and is void if another one came in between
 //!   (`state/queue/claim.rs`).
-//! - A waiter needs no such write if its last renewal covers the grant. Its claim then follows the
-//!   response, only to end the lock sooner, unless the lock is released before that.
+//! - A waiter needs no such write if its last renewal covers the grant, and its lease ends no later
+//!   than a claim would make it.
 //! - A request that gives up removes the entry only if no other request has claimed it.
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits, mutant};
@@ -19,8 +19,6 @@ use crate::state::{Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Out
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
 /// time that is left for the work.
 const WRITE_ALLOWANCE: Span = Span::from_millis(500);
-/// How long an extension waits for the late claim, whose daemon may have failed.
-const LATE_CLAIM_WITHIN: Span = Span::from_millis(600);
 /// How often the lease of a waiter is renewed.
 const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
 
@@ -47,15 +45,11 @@ pub struct TimedRequest {
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
     renewal_due: Instant,
-    /// The claim that a grant under the waiter's lease has left out.
-    late_claim: Option<Claim>,
 }
 
 /// What to do next for a [`TimedRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimedAction {
-    /// Decide again when this lease changes, or at this time.
-    AwaitClaim(LeaseId, Instant),
     /// Respond that the caller holds the lock until this long after it sent the request.
     Grant(Token, Span),
     /// Respond that the queue entry is gone.
@@ -97,7 +91,6 @@ impl TimedRequest {
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived + RENEW_WAITER_EVERY,
-            late_claim: None,
         }
     }
 
@@ -144,16 +137,8 @@ impl TimedRequest {
             return TimedAction::Submit(forgo, None);
         }
 
-        if is_first_grant && let Some(until) = self.grant_as_waiter(view, lease.id, now) {
-            let ttl = ttl_for(self.length, now.since(self.arrived));
-            self.late_claim = Some(Claim { queue, token, generation: Claim::NONE_YET, ttl });
+        if is_first_grant && let Some(until) = self.grant_as_waiter(view, lease, now) {
             return TimedAction::Grant(token, until);
-        }
-
-        // Only the late claim knows what was granted. Without it, the waiter's TTL would stay.
-        let claim_due = self.arrived + LATE_CLAIM_WITHIN;
-        if is_unclaimed && self.is_extension && now < claim_due {
-            return TimedAction::AwaitClaim(lease.id, claim_due);
         }
 
         let claimed_at = view.promises.claimed_at(lease).filter(|_| !is_unclaimed);
@@ -190,18 +175,6 @@ impl TimedRequest {
         }
     }
 
-    /// Returns true if the lock was granted without a claim.
-    pub fn has_late_claim(&self) -> bool {
-        self.late_claim.is_some()
-    }
-
-    /// Returns the claim to submit after the response, unless the lock has ended or was extended.
-    pub fn late_claim(self, view: &View) -> Option<Operation> {
-        let claim = self.late_claim?;
-        let lease = view.machine.entry_lease(&claim.queue, claim.token)?;
-        (lease.generation == claim.generation).then_some(Operation::Claim(claim))
-    }
-
     /// Returns the operation to submit if the caller will not learn of a grant.
     pub fn give_up(self) -> Option<Operation> {
         let token = self.token.filter(|_| !self.is_extension)?;
@@ -224,16 +197,18 @@ impl TimedRequest {
         }
     }
 
-    /// Returns the time to grant, if the last renewal of the waiter covers it.
-    fn grant_as_waiter(&self, view: &View, lease: LeaseId, now: Instant) -> Option<Span> {
+    /// Returns the time to grant, if the lease of the waiter covers it and is not too long.
+    fn grant_as_waiter(&self, view: &View, lease: &Lease, now: Instant) -> Option<Span> {
         // A request with the same key could take the entry for a waiter's, and give it up.
         if self.has_idempotency_key() {
             return None;
         }
 
-        let until = now.since(self.arrived) + self.length;
-        let valid_for = view.promises.promise(lease, now)?.valid_for;
-        (self.arrived + on_own_clock(until) <= now + valid_for).then_some(until)
+        let waited = now.since(self.arrived);
+        let until = waited + self.length;
+        let valid_for = view.promises.promise(lease.id, now)?.valid_for;
+        let is_covered = self.arrived + on_own_clock(until) <= now + valid_for;
+        (is_covered && lease.ttl <= ttl_for(self.length, waited)).then_some(until)
     }
 
     /// Returns the time to grant, if the lease covers it and some of it is left.

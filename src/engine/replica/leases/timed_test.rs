@@ -5,7 +5,7 @@ use quorumd_testkit::caught_by;
 
 use super::timed::{TimedAction, TimedRequest};
 use crate::replica::tests::cluster::{Cluster, timed_lock};
-use crate::state::{Operation, Outcome};
+use crate::state::{IdempotencyKey, Operation, Outcome};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const HERE: NodeId = NodeId(1);
@@ -53,6 +53,23 @@ impl Scene {
             TimedAction::Grant(token, _) => token,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Lets a request wait for a holder, which releases after these seconds. Returns the token of
+    /// the waiter, and the number of writes between the release and its grant.
+    fn hand_over(&mut self, waiter: &mut TimedRequest, seconds: u64) -> (Token, u64) {
+        let token = self.granted(THERE, self.request(600, 0));
+        assert!(matches!(self.serve(HERE, waiter), TimedAction::Wait(..)));
+        for _ in 0..seconds {
+            self.after(1);
+            assert!(matches!(self.serve(HERE, waiter), TimedAction::Wait(..)));
+        }
+        self.submit(THERE, Operation::Release { queue: timed_lock("l").queue, token, by: None });
+
+        let applied = |scene: &Self| scene.0.replicas[&HERE].view().machine.applied_index();
+        let released = applied(self);
+        let TimedAction::Grant(token, _) = self.serve(HERE, waiter) else { panic!() };
+        (token, applied(self).since(released))
     }
 
     /// Returns the length of the queue after this time.
@@ -107,14 +124,61 @@ fn a_grant_covers_the_wait_on_a_slow_clock() {
 caught_by!(TimedLockIgnoresWait, a_grant_covers_the_wait_on_a_slow_clock());
 
 #[test]
+fn a_lock_that_was_handed_over_ends_on_time_without_its_daemon() {
+    for length in 1..=12 {
+        for waited in [0, 1, 2, 7, 30] {
+            let mut scene = Scene::new();
+            let mut waiter = scene.request(length, 60);
+            scene.hand_over(&mut waiter, waited);
+            assert_eq!(scene.after(length), 1, "{length} after {waited}");
+
+            scene.0.advance(Span::from_millis(length * 200 + 1_100 + waited * 1_000 / 7));
+            assert_eq!(scene.after(0), 0, "{length} after {waited}");
+        }
+    }
+}
+
+#[test]
+fn a_waiter_needs_no_write_if_its_lease_fits_the_grant() {
+    let key = Some(IdempotencyKey::new(7, "k"));
+    for (length, waited, key, writes) in [
+        (5, 0, None, 0),
+        (5, 2, None, 0),
+        (7, 0, None, 0),
+        (1, 0, None, 1),
+        (5, 1, None, 1),
+        (5, 30, None, 1),
+        (10, 0, None, 1),
+        (5, 0, key, 1),
+    ] {
+        let mut scene = Scene::new();
+        let [span, wait] = [length, 60].map(Span::from_secs);
+        let mut waiter = TimedRequest::new(timed_lock("l"), key, span, wait, scene.0.now);
+        assert_eq!(scene.hand_over(&mut waiter, waited).1, writes, "{length} after {waited}");
+    }
+}
+
+#[test]
+fn a_lock_that_was_handed_over_can_be_extended_but_not_shortened() {
+    for (node, length, lasts) in [(HERE, 1, 7), (THERE, 1, 7), (THERE, 60, 73)] {
+        let mut scene = Scene::new();
+        let mut waiter = scene.request(5, 60);
+        let (token, _) = scene.hand_over(&mut waiter, 0);
+        scene.granted(node, scene.request(length, 0).extending(token));
+        assert_eq!([scene.after(lasts - 1), scene.after(2)], [1, 0]);
+    }
+}
+
+#[test]
 fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
     let mut scene = Scene::new();
     scene.granted(HERE, scene.request(1, 0));
     let waits = [(); 5].map(|()| scene.serve(THERE, &mut scene.request(3_600, 300)));
     assert_eq!(scene.after(3), 5);
 
-    let TimedAction::Wait(first, _) = waits[0] else { panic!("{waits:?}") };
-    assert_eq!(scene.serve(HERE, &mut scene.request(1, 0).extending(first)), TimedAction::NotHeld);
+    let TimedAction::Wait(second, _) = waits[1] else { panic!("{waits:?}") };
+    let mut extension = scene.request(1, 60).extending(second);
+    assert_eq!(scene.serve(HERE, &mut extension), TimedAction::NotHeld);
     assert_eq!(scene.after(8), 0);
 }
 

@@ -7,7 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, RequestId, Span, Token, limits, mutant};
+use quorumd_base::limits::{TIMED_WAITER_TTL_MAX, TIMED_WAITER_TTL_MIN};
+use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, RequestId, Span, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::machine::Effects;
@@ -45,7 +46,7 @@ impl StateMachine {
                 lease.is_timed = true;
                 match ahead {
                     0 => lease.generation += 1,
-                    _ => lease.ttl = limits::TIMED_WAITER_TTL,
+                    _ => lease.ttl = lease.ttl.clamp(TIMED_WAITER_TTL_MIN, TIMED_WAITER_TTL_MAX),
                 }
             });
         }
