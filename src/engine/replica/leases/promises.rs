@@ -127,6 +127,11 @@ pub(super) fn ttl_covering(span: Span) -> Span {
     span.times(6).divided_by(5)
 }
 
+/// The inverse of [`ttl_covering`].
+pub(super) fn covered_by(ttl: Span) -> Span {
+    ttl.times(5).divided_by(6)
+}
+
 impl Promises {
     /// Returns the deadline of a lease at `now`, or `None` if this node has no deadline for it.
     pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {

@@ -12,7 +12,7 @@
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits, mutant};
 
-use super::promises::{on_own_clock, reliable_part, ttl_covering};
+use super::promises::{covered_by, on_own_clock, reliable_part, ttl_covering};
 use crate::replica::View;
 use crate::state::{Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, WaitPolicy};
 
@@ -45,6 +45,8 @@ pub struct TimedRequest {
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
     renewal_due: Instant,
+    /// The time that the last claim keeps for earlier grants. The response repeats it.
+    kept: Span,
 }
 
 /// What to do next for a [`TimedRequest`].
@@ -91,6 +93,7 @@ impl TimedRequest {
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived + RENEW_WAITER_EVERY,
+            kept: Span::ZERO,
         }
     }
 
@@ -111,14 +114,18 @@ impl TimedRequest {
 
     /// Decides the next action.
     pub fn decide(&mut self, view: &View, now: Instant) -> TimedAction {
-        let Some(token) = self.token else {
-            let enter = Operation::AcquireTimed(self.acquire.clone());
-            return TimedAction::Submit(enter, self.idempotency.clone());
-        };
+        let Some(token) = self.token else { return self.enter() };
         let machine = &view.machine;
         let queue = self.acquire.queue.clone();
         let Some(lease) = machine.entry_lease(&queue, token).filter(|it| it.is_timed) else {
-            return TimedAction::NotHeld;
+            // A waiter's entry expires while its host is paused or cut off. A key would only repeat
+            // the first outcome.
+            let may_enter = !self.is_extension && !self.has_idempotency_key();
+            return if may_enter && now < self.wait_ends {
+                self.enter()
+            } else {
+                TimedAction::NotHeld
+            };
         };
 
         if machine.is_waiting(&queue, token) {
@@ -158,6 +165,7 @@ impl TimedRequest {
             None => lease.ttl,
         };
         mutant!(ExtensionShortensLock, let granted = Span::ZERO);
+        self.kept = covered_by(granted);
         let needed = ttl_for(self.length + self.extra_allowance, now.since(self.arrived));
         let ttl = needed.max(granted).min(limits::TTL_MAX);
         if lease.generation == self.generation {
@@ -182,6 +190,10 @@ impl TimedRequest {
         // Another request with the same key may have been granted the lock, or may yet look for it.
         let generation = if self.has_idempotency_key() { Claim::NONE_YET } else { self.generation };
         Some(Operation::Forgo { queue: self.acquire.queue, token, generation })
+    }
+
+    fn enter(&self) -> TimedAction {
+        TimedAction::Submit(Operation::AcquireTimed(self.acquire.clone()), self.idempotency.clone())
     }
 
     fn wait(&mut self, lease: LeaseId, token: Token, now: Instant) -> TimedAction {
@@ -214,7 +226,7 @@ impl TimedRequest {
     /// Returns the time to grant, if the lease covers it and some of it is left.
     fn grant(&self, lease: &Lease, since: Instant, now: Instant) -> Option<Span> {
         let start = now.min(since + WRITE_ALLOWANCE + self.extra_allowance);
-        let until = start.since(self.arrived) + self.length;
+        let until = self.kept.max(start.since(self.arrived) + self.length);
         let is_covered = self.arrived + on_own_clock(until) <= since + reliable_part(lease.ttl);
         mutant!(TimedLockIgnoresWait, let is_covered = true);
         (is_covered && now < self.arrived + until).then_some(until)

@@ -183,6 +183,40 @@ fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
 }
 
 #[test]
+fn an_extension_returns_no_earlier_deadline() {
+    let mut scene = Scene::new();
+    let token = scene.granted(HERE, scene.request(60, 0));
+    let mut deadline = scene.0.now + Span::from_secs(60);
+    for (node, length) in [(HERE, 1), (HERE, 50), (THERE, 1), (THERE, 90), (HERE, 1)] {
+        scene.after(10);
+        let mut extension = scene.request(length, 0).extending(token);
+        let TimedAction::Grant(_, until) = scene.serve(node, &mut extension) else { panic!() };
+        assert!(scene.0.now + until >= deadline, "{until:?} for {length}");
+        deadline = scene.0.now + until;
+    }
+
+    scene.0.advance(deadline.since(scene.0.now));
+    assert_eq!(scene.after(0), 1);
+}
+
+#[test]
+fn a_waiter_whose_entry_has_expired_enters_again_within_its_wait() {
+    let key = Some(IdempotencyKey::new(7, "k"));
+    for (wait, key, enters_again) in [(60, None, true), (10, None, false), (60, key, false)] {
+        let mut scene = Scene::new();
+        scene.granted(THERE, scene.request(600, 0));
+        let [length, wait] = [5, wait].map(Span::from_secs);
+        let mut waiter = TimedRequest::new(timed_lock("l"), key, length, wait, scene.0.now);
+        assert!(matches!(scene.serve(HERE, &mut waiter), TimedAction::Wait(..)));
+        assert_eq!(scene.after(11), 1);
+
+        let action = scene.serve(HERE, &mut waiter);
+        assert_eq!(action != TimedAction::NotHeld, enters_again, "{action:?}");
+        assert_eq!(scene.after(1), 1 + usize::from(enters_again));
+    }
+}
+
+#[test]
 fn a_request_that_gives_up_frees_the_lock_unless_another_has_claimed_it() {
     for is_extended in [false, true] {
         let mut scene = Scene::new();
