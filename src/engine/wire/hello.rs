@@ -210,7 +210,8 @@ pub enum HelloRefusal {
     /// under the dialer's identity. The dialer retries.
     #[error(
         "one of the two nodes is still starting or joining; the connection is retried (if this \
-         persists, the refused node may be a copy of a member that is still connected)"
+         persists, run `quorumctl doctor`: one node may have lost its data, or the refused node \
+         may be a copy of a member that is still connected)"
     )]
     NotReady,
 }

@@ -101,9 +101,9 @@ impl StartPhase {
             Self::Listening => "first boot: listening for members of an earlier cluster".to_owned(),
             Self::Loading => "loading".to_owned(),
             Self::WaitingToBeAdded { by, replaces: true, command } => format!(
-                "waiting to be added: {by} has a member of this name with another data directory; \
-                 {NO_MAJORITY}; otherwise, to let this node replace that member, run on a voter: \
-                 {command}"
+                "waiting to be added: this node lacks the data of its member, which {by} knows \
+                 with another data directory; {NO_MAJORITY}; otherwise, to let this node replace \
+                 that member, run on a voter: {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
                 "waiting to be added: {by} does not know this node yet; after `quorumd join`, the \

@@ -266,8 +266,8 @@ async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failur
     let names: Vec<String> = led.chain(held).map(|name| format!("\"{}\"", escaped(name))).collect();
     if !names.is_empty() {
         print_note(&format!(
-            "{host} still holds {}: an API client, a command under `lock`, or a supervisor from \
-             before the upgrade ignores a drain, so stop or restart it",
+            "{host} still holds {}: a timed lock ends by itself, but another API client, a command \
+             under `lock`, or an outdated supervisor ignores a drain, so stop or restart it",
             names[..names.len().min(NAMES_MAX)].join(", ")
         ));
     }
