@@ -126,6 +126,10 @@ features! {
     Priorities = 4,
     /// An append to a learner has only the difference between two sets of learners.
     LearnerChanges = 5,
+    /// Voters relay the IP addresses at which they have reached the other voters.
+    PeerIps = 6,
+    /// A member shows the leader what it has applied, and learns if the leader's log lacks that.
+    HistoryChecks = 6,
 }
 
 impl Feature {
