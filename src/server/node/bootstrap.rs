@@ -33,6 +33,8 @@ pub(super) const LISTEN: Span = Span::from_secs(4);
 pub enum Past {
     /// It is one of `voters`, and keeps nothing outside of its data directory (`empty_voter.rs`).
     Declared,
+    /// Like `Declared`, but `bootstrap: never` says that its cluster exists.
+    DeclaredOnce,
     /// An operator has said that its cluster is lost, and that it may bootstrap another one.
     Lost,
     /// It has been a member, and takes no part in the bootstrap of another cluster.
@@ -97,7 +99,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
             }
         }
         Past::Lost => bootstrap.date_revisions(),
-        Past::Declared | Past::New => {}
+        Past::Declared | Past::DeclaredOnce | Past::New => {}
     }
 
     let mut pauses = PAUSES;

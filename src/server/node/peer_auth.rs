@@ -104,7 +104,7 @@ impl NodePeerAuth {
             Past::Declared | Past::Lost | Past::New => {
                 (matches!(response, HelloAnswer::Blank { .. }), response)
             }
-            Past::Member { .. } | Past::Unknown => (false, not_ready),
+            Past::DeclaredOnce | Past::Member { .. } | Past::Unknown => (false, not_ready),
             Past::Unrecorded { .. } => (true, not_ready),
         };
         let mut hellos = lock(&self.hellos);

@@ -97,7 +97,9 @@ impl Node {
             };
             let rng = Rng::new(random_u64());
             let genesis = match starting.past {
-                Past::Declared => Ok(empty_voter::run(&newcomer, &links, rng).await),
+                Past::Declared | Past::DeclaredOnce => {
+                    Ok(empty_voter::run(&newcomer, &links, rng).await)
+                }
                 _ => bootstrap::run(&newcomer, rng).await,
             };
             if genesis.is_err() {
