@@ -105,6 +105,8 @@ codes! {
         "programs on that host lose their access to the cluster";
     EtcdAlarm = "etcd_alarm", Warning, Any, "etcdctl alarm disarm",
         "etcd clients cannot write";
+    HistoryLost = "history_lost", Critical, Any, "quorumctl status --cluster",
+        "acknowledged writes are missing from the cluster, and fencing tokens may be issued twice";
     IdempotencyNearlyFull = "idempotency_nearly_full", Warning, Any, "ps -f -u USER",
         "at the limit, that user's writes fail; slow its programs down";
     KeyExposed = "key_exposed", Warning, There, "quorumd check",
@@ -133,6 +135,8 @@ codes! {
         "programs on that host cannot use the cluster";
     ReportsNearlyFull = "reports_nearly_full", Warning, Any, "quorumctl services remove NAME",
         "at the limit, that user's new services and jobs cannot be listed";
+    SecondCluster = "second_cluster", Warning, Any, "quorumctl members",
+        "programs that reach different clusters can hold the same lock";
     SecretOutdated = "secret_outdated", Warning, Any, "quorumctl ca status",
         "if that voter loses its data, it cannot return";
     ServiceDeparted = "service_departed", Notice, Any, "quorumctl services remove NAME",
@@ -167,6 +171,8 @@ codes! {
         "this problem was reported by a newer version of quorumd";
     VoterCannotWrite = "voter_cannot_write", Warning, Any, "quorumctl status --cluster",
         "writes fail if that voter is needed for a quorum";
+    VoterReplaced = "voter_replaced", Critical, Any, "quorumctl status --cluster",
+        "voters that were replaced cannot form a majority";
     WaitingToBeAdded = "waiting_to_be_added", Warning, There, "quorumctl status",
         "programs on that host cannot use the cluster yet";
     WorkNotDone = "work_not_done", Warning, Any, "quorumctl services NAME",
@@ -188,10 +194,17 @@ impl HealthCode {
     /// Returns the problems of the same host that include this one, the deepest cause first.
     pub(super) fn causes(self) -> &'static [Self] {
         match self {
-            Self::Behind => &[Self::DiskFull],
-            Self::NotReady => &[Self::NoLeader, Self::DiskFull, Self::Behind],
+            Self::Behind => &[Self::HistoryLost, Self::DiskFull],
+            Self::NoLeader => &[Self::HistoryLost, Self::VoterReplaced],
+            Self::NotReady => &[
+                Self::HistoryLost,
+                Self::VoterReplaced,
+                Self::NoLeader,
+                Self::DiskFull,
+                Self::Behind,
+            ],
             // Without a leader, a node cannot tell whether it is the one that is partitioned.
-            Self::PeerUnreachable => &[Self::NoLeader],
+            Self::PeerUnreachable => &[Self::HistoryLost, Self::VoterReplaced, Self::NoLeader],
             Self::Removed => &[Self::CannotRejoin],
             _ => &[],
         }
