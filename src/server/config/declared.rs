@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use quorumd_base::{NODE_NAME_RULE, is_node_name, limits};
@@ -15,6 +15,7 @@ use quorumd_support::yaml::{NodeIndex, Report, Section, Setting, path, read_text
 use super::check::{NodeIdentity, default_listen};
 use super::file::File;
 use super::options::{CERTIFICATE_LIFE, MemberRole, Seed, TlsFiles};
+use super::own_address;
 use crate::enroll::{AuthorityOptions, MemberFile};
 use crate::pki::{Authority, Credentials, Identity, JoinToken, PkiError};
 
@@ -82,11 +83,6 @@ fn voter(text: &str) -> Result<(String, String), String> {
 /// Returns true if a node in this data directory has become a member.
 pub(crate) fn has_data(data_dir: &Path) -> bool {
     data_dir.join("state.redb").exists()
-}
-
-/// Returns true if this host has the IP address.
-pub(crate) fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// Returns who the node is. `None` means that the report has an error.
@@ -225,11 +221,10 @@ impl<'a> OwnNode<'a> {
             advertise.or_else(|| (!listen.ip().is_unspecified()).then(|| listen.to_string()));
 
         let (voters, last_address) = self.remembered(&cluster, &name);
-        let address =
-            advertise.clone().unwrap_or_else(|| match own_ip(last_address.as_deref(), &voters) {
-                Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
-                None => last_address.unwrap_or(format!("{name}:{}", listen.port())),
-            });
+        let address = advertise.clone().unwrap_or_else(|| {
+            own_address::find(self.data_dir, last_address, &voters, listen.port())
+                .unwrap_or(format!("{name}:{}", listen.port()))
+        });
         let mut members = seeds(voters);
         members.insert(name.clone(), Seed { address, role: MemberRole::Learner });
 
@@ -293,28 +288,6 @@ fn listed_name(host: &str, voters: &BTreeMap<String, Seed>) -> Option<String> {
         |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.starts_with('.'));
     let mut matches = voters.keys().filter(|name| extends(name, host) || extends(host, name));
     matches.next().filter(|_| matches.next().is_none()).cloned()
-}
-
-/// Returns the IP address from which this host reaches a voter. It keeps its last one if it can,
-/// so that a restart does not wait for DNS.
-fn own_ip(last_address: Option<&str>, voters: &BTreeMap<String, String>) -> Option<IpAddr> {
-    let last = last_address.and_then(|address| address.parse::<SocketAddr>().ok());
-    if let Some(ip) = last.map(|address| address.ip()).filter(|ip| is_local(*ip)) {
-        return Some(ip);
-    }
-
-    let mut targets =
-        voters.values().filter_map(|address| address.to_socket_addrs().ok()).flatten();
-    targets.find_map(|target| {
-        let any: IpAddr = if target.is_ipv4() {
-            Ipv4Addr::UNSPECIFIED.into()
-        } else {
-            Ipv6Addr::UNSPECIFIED.into()
-        };
-        // This only looks the route up, and sends nothing.
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(target).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
-    })
 }
 
 fn unusable_secret(error: PkiError) -> String {

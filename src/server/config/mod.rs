@@ -20,6 +20,7 @@ mod file;
 #[cfg(test)]
 mod hostile_test;
 mod options;
+mod own_address;
 
 #[cfg(test)]
 mod config_test;
@@ -27,7 +28,8 @@ mod config_test;
 pub use access::empty_access;
 pub use check::{load, parse};
 pub use declared::Declared;
-pub(crate) use declared::{has_data, is_local};
+pub(crate) use declared::has_data;
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
+pub(crate) use own_address::is_local;
 pub use quorumd_support::yaml::{ConfigError, Finding};

@@ -108,6 +108,11 @@ impl Node {
         self.shared.introducer.hints.set_configured(configured(seeds));
     }
 
+    /// Returns the IP address at the other end of the link with the member `name`, if there is one.
+    pub(crate) fn linked_ip(&self, name: &str) -> Option<IpAddr> {
+        self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
+    }
+
     /// Records the new addresses of members, whenever this node leads. Never returns.
     pub(super) async fn record_addresses(self) {
         let mut status = self.follow(Topic::Status);

@@ -123,6 +123,8 @@ pub struct PeerStatus {
     pub name: String,
     /// The age of the link. `None` if there is no link.
     pub connected: Option<Duration>,
+    /// The IP address at the other end of the link. `None` if there is no link.
+    pub ip: Option<IpAddr>,
     /// The reason why the last attempt to dial failed, or why the last link ended.
     pub last_error: Option<PeerError>,
     /// Failed attempts and lost links since the target was added.
@@ -477,6 +479,7 @@ impl Peer {
             node: self.node,
             name: self.name.clone(),
             connected: state.connected.map(|since| now - since),
+            ip: state.incumbent.map(|incumbent| incumbent.remote.ip),
             last_error: state.last_error,
             failures: state.failures,
             queued,

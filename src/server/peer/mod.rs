@@ -128,6 +128,7 @@ mod refusals;
 mod renewal;
 #[cfg(test)]
 mod renewal_test;
+mod resolver;
 mod socket;
 mod window;
 
@@ -148,5 +149,6 @@ pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;
+pub(crate) use resolver::resolve;
 pub use socket::listen;
 pub(crate) use socket::{dial_member, first_success};

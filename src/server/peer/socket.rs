@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::PeerError;
+use super::{PeerError, resolve};
 
 /// Idle time after which the kernel sends the first keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
@@ -22,9 +22,6 @@ const KEEPALIVE_COUNT: u32 = 3;
 /// How long sent data may stay unacknowledged, in milliseconds (tcp(7), TCP_USER_TIMEOUT).
 const USER_TIMEOUT_MILLIS: u32 = 5_000;
 
-/// Timeout for resolving a name. The resolver waits five seconds for a name server before it
-/// queries the next of up to three (resolv.conf(5)).
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// Number of connections that may wait to be accepted.
@@ -72,10 +69,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Resolves `address` ("host:port") and connects to the first IP address that responds.
 pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
-    let Ok(Ok(addresses)) = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await else {
-        return Err(PeerError::Unresolved);
-    };
-    let socket = connect_to_any(addresses.collect()).await?;
+    let socket = connect_to_any(resolve(address).await?).await?;
     prepare(&socket)?;
     Ok(socket)
 }

@@ -325,6 +325,7 @@ mod tests {
                 name: "web2".to_owned(),
                 node: NodeId(2),
                 connected: Some(Duration::ZERO),
+                ip: None,
                 last_error: None,
                 failures: 0,
                 queued: 0,
