@@ -31,6 +31,9 @@ members:
   web2: "10.0.0.2:7400"
   web3: {address: "10.0.0.3:7400", role: voter}   # the long form; role is voter or learner
 
+# With `voters` instead of `members`, as in cluster/quorumd.yaml, add `bootstrap: never` after the
+# first start.
+
 # The address at which this node listens for the other members: "IP:port", or ":port" for all
 # interfaces. Default: its own address in `members`, or all interfaces if that is the name of a
 # host.

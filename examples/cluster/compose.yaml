@@ -3,6 +3,7 @@ name: quorumd
 
 x-voter: &voter
   image: quorumd:${QUORUMD_VERSION:?set QUORUMD_VERSION to the tag of the image}
+  # Add `--bootstrap, never` after the first start, so that empty volumes form no new cluster.
   command: [run, --voters, "q1,q2,q3", --secret-file, /run/secrets/cluster]
   secrets: [cluster]
   # Any user will do. Its group may use the socket.

@@ -7,7 +7,11 @@ voters: [q1, q2, q3]
 # The file from `quorumd secret`. Only the daemon's user should be able to read it.
 secret_file: cluster.secret
 
-# A learner has this instead of the two settings above: the output of `quorumctl token create`.
+# Switch this on after the first start. Voters that start without their data then wait for the
+# cluster, instead of forming an empty one. Default: auto.
+##bootstrap: never
+
+# A learner has this instead of the settings above: the output of `quorumctl token create`.
 ##token_file: join.token
 
 # The address at which voters reach a learner. Default: the IP address from which it reaches them.

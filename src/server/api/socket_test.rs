@@ -63,6 +63,7 @@ fn services(node: &Node, directory: &Path) -> Services {
         renewed: None,
         listed: BTreeMap::new(),
         secret_file: None,
+        may_bootstrap: true,
         member_file: MemberFile::new("test", "n1", &certificate, &config),
     };
     Services {

@@ -13,7 +13,7 @@ use quorumd_engine::raft;
 use quorumd_support::yaml::values::duration_text;
 use quorumd_support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
 
-use super::declared::{self, Declared};
+use super::declared::{self, Bootstrap, Declared};
 use super::file::{self, File, HttpAuth};
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 use crate::enroll::AuthorityOptions;
@@ -76,6 +76,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         tls,
         authority,
         declared,
+        bootstrap: file.declared.map_or(Bootstrap::Auto, |it| it.bootstrap.or(Bootstrap::Auto)),
         name,
         data_dir,
         socket,

@@ -39,12 +39,23 @@ pub enum Declared {
     },
 }
 
+/// Whether voters that are all empty form a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// They do, unless they hear of an existing one.
+    #[default]
+    Auto,
+    /// The cluster exists, so an empty voter only ever joins it.
+    Never,
+}
+
 /// The settings of this form.
 pub(super) struct Settings {
     voters: Setting<Vec<(String, String)>>,
     secret_file: Setting<String>,
     token_file: Setting<String>,
     advertise: Setting<String>,
+    pub(super) bootstrap: Setting<Bootstrap>,
 }
 
 impl Settings {
@@ -57,16 +68,29 @@ impl Settings {
         let secret_file = top.text("secret_file", report, path);
         let token_file = top.text("token_file", report, path);
         let advertise = top.text("advertise", report, values::address);
+        let bootstrap = top.text("bootstrap", report, bootstrap);
 
         if let (Some((at, _)), Setting::Absent) = (advertise.given(), &token_file) {
             let message = "`advertise` needs `token_file`: other nodes have their address in \
                            `voters` or `members`";
             report.errors.push((at, message.into()));
         }
+        if let (Some((at, _)), Setting::Absent) = (bootstrap.given(), &voters) {
+            let message = "`bootstrap` needs `voters`: remove it from all other nodes";
+            report.errors.push((at, message.into()));
+        }
         let is_absent = voters == Setting::Absent
             && secret_file == Setting::Absent
             && token_file == Setting::Absent;
-        (!is_absent).then_some(Self { voters, secret_file, token_file, advertise })
+        (!is_absent).then_some(Self { voters, secret_file, token_file, advertise, bootstrap })
+    }
+}
+
+fn bootstrap(text: &str) -> Result<Bootstrap, String> {
+    match text {
+        "auto" => Ok(Bootstrap::Auto),
+        "never" => Ok(Bootstrap::Never),
+        _ => Err("\"auto\" or \"never\"".into()),
     }
 }
 

@@ -27,7 +27,7 @@ mod config_test;
 
 pub use access::empty_access;
 pub use check::{load, parse};
-pub use declared::Declared;
+pub use declared::{Bootstrap, Declared};
 pub(crate) use declared::has_data;
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use quorumd_base::{Span, limits};
 use quorumd_engine::{raft, replica};
 
-use super::Declared;
+use super::{Bootstrap, Declared};
 use crate::api;
 use crate::enroll::AuthorityOptions;
 use crate::host::AccessRuleOptions;
@@ -32,6 +32,8 @@ pub struct Config {
     pub authority: Option<AuthorityOptions>,
     /// Set if the node sets itself up, with `voters` or `token_file`.
     pub declared: Option<Declared>,
+    /// Whether this node may form a new cluster with the other `voters`.
+    pub bootstrap: Bootstrap,
     /// The directory of the log and the state; absolute.
     pub data_dir: PathBuf,
     /// The unix socket for local callers.

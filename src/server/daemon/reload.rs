@@ -413,6 +413,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     let mut config = old.clone();
     // After the first boot, `members` only has hints for dialing, so any list is acceptable.
     config.members.clone_from(&new.members);
+    config.bootstrap = new.bootstrap;
     config.tls.clone_from(&new.tls);
     config.authority.clone_from(&new.authority);
     config.http.clone_from(&new.http);
@@ -428,6 +429,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
 fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
     [
         ("access", old.access_options() != new.access_options()),
+        ("bootstrap", old.bootstrap != new.bootstrap),
         ("ca", old.authority != new.authority),
         ("tls", old.tls != new.tls),
         ("http.token_file", old.token_file() != new.token_file()),

@@ -44,6 +44,10 @@ pub(super) struct Declaration {
     /// For a voter: the file from `quorumd secret` (or set QUORUMD_SECRET_FILE)
     #[arg(long, value_name = "FILE")]
     secret_file: Option<String>,
+    /// For a voter: "never" keeps empty voters from forming another cluster; set it after the first
+    /// start (or set QUORUMD_BOOTSTRAP) [default: auto]
+    #[arg(long, value_name = "auto|never")]
+    bootstrap: Option<String>,
     /// For a learner: the file with a join token (or set QUORUMD_TOKEN_FILE)
     #[arg(long, value_name = "FILE")]
     token_file: Option<String>,
@@ -128,6 +132,7 @@ impl RunOptions {
         let settings = [
             ("voters", voters.map(|voters| format!("[{}]", list(voters)))),
             ("secret_file", secret_file.map(quoted_path).transpose()?),
+            ("bootstrap", value(&given.bootstrap, "BOOTSTRAP").as_deref().map(quoted)),
             ("token_file", token_file.map(quoted_path).transpose()?),
             ("name", value(&given.name, "NODE_NAME").as_deref().map(quoted)),
             ("listen", value(&given.listen, "LISTEN").as_deref().map(quoted)),
@@ -165,7 +170,8 @@ impl Source {
 
 /// Replaces the keys in a message with the options that the user has typed.
 fn about_options(mut message: String) -> String {
-    for key in ["voters", "secret_file", "token_file", "name", "listen", "advertise", "data_dir"] {
+    let of_role = ["voters", "secret_file", "bootstrap", "token_file", "advertise"];
+    for key in of_role.into_iter().chain(["name", "listen", "data_dir"]) {
         message = message.replace(&format!("`{key}`"), &format!("--{}", key.replace('_', "-")));
     }
     message.replace("`socket.path`", "--socket").replace("`each of voters`", "each of --voters")

@@ -138,7 +138,7 @@ fn says_new(path: &Path) -> bool {
 /// Returns what this host knows about earlier clusters.
 pub fn past(options: &EnrollOptions) -> Past {
     if options.secret_file.is_some() {
-        return Past::Declared;
+        return if options.may_bootstrap { Past::Declared } else { Past::DeclaredOnce };
     }
     let file = &options.member_file;
     if let Some(membership) = file.membership() {

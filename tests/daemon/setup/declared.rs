@@ -1,5 +1,6 @@
 //! Tests clusters that form by themselves: `quorumd run` with `--voters` or `--token-file`.
 
+mod inputs;
 mod learners;
 mod voters;
 
