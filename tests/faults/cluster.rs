@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::history::{Recorder, SECOND, Time, now};
 use crate::machine::disk::WholePages;
+use crate::machine::dns;
 use crate::machine::host::Host;
 use crate::machine::network::Network;
 use crate::machine::programs::{Program, Version};
@@ -29,6 +30,7 @@ pub enum Part {
     DiskSpace,
     DiskSpeed,
     Date,
+    Dns,
 }
 
 pub struct Cluster {
@@ -41,11 +43,14 @@ pub struct Cluster {
     pub more_settings: &'static str,
     /// The folder with the history and the logs.
     pub results: PathBuf,
-    /// Shared by everything that can break a link, and exclusive while a clone runs: only peers
-    /// that are connected to the original can refuse its copy.
+    /// The cluster has `voters` and a secret, and was not made with `init`.
+    pub is_declared: bool,
+    /// Shared by everything that can break a link. It is exclusive during an incident, and while a
+    /// clone runs: only peers that are connected to the original can refuse its copy.
     pub links: RwLock<()>,
-    /// False while a host runs an older release, and once a host is damaged for good.
-    pub allows_clones: AtomicBool,
+    /// Whether a host or its clone may boot at another address. False while a host runs an older
+    /// release, and once a host is damaged for good.
+    pub allows_new_addresses: AtomicBool,
     claimed: Mutex<BTreeSet<(usize, Part)>>,
 }
 
@@ -93,6 +98,8 @@ impl Cluster {
         let network = Network::start(rng);
         let host = |index| Host::new(index, results, network.clone(), version.clone());
         let hosts: Vec<_> = (0..HOSTS).map(host).collect();
+        dns::configure();
+        hosts.iter().for_each(|host| network.point(&host.name, host.index));
         hosts.iter().for_each(Host::power_on);
         let recorder = Recorder::open(&results.join("history"), "");
         Self {
@@ -102,15 +109,26 @@ impl Cluster {
             programs: Program::ALL.into(),
             more_settings: "",
             results: results.to_owned(),
+            is_declared: false,
             links: RwLock::default(),
-            allows_clones: false.into(),
+            allows_new_addresses: false.into(),
             claimed: Mutex::default(),
         }
     }
 
+    /// Creates a further host, which has no power and no DNS name.
+    pub fn spare_host(&self, index: usize) -> Arc<Host> {
+        let first = self.hosts[0].state();
+        let host = Host::new(index, &self.results, self.network.clone(), first.version.clone());
+        host.skip_time(first.skipped_seconds);
+        host
+    }
+
     /// Returns `None` if another fault keeps this part for `patience` more seconds.
     pub fn claim(&self, host: &Host, part: Part, patience: Time) -> Option<Claim<'_>> {
-        let part = (host.index, part);
+        // A declared cluster takes its numbers from the date, and tolerates one wrong clock.
+        let is_shared = self.is_declared && part == Part::Date;
+        let part = (if is_shared { 0 } else { host.index }, part);
         repeat_until(now() + patience * SECOND, || {
             let is_free = self.claimed.lock().unwrap().insert(part);
             is_free.then(|| Claim { cluster: self, part })

@@ -3,8 +3,10 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -17,6 +19,10 @@ pub const SECOND: Time = 1_000_000;
 pub fn now() -> Time {
     let now = clock_gettime(ClockId::MonotonicRaw);
     now.tv_sec * SECOND + now.tv_nsec / 1_000
+}
+
+pub fn time_until(time: Time) -> Duration {
+    Duration::from_micros((time - now()).max(0).cast_unsigned())
 }
 
 /// One line of the history.
@@ -142,6 +148,11 @@ pub enum Event {
     Fault {
         kind: String,
         detail: String,
+    },
+    /// Most voters have lost their newest data. The cluster continues from a state that it had at
+    /// some moment in this span, or from nothing.
+    WentBack {
+        to: Option<Range<Time>>,
     },
     /// From now on, no member is waiting for its upgrade from release 0.1.0.
     Upgraded,

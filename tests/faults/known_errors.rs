@@ -35,7 +35,7 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
     eprintln!("{name} is planted, so runs should fail");
     let first = setting("SEED").unwrap_or(1);
     (first..first + RUNS_MAX).any(|seed| {
-        let mut plan = Plan { name, nemeses: 3, released: None, ..plan(seed) };
+        let mut plan = Plan { name, nemeses: 3, released: None, is_declared: false, ..plan(seed) };
         plan.restrict(faults);
         plan.duration = seconds * SECOND;
         if name.starts_with("Released") {

@@ -3,6 +3,7 @@
 //!
 //! Start with `run.rs`. The seed decides which faults happen, in which order and for how long. It
 //! cannot decide the timing of real processes, so a failing run leaves everything that explains it.
+//! `declared/` has the cluster of half of the runs, and the incidents that only it must survive.
 //! `availability/` is a second kind of run, which asks whether services stay up.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
@@ -11,6 +12,7 @@ mod availability;
 mod checks;
 mod clients;
 mod cluster;
+mod declared;
 mod history;
 mod known_errors;
 mod machine;
@@ -41,7 +43,7 @@ fn is_ready_to_run() -> bool {
     for device in ["/dev/fuse", "/dev/net/tun"] {
         assert!(Path::new(device).exists(), "this test needs {device}");
     }
-    assert!(has(&["cc", "ip", "nsenter", "python3", "unshare"]), "a program is missing");
+    assert!(has(&["cc", "ip", "mount", "nsenter", "python3", "unshare"]), "a program is missing");
 
     // Two clusters at once would overload a small machine.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());

@@ -1,4 +1,4 @@
-//! Injects faults into processes, disks, clocks and the network, and heals them.
+//! Injects faults into processes, disks, clocks, DNS and the network, and heals them.
 
 use std::fs;
 use std::sync::Arc;
@@ -10,9 +10,10 @@ use quorumd::base::Rng;
 use rustix::process::Signal;
 
 use crate::cluster::{Claim, Cluster, HOSTS, Part, repeat_until};
-use crate::history::{Event, MILLISECOND, SECOND, Time, now};
+use crate::history::{Event, MILLISECOND, SECOND, Time, now, time_until};
 use crate::machine::clone::ClonedHost;
 use crate::machine::disk::{GarbledPages, USUAL_FREE_BYTES, USUAL_SYNC_TIME, WholePages};
+use crate::machine::dns::Resolver;
 use crate::machine::host::{Host, send_signal};
 use crate::machine::network::{Effect, Rule};
 use crate::machine::programs::Program;
@@ -53,6 +54,14 @@ pub enum Fault {
     SlewClock,
     /// Boots a copy of a host's disk at another address, at once and again when it is outdated.
     Clone,
+    /// The DNS faults hit one host, or all.
+    SlowDns,
+    StaleDns,
+    DnsDown,
+    /// A power cut, after which the host has another IP address.
+    NewAddress,
+    /// A reboot with a clock that NTP corrects only later.
+    WrongBootClock,
 }
 
 use Fault::*;
@@ -63,18 +72,21 @@ impl Fault {
         Delay, NarrowLink, Flood, LowDisk, FullDisk, SlowDisk, HungDisk, StepDate, SlewClock,
         Clone,
     ];
+    /// The further faults of a declared cluster.
+    pub const DECLARED: [Self; 5] = [SlowDns, StaleDns, DnsDown, NewAddress, WrongBootClock];
     /// The faults that one host can have for good.
     pub const LASTING: [Self; 6] = [Freeze, PowerCut, Isolate, LowDisk, FullDisk, HungDisk];
 
     fn part(self) -> Option<Part> {
         match self {
-            Kill | Pause | Restart | Freeze | PowerCut | LinkDown | SlewClock => {
-                Some(Part::Processes)
-            }
+            Kill | Pause | Restart | Freeze | PowerCut | LinkDown | SlewClock | NewAddress
+            | WrongBootClock => Some(Part::Processes),
             LowDisk | FullDisk => Some(Part::DiskSpace),
             SlowDisk | HungDisk => Some(Part::DiskSpeed),
             StepDate => Some(Part::Date),
             Blackout | Isolate | Partition | Loss | Delay | NarrowLink | Flood | Clone => None,
+            // These claim each host that they hit.
+            SlowDns | StaleDns | DnsDown => None,
         }
     }
 
@@ -98,11 +110,14 @@ pub fn choose<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
+/// Returns one of the ways in which DNS can be down.
+pub fn broken_resolver(rng: &mut Rng) -> Resolver {
+    [Resolver::Silent, Resolver::Failing, Resolver::Empty][rng.below(3) as usize].clone()
+}
+
 impl<'a> Nemesis<'a> {
     pub fn run(&mut self, faults: &[Fault], end: Time) {
-        let wait_until = |time: Time| {
-            sleep(Duration::from_micros((time.min(end) - now()).max(0).cast_unsigned()));
-        };
+        let wait_until = |time: Time| sleep(time_until(time.min(end)));
         let mut seeds = self.rng.fork();
         loop {
             // A fault that is skipped must not change the later ones.
@@ -126,7 +141,7 @@ impl<'a> Nemesis<'a> {
 
     /// Injects a fault that never heals. Returns false if the host is not free for it.
     pub fn damage(&mut self, fault: Fault, host: &'a Arc<Host>) -> bool {
-        self.cluster.allows_clones.store(false, Ordering::Relaxed);
+        self.cluster.allows_new_addresses.store(false, Ordering::Relaxed);
         let _links = self.cluster.links.read().unwrap();
         let Some(claim) = self.claim(fault, host, 15) else { return false };
         host.recorder.note("the next fault never heals");
@@ -162,6 +177,28 @@ impl<'a> Nemesis<'a> {
                 (String::new(), Box::new(move || set("up")))
             }
             Clone => return self.clone_host(host),
+            SlowDns | StaleDns | DnsDown => self.disturb_dns(fault, host),
+            NewAddress => {
+                if !self.cluster.allows_new_addresses.load(Ordering::Relaxed) {
+                    return Box::new(|| ());
+                }
+                let (_, heal) = self.cut_power(vec![host], Vec::new());
+                (self.cluster.network.renumber(host.index, &mut self.rng).to_string(), heal)
+            }
+            WrongBootClock => {
+                let Some(date) = self.cluster.claim(host, Part::Date, 0) else {
+                    return Box::new(|| ());
+                };
+                let hours = choose(&mut self.rng, &[-200 * 24, -8, 8]);
+                let (_, power_on) = self.cut_power(vec![host], Vec::new());
+                host.set_date_offset(hours * 3_600);
+                power_on();
+                let heal = move || {
+                    host.set_date_offset(0);
+                    drop(date);
+                };
+                (format!("off by {hours} h"), Box::new(heal))
+            }
             Flood => (String::new(), flood(host, end)),
             LowDisk | FullDisk => {
                 let mebibytes = if fault == LowDisk { self.rng.between(8, 60) } else { 0 };
@@ -195,7 +232,7 @@ impl<'a> Nemesis<'a> {
 
     fn clone_host(&self, host: &'a Host) -> Heal<'a> {
         let cluster = self.cluster;
-        let is_allowed = || cluster.allows_clones.load(Ordering::Relaxed);
+        let is_allowed = || cluster.allows_new_addresses.load(Ordering::Relaxed);
         let links = is_allowed().then(|| cluster.links.write().unwrap());
         let connect = || repeat_until(now() + 10 * SECOND, || cluster.is_connected().then_some(()));
         if links.is_none() || !is_allowed() || connect().is_none() {
@@ -253,6 +290,26 @@ impl<'a> Nemesis<'a> {
             drop(claims);
         };
         (format!("of {}", names.join(" ")), Box::new(heal))
+    }
+
+    fn disturb_dns(&mut self, fault: Fault, host: &Host) -> (String, Heal<'a>) {
+        let cluster = self.cluster;
+        let resolver = match fault {
+            SlowDns => Resolver::Slow(Duration::from_millis(self.rng.between(500, 4_500))),
+            StaleDns => Resolver::Stale(cluster.network.records()),
+            _ => broken_resolver(&mut self.rng),
+        };
+        let hits_all = self.rng.chance(2, 3);
+        let hit = cluster.hosts.iter().filter(|other| hits_all || other.index == host.index);
+        let claimed: Vec<_> =
+            hit.filter_map(|host| Some((host, cluster.claim(host, Part::Dns, 0)?))).collect();
+
+        claimed.iter().for_each(|(host, _)| host.state().resolver = resolver.clone());
+        let names: Vec<&str> = claimed.iter().map(|(host, _)| host.name.as_str()).collect();
+        let heal = move || {
+            claimed.iter().for_each(|(host, _)| host.state().resolver = Resolver::Healthy);
+        };
+        (format!("on {}: {resolver:?}", names.join(" ")), Box::new(heal))
     }
 
     fn disturb_network(&mut self, fault: Fault, host: &Host) -> (String, Heal<'a>) {

@@ -1,6 +1,6 @@
 //! Administers the cluster with the commands of the manual, while faults go on.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use quorumd::base::Rng;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, HOSTS, Part, query, repeat_until};
-use crate::history::{Event, Request, Response, SECOND, Time, now};
+use crate::declared::Incident;
+use crate::history::{Event, Request, Response, SECOND, Time, now, time_until};
 use crate::machine::disk::WholePages;
 use crate::machine::host::Host;
 use crate::machine::network::address;
@@ -18,6 +19,9 @@ use crate::nemesis::choose;
 
 /// The number of hosts that vote after the bootstrap. They have the lowest indexes.
 pub const FIRST_VOTERS: usize = 3;
+
+/// A further incident begins only if the faults last for this much longer.
+const INCIDENT_TIME: Time = 30 * SECOND;
 
 /// Exit statuses of `quorumctl`.
 const NOT_FOUND: i32 = 3;
@@ -47,6 +51,8 @@ impl Task {
         Self::MoveService,
         Self::Drain,
     ];
+    /// The tasks that would make a declared cluster differ from its list of voters or its secret.
+    pub const NOT_DECLARED: [Self; 3] = [Self::ChangeVoters, Self::Replace, Self::RotateCa];
 }
 
 /// Does one task at a time. A task that must be completed fails with the step that it could not
@@ -57,13 +63,18 @@ pub struct Operator<'a> {
     pub deadline: Time,
 }
 
-/// Runs a command on a host, and returns its output, or else its exit status.
-pub fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option<i32>> {
+/// Runs a command on a host.
+pub fn output(host: &Host, program: &str, arguments: &str) -> Output {
     let program = host.state().version.path(program);
     let words =
         ["timeout", "--signal=KILL", "20", &program].into_iter().chain(arguments.split(' '));
     let mut command = host.command(&words.map(str::to_owned).collect::<Vec<_>>());
-    let output = command.stdout(Stdio::piped()).output().unwrap();
+    command.stdout(Stdio::piped()).output().unwrap()
+}
+
+/// Runs a command on a host, and returns its output, or else its exit status.
+pub fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option<i32>> {
+    let output = output(host, program, arguments);
     if output.status.success() {
         return Ok(String::from_utf8(output.stdout).unwrap().trim().to_owned());
     }
@@ -89,11 +100,11 @@ fn install(cluster: &Cluster, host: &Host, command: &str, last_arguments: &str) 
 }
 
 impl Operator<'_> {
-    fn insist<T>(&self, what: &str, attempt: impl FnMut() -> Option<T>) -> Result<T, String> {
+    pub fn insist<T>(&self, what: &str, attempt: impl FnMut() -> Option<T>) -> Result<T, String> {
         repeat_until(self.deadline, attempt).ok_or_else(|| what.to_owned())
     }
 
-    fn on_leader(&self, arguments: &str) -> Option<String> {
+    pub fn on_leader(&self, arguments: &str) -> Option<String> {
         run(self.cluster.leader()?, "quorumctl", arguments).ok()
     }
 
@@ -122,7 +133,7 @@ impl Operator<'_> {
     }
 
     /// Returns the members, unless they are changing.
-    fn members(&self) -> Option<Vec<Value>> {
+    pub fn members(&self) -> Option<Vec<Value>> {
         let leader = self.cluster.leader()?;
         // Only a leader that still has its majority responds to this read.
         query(leader, "/v1/kv?prefix=-")?;
@@ -200,6 +211,12 @@ impl Operator<'_> {
     }
 
     fn restore(&mut self) -> Option<()> {
+        // A restore under a wrong clock pushes the numbers ahead of those of a later bootstrap.
+        let cluster = self.cluster;
+        let _date = match cluster.is_declared {
+            true => Some(cluster.claim(&cluster.hosts[0], Part::Date, 15)?),
+            false => None,
+        };
         let number = self.rng.next_u64() as u32;
         self.use_backup("save", Request::Save(number))?;
         sleep(Duration::from_millis(self.rng.below(4_000)));
@@ -245,7 +262,7 @@ impl Operator<'_> {
     }
 
     /// Stops programs as systemd does. The host then starts them in its current version.
-    fn restart(&self, host: &Host, programs: &[Program]) -> Result<(), String> {
+    pub fn restart(&self, host: &Host, programs: &[Program]) -> Result<(), String> {
         let running = || programs.iter().filter_map(|program| host.state().pid(*program));
         let old: Vec<u32> = running().inspect(|process| host.terminate(*process)).collect();
         self.insist(&format!("{programs:?} on {} to stop", host.name), || {
@@ -253,14 +270,24 @@ impl Operator<'_> {
         })
     }
 
-    /// Performs random tasks until this time.
-    pub fn run(&mut self, tasks: &[Task], end: Time) -> Result<(), String> {
+    /// Performs random tasks, and endures random incidents, until this time.
+    pub fn run(&mut self, tasks: &[Task], incidents: &[Incident], end: Time) -> Result<(), String> {
         let mut seeds = self.rng.fork();
-        while !tasks.is_empty() && now() + 4 * SECOND < end {
+        let mut is_first = true;
+        while now() + 4 * SECOND < end {
             self.rng = seeds.fork();
             sleep(Duration::from_millis(self.rng.below(4_000)));
-            let task = choose(&mut self.rng, tasks);
-            self.perform(task)?;
+            let has_time = is_first || now() + INCIDENT_TIME < end;
+            if !incidents.is_empty() && has_time && (tasks.is_empty() || self.rng.chance(1, 2)) {
+                let incident = choose(&mut self.rng, incidents);
+                self.endure(incident)?;
+                is_first = false;
+                // The other faults have had to wait.
+                sleep(Duration::from_millis(self.rng.between(3_000, 9_000)).min(time_until(end)));
+            } else if !tasks.is_empty() {
+                let task = choose(&mut self.rng, tasks);
+                self.perform(task)?;
+            }
         }
         Ok(())
     }

@@ -13,7 +13,8 @@ use quorumd::base::Rng;
 use crate::checks::{self, Violation, progress};
 use crate::clients::registers::send_http;
 use crate::cluster::{Cluster, HOSTS, query, repeat_until};
-use crate::history::{self, Event, Request, Response, SECOND, Time, now};
+use crate::declared::Incident;
+use crate::history::{self, Event, Request, Response, SECOND, Time, now, time_until};
 use crate::machine::host::Host;
 use crate::machine::programs::{Program, RENDERED_FILE, RENDERED_KEY, Version};
 use crate::nemesis::{Fault, Nemesis, choose};
@@ -33,8 +34,11 @@ pub struct Plan {
     pub version: Version,
     /// The version from which the run upgrades.
     pub released: Option<Version>,
+    /// The cluster has `voters` and a secret, and is not made with `init`.
+    pub is_declared: bool,
     pub faults: Vec<Fault>,
     pub tasks: Vec<Task>,
+    pub incidents: Vec<Incident>,
     /// How many faults there can be at once, besides the operator's task.
     pub nemeses: u64,
     /// The fault that one host has from the last quarter on.
@@ -47,7 +51,7 @@ impl Plan {
     pub fn random(seed: u64, duration: Time, version: Version, released: Option<Version>) -> Self {
         let rng = &mut Rng::new(seed);
         let (share, certain) = (rng.between(1, 4), choose(rng, &Fault::ALL));
-        Self {
+        let mut plan = Self {
             faults: Fault::ALL
                 .into_iter()
                 .filter(|it| rng.chance(share, 4) || *it == certain)
@@ -56,21 +60,47 @@ impl Plan {
             nemeses: rng.between(2, 3),
             lasting: rng.chance(1, 2).then(|| choose(rng, &Fault::LASTING)),
             released: released.filter(|_| seed.is_multiple_of(2)),
+            is_declared: false,
+            incidents: Vec::new(),
             name: "faults",
             seed,
             duration,
             version,
+        };
+
+        // Any four seeds in a row have each kind of cluster with and without an upgrade.
+        if seed % 4 < 2 && plan.released.as_ref().unwrap_or(&plan.version).can_be_declared {
+            plan.is_declared = true;
+            plan.faults.retain(|fault| *fault != Fault::Clone);
+            plan.faults.extend(Fault::DECLARED.into_iter().filter(|_| rng.chance(3, 4)));
+            plan.tasks.retain(|task| !Task::NOT_DECLARED.contains(task));
+            plan.incidents = Incident::ALL.into();
         }
+        plan
     }
 
-    /// Uses exactly the faults and tasks with these names, which are separated by commas.
+    /// Uses exactly the faults, tasks and incidents with these names, which are separated by
+    /// commas, and a kind of cluster that can have them.
     pub fn restrict(&mut self, names: &str) {
         let is_named = |kind: &dyn Debug| names.split(',').any(|name| name == format!("{kind:?}"));
-        self.faults = Fault::ALL.into_iter().filter(|fault| is_named(fault)).collect();
+        let faults = [&Fault::ALL[..], &Fault::DECLARED].concat();
+        self.faults = faults.iter().copied().filter(|fault| is_named(fault)).collect();
         self.tasks = Task::ALL.into_iter().filter(|task| is_named(task)).collect();
+        self.incidents = Incident::ALL.into_iter().filter(|incident| is_named(incident)).collect();
         self.lasting = None;
-        let is_valid = self.faults.len() + self.tasks.len() == names.split(',').count();
-        assert!(is_valid, "{names}: choose from {:?} and {:?}", Fault::ALL, Task::ALL);
+        assert!(
+            self.faults.len() + self.tasks.len() + self.incidents.len() == names.split(',').count(),
+            "{names}: choose from {faults:?}, {:?} and {:?}",
+            Task::ALL,
+            Incident::ALL
+        );
+
+        let needs_voters =
+            !self.incidents.is_empty() || Fault::DECLARED.iter().any(|fault| is_named(fault));
+        let needs_init =
+            is_named(&Fault::Clone) || Task::NOT_DECLARED.iter().any(|task| is_named(task));
+        assert!(!(needs_voters && needs_init), "{names}: no kind of cluster has all of these");
+        self.is_declared = needs_voters || (self.is_declared && !needs_init);
     }
 
     fn results(&self) -> PathBuf {
@@ -86,8 +116,9 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     }
     fs::create_dir_all(&results).unwrap();
     let mut rng = Rng::new(!plan.seed);
-    let cluster =
+    let mut cluster =
         Cluster::new(&results, plan.released.as_ref().unwrap_or(&plan.version), rng.fork());
+    cluster.is_declared = plan.is_declared;
     cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
     let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, &healthy));
     let stuck = stuck.err().map(|step| Violation {
@@ -128,7 +159,7 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
     if !has_known_bugs {
         set_upgraded();
     }
-    operator.bootstrap()?;
+    if plan.is_declared { operator.declare() } else { operator.bootstrap() }?;
     if has_known_bugs {
         // `init` of 138b8c2 does not sync the directories that it creates. A kernel writes them
         // back long before an upgrade, but these disks would lose them at any later time.
@@ -153,11 +184,11 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         if has_known_bugs {
             set_upgraded();
         }
-        cluster.allows_clones.store(true, Ordering::Relaxed);
+        cluster.allows_new_addresses.store(true, Ordering::Relaxed);
         // The operator stops before the damage, because a second lost voter would be one too many.
         let last_task = plan.lasting.map_or(end, |_| end - plan.duration / 4);
-        operator.run(&plan.tasks, last_task)?;
-        sleep(Duration::from_micros((last_task - now()).max(0).cast_unsigned()));
+        operator.run(&plan.tasks, &plan.incidents, last_task)?;
+        sleep(time_until(last_task));
         if let Some(fault) = plan.lasting {
             operator.settled_members()?;
             let host = cluster.victim(&mut victims);

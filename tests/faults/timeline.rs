@@ -43,6 +43,10 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
             }
             Event::Fault { kind, detail } => format!("FAULT {kind} {detail}"),
             Event::Note(text) | Event::Crashed { detail: text } => text.clone(),
+            Event::WentBack { to: None } => "all data is lost".to_owned(),
+            Event::WentBack { to: Some(kept) } => {
+                format!("the data of the last {} s may be lost", seconds(at - kept.start))
+            }
             Event::Upgraded => "all guarantees are checked from here on".to_owned(),
             Event::Healed => "the faults have ended".to_owned(),
             _ => continue,

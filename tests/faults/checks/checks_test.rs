@@ -245,3 +245,110 @@ fn steady_growth_is_a_leak_and_a_peak_is_none() {
     assert_eq!(judge(|at| at), ["memory_flat", "descriptors_flat"]);
     assert_eq!(judge(|at| if at == 55 { 100 } else { 1 }), NONE);
 }
+
+/// The cluster goes back to a state that it had between these seconds.
+fn went_back(from: i64, to: i64) -> Value {
+    json!({"went_back": {"to": {"start": from * SECOND, "end": to * SECOND}}})
+}
+
+fn lost_everything() -> Value {
+    json!({"went_back": {"to": null}})
+}
+
+/// Returns the events of operations, with a loss between those `before` and those `after` it. The
+/// operation with the number n lasts from second 2n to second 2n + 1.
+fn around(
+    before: &[(Value, Value)],
+    loss: Value,
+    after: &[(Value, Value)],
+) -> Vec<(i64, u32, Value)> {
+    let pause = (json!("read"), json!("not_applied"));
+    let mut events = in_turn(&[before, &[pause], after].concat());
+    events.push((2 * before.len() as i64 + 3, 0, loss));
+    events
+}
+
+#[test]
+fn a_snapshot_loses_only_the_writes_since_it_was_taken() {
+    let writes = [write("a", 1), write("b", 2), write("c", 3)];
+    let judge = |loss, seen: Value| {
+        failing(&around(&writes, loss, &[(json!("read"), json!({"found": seen}))]))
+    };
+    assert_eq!(judge(went_back(6, 8), json!("c")), NONE);
+    assert_eq!(judge(went_back(6, 8), json!("b")), NONE);
+    assert_eq!(judge(went_back(6, 8), json!("a")), ["linearizable"]);
+    assert_eq!(judge(went_back(6, 8), Value::Null), ["linearizable"]);
+    assert_eq!(judge(lost_everything(), Value::Null), NONE);
+    assert_eq!(judge(lost_everything(), json!("c")), ["linearizable"]);
+}
+
+#[test]
+fn no_host_serves_the_lost_history() {
+    let judge = |after: &[(Value, Value)]| {
+        failing(&around(&[write("a", 1), write("b", 2)], went_back(4, 6), after))
+    };
+    assert_eq!(judge(&[read("a"), write("c", 900), read("c")]), NONE);
+    assert_eq!(judge(&[read("a"), write("c", 900), read("b")]), ["linearizable"]);
+    assert_eq!(judge(&[read("a"), read("b")]), ["linearizable"]);
+}
+
+#[test]
+fn only_a_write_that_spans_a_loss_can_take_effect_twice() {
+    let judge = |response| {
+        let before = [write("a", 1), (json!({"write": "b"}), response), read("b")];
+        failing(&around(&before, went_back(4, 8), &[read("a"), read("b")]))
+    };
+    assert_eq!(judge(Value::Null), NONE);
+    assert_eq!(judge(write("b", 2).1), ["linearizable"]);
+}
+
+#[test]
+fn a_watch_may_lack_only_lost_writes() {
+    let judge = |loss| {
+        let mut events = around(&[write("a", 1), write("b", 2)], loss, &[write("c", 900)]);
+        events.push((8, 2, json!({"watch_began": {"after": 1}})));
+        events.push((11, 2, json!({"watched": {"revision": 900, "changes": [["k", "c"]]}})));
+        failing(&events)
+    };
+    assert_eq!(judge(went_back(4, 6)), NONE);
+    assert_eq!(judge(went_back(6, 6)), ["watch_complete"]);
+}
+
+#[test]
+fn a_lock_has_two_holders_only_if_its_grant_was_lost() {
+    let judge = |loss| failing(&[(3, 1, valid(5, 9)), (6, 0, loss), (7, 2, valid(900, 9))]);
+    assert_eq!(judge(went_back(2, 6)), NONE);
+    assert_eq!(judge(lost_everything()), NONE);
+    assert_eq!(judge(went_back(4, 6)), ["validity_exclusive"], "the snapshot has the lock");
+
+    let both_after = [(1, 0, lost_everything()), (3, 1, valid(5, 9)), (7, 2, valid(6, 9))];
+    assert_eq!(failing(&both_after), ["validity_exclusive"]);
+    let both_before = [(3, 1, valid(5, 9)), (7, 2, valid(6, 9)), (8, 0, lost_everything())];
+    assert_eq!(failing(&both_before), ["validity_exclusive"]);
+
+    let judge = |loss| failing(&[(3, 1, step("a", 5, 9)), (6, 0, loss), (7, 2, step("b", 6, 9))]);
+    assert_eq!([went_back(2, 6), went_back(4, 6)].map(judge), [vec![], vec!["steps_exclusive"]]);
+}
+
+#[test]
+fn tokens_rise_whatever_is_lost() {
+    for loss in [went_back(0, 4), lost_everything()] {
+        let judge = |first, second| failing(&[(1, 1, first), (4, 0, loss.clone()), (5, 2, second)]);
+        assert_eq!(judge(valid(5, 2), valid(6, 9)), NONE);
+        assert_eq!(judge(valid(5, 2), valid(5, 9)), ["token_unique"]);
+        assert_eq!(judge(valid(5, 2), valid(4, 9)), ["token_after_loss"]);
+        assert_eq!(judge(step("a", 5, 2), step("b", 5, 9)), ["token_increases"]);
+    }
+}
+
+#[test]
+fn a_job_or_an_address_has_a_second_owner_only_if_the_first_was_lost() {
+    let job = json!({"job_started": {"due": "x"}});
+    let judge = |loss| failing(&[(3, 1, job.clone()), (6, 0, loss), (7, 2, job.clone())]);
+    assert_eq!([went_back(2, 6), went_back(4, 6)].map(judge), [vec![], vec!["job_at_most_once"]]);
+
+    let address = |since: i64| json!({"has_address": {"since": since * SECOND}});
+    let judge =
+        |loss| failing(&[(5, 1, address(3)), (6, 0, loss), (8, 1, address(5)), (9, 2, address(7))]);
+    assert_eq!([went_back(2, 6), went_back(4, 6)].map(judge), [vec![], vec!["address_exclusive"]]);
+}

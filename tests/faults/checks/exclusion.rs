@@ -4,24 +4,33 @@
 //! one is valid or at work. Only work on a frozen host can break the rule, because nothing could
 //! stop it. The test has no store that checks fencing tokens. It only counts the writes that such a
 //! store would refuse.
+//!
+//! A cluster that has lost a grant can grant the lock again, but only with a greater token.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::Violation;
+use super::losses::Losses;
 use crate::history::{Event, Record, SECOND, Time};
 use crate::timeline::seconds;
 
 /// The time that a supervisor gets to kill its work, after both were frozen.
 const TIME_TO_THAW: Time = 2 * SECOND;
 
+/// A host whose samples are further apart has given up the virtual IP between them.
+const SAMPLE_GAP_MAX: Time = SECOND;
+
 /// The use of one token.
 struct Hold<'a> {
     first: &'a Record,
+    /// When the lock was granted, or last extended if it is a timed lock.
+    granted: Time,
     /// The end of the last validity, or the last moment of work that could have been stopped.
     until: Time,
 }
 
-pub fn check(history: &[Record]) -> Vec<Violation> {
+pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
     // Release 0.1.0 has known bugs, so an upgrade from it is checked only after the last member.
     let upgraded = history.iter().find(|record| record.event == Event::Upgraded);
     let upgraded = upgraded.map_or(Time::MAX, |record| record.at);
@@ -29,10 +38,10 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
     let mut holds = holds(history, &mut violations);
     violations.retain(|violation: &Violation| violation.at >= upgraded);
     holds.retain(|_, hold| hold.first.at >= upgraded);
-    violations.extend(check_locks(&holds));
+    violations.extend(check_locks(&holds, losses));
     let corrected = &history[history.partition_point(|record| record.at < upgraded)..];
-    violations.extend(check_jobs(corrected));
-    violations.extend(check_address(corrected));
+    violations.extend(check_jobs(corrected, losses));
+    violations.extend(check_address(corrected, losses));
     violations
 }
 
@@ -74,6 +83,10 @@ fn holds<'a>(
                 holds.entry((lock, *token)).and_modify(|hold| hold.until = hold.until.min(*at));
                 continue;
             }
+            Event::Granted { name, token, .. } => {
+                holds.entry((name, *token)).and_modify(|hold| hold.granted = *at);
+                continue;
+            }
             Event::Valid { lock, token, until, is_bound } => {
                 match if *is_bound { end_of(*pid, *at).min(*until) } else { *until } {
                     until if until > *at => (lock, token, until),
@@ -84,7 +97,8 @@ fn holds<'a>(
             Event::Working { lock, token } => (lock, token, *at),
             _ => continue,
         };
-        let hold = holds.entry((lock, *token)).or_insert(Hold { first: record, until });
+        let hold =
+            holds.entry((lock, *token)).or_insert(Hold { first: record, granted: *at, until });
         hold.until = hold.until.max(until);
         if hold.first.pid != *pid {
             let detail = format!("{} and {host} hold {lock} with token {token}", hold.first.host);
@@ -95,13 +109,18 @@ fn holds<'a>(
     holds
 }
 
-fn check_locks(holds: &BTreeMap<(&str, u64), Hold<'_>>) -> Vec<Violation> {
+fn check_locks(holds: &BTreeMap<(&str, u64), Hold<'_>>, losses: &Losses) -> Vec<Violation> {
     // For each lock, the greater token that was used first.
     let mut successors: BTreeMap<&str, (u64, &Record)> = BTreeMap::new();
     let mut violations = Vec::new();
     for (&(lock, token), hold) in holds.iter().rev() {
         let (next_token, next) = *successors.entry(lock).or_insert((token, hold.first));
-        if next_token != token && next.at < hold.until {
+        let is_overtaken = next_token != token && next.at < hold.until;
+        if is_overtaken && losses.between(next.at, hold.first.at).next().is_some() {
+            let (host, at) = (&hold.first.host, hold.first.at);
+            let detail = format!("{host} holds {lock} with token {token}, after {next_token}");
+            violations.push(Violation { at, check: "token_after_loss", detail });
+        } else if is_overtaken && !losses.may_forget(hold.granted, next.at) {
             let is_work = matches!(hold.first.event, Event::Working { .. });
             let check = if is_work { "work_exclusive" } else { "validity_exclusive" };
             let (host, overlap) = (&hold.first.host, seconds(hold.until - next.at));
@@ -119,20 +138,32 @@ fn check_locks(holds: &BTreeMap<(&str, u64), Hold<'_>>) -> Vec<Violation> {
     violations
 }
 
-fn check_jobs(history: &[Record]) -> impl Iterator<Item = Violation> {
-    let mut hosts = BTreeMap::new();
+fn check_jobs(history: &[Record], losses: &Losses) -> impl Iterator<Item = Violation> {
+    let mut runs = BTreeMap::new();
     history.iter().filter_map(move |Record { at, host, event, .. }| {
         let Event::JobStarted { due } = event else { return None };
-        let detail = format!("{} and {host} ran the job for {due}", hosts.insert(due, host)?);
-        Some(Violation { at: *at, check: "job_at_most_once", detail })
+        let (other, ran_at) = runs.insert(due, (host, *at))?;
+        let detail = format!("{other} and {host} ran the job for {due}");
+        let violation = Violation { at: *at, check: "job_at_most_once", detail };
+        (!losses.may_forget(ran_at, *at)).then_some(violation)
     })
 }
 
-fn check_address(history: &[Record]) -> impl Iterator<Item = Violation> {
+fn check_address(history: &[Record], losses: &Losses) -> impl Iterator<Item = Violation> {
     let mut last: Option<&Record> = None;
+    // For each host, the span in which it has had the address without a break.
+    let mut spans: BTreeMap<&String, Range<Time>> = BTreeMap::new();
     history.iter().filter_map(move |record| {
         let Event::HasAddress { since } = record.event else { return None };
+        let span = spans.entry(&record.host).or_insert(since..record.at);
+        let start = if since > span.end + SAMPLE_GAP_MAX { since } else { span.start };
+        *span = start..record.at;
+
         let other = last.replace(record).filter(|it| it.host != record.host && it.at > since)?;
+        let other_start = spans[&other.host].start;
+        if losses.may_forget(start.min(other_start), start.max(other_start)) {
+            return None;
+        }
         let detail = format!("{} and {} have the virtual IP", other.host, record.host);
         (since <= record.at).then_some(Violation { at: since, check: "address_exclusive", detail })
     })

@@ -2,16 +2,21 @@
 //!
 //! A run ends by reading every key, so a lost write shows here too. So does a write that was
 //! applied although it was refused, because a read then sees a value that nobody has written.
+//!
+//! A loss of volumes counts as the restore of a backup, after which all hosts must agree again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, check_operations_timeout};
 
+use super::losses::Losses;
 use super::{Operation, Violation};
-use crate::history::{Request, Response, Time};
+use crate::history::{Request, Response, SECOND, Time};
 
 const TIME_LIMIT: Duration = Duration::from_secs(120);
+/// No client repeats a request for longer.
+const RETRY_TIME: Time = 30 * SECOND;
 
 /// The value of one key in the store, and in each backup.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
@@ -56,7 +61,7 @@ impl Model for Register {
     }
 }
 
-pub fn check(operations: &[Operation<'_>]) -> Vec<Violation> {
+pub fn check(operations: &[Operation<'_>], losses: &Losses) -> Vec<Violation> {
     let found = operations.iter().filter_map(|operation| match operation.response {
         Some((_, Response::Found(value))) => value.as_deref(),
         _ => None,
@@ -75,12 +80,12 @@ pub fn check(operations: &[Operation<'_>]) -> Vec<Violation> {
     }
     let of_all_keys = keys.remove("").unwrap_or_default();
     keys.iter()
-        .filter_map(|(key, own)| check_key(key, &[&own[..], &of_all_keys].concat()))
+        .filter_map(|(key, own)| check_key(key, &[&own[..], &of_all_keys].concat(), losses))
         .collect()
 }
 
-fn check_key(key: &str, operations: &[&Operation<'_>]) -> Option<Violation> {
-    let verdict = judge(operations, Time::MAX);
+fn check_key(key: &str, operations: &[&Operation<'_>], losses: &Losses) -> Option<Violation> {
+    let verdict = judge(operations, losses, Time::MAX);
     if verdict == CheckResult::Ok {
         return None;
     }
@@ -88,7 +93,8 @@ fn check_key(key: &str, operations: &[&Operation<'_>]) -> Option<Violation> {
         operations.iter().filter_map(|it| Some((it.response?.0, *it))).collect();
     returned.sort_by_key(|(at, _)| *at);
     let (at, check, detail) = if verdict == CheckResult::Illegal {
-        let legal = returned.partition_point(|(at, _)| judge(operations, *at) == CheckResult::Ok);
+        let legal =
+            returned.partition_point(|(at, _)| judge(operations, losses, *at) == CheckResult::Ok);
         let (at, Operation { call, client, request, response, .. }) = returned[legal];
         let (host, response) = (&call.host, response.unwrap().1);
         (
@@ -103,17 +109,35 @@ fn check_key(key: &str, operations: &[&Operation<'_>]) -> Option<Violation> {
 }
 
 /// Judges the operations as they were known at the time `end`.
-fn judge(operations: &[&Operation<'_>], end: Time) -> CheckResult {
-    let begun = operations.iter().filter(|operation| operation.call.at <= end);
-    let converted = begun.map(|operation| {
-        let response = operation.response.filter(|(at, _)| *at <= end);
-        porcupine_rs::Operation::<Register> {
+fn judge(operations: &[&Operation<'_>], losses: &Losses, end: Time) -> CheckResult {
+    let mut all = Vec::new();
+    let mut add = |call_time, request: &Request, response: Option<(Time, &Response)>| {
+        all.push(porcupine_rs::Operation::<Register> {
             client_id: None,
-            call_time: operation.call.at,
+            call_time,
             return_time: response.map_or(Time::MAX, |(at, _)| at),
-            op: (operation.request.clone(), response.map(|(_, response)| response.clone())),
+            op: (request.clone(), response.map(|(_, response)| response.clone())),
             metadata: None,
+        });
+    };
+
+    for Operation { call, request, response, .. } in operations.iter().copied() {
+        if call.at > end {
+            continue;
         }
-    });
-    check_operations_timeout(&converted.collect::<Vec<_>>(), TIME_LIMIT)
+        add(call.at, request, response.filter(|(at, _)| *at <= end));
+
+        // A write that its client repeats can take effect on both sides of a loss.
+        let returned = response.map_or(call.at + RETRY_TIME, |(at, _)| at);
+        if request.written_value().is_some() && losses.may_forget(call.at, returned) {
+            add(call.at, request, None);
+        }
+    }
+    for (loss, number) in losses.0.iter().zip(0..) {
+        if let Some(kept) = &loss.kept {
+            add(kept.start, &Request::Save(number), Some((kept.end, &Response::Done)));
+        }
+        add(loss.at, &Request::Restore(number), Some((loss.at + 1, &Response::Done)));
+    }
+    check_operations_timeout(&all, TIME_LIMIT)
 }

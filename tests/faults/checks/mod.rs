@@ -4,6 +4,7 @@
 mod checks_test;
 pub mod exclusion;
 mod linearizable;
+mod losses;
 pub mod progress;
 pub mod resources;
 mod restores;
@@ -13,6 +14,7 @@ mod watches;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use self::losses::Losses;
 use crate::history::{Event, Record, Request, Response, Time};
 
 #[derive(Clone, Debug)]
@@ -56,6 +58,7 @@ fn operations(history: &[Record]) -> Vec<Operation<'_>> {
 /// Returns all violations of safety. [`progress`] judges liveness.
 pub fn check(history: &[Record]) -> Vec<Violation> {
     let operations = operations(history);
+    let losses = Losses::of(history);
     let crashes = history.iter().filter_map(|Record { at, host, event, .. }| match event {
         Event::Crashed { detail } => {
             Some(Violation { at: *at, check: "no_crash", detail: format!("{host}: {detail}") })
@@ -63,10 +66,10 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
         _ => None,
     });
     let mut violations: Vec<Violation> = crashes.collect();
-    violations.extend(linearizable::check(&operations));
-    violations.extend(watches::check(history, &operations));
-    violations.extend(exclusion::check(history));
-    violations.extend(steps::check(history));
+    violations.extend(linearizable::check(&operations, &losses));
+    violations.extend(watches::check(history, &operations, &losses));
+    violations.extend(exclusion::check(history, &losses));
+    violations.extend(steps::check(history, &losses));
     violations.extend(restores::check(history, &operations));
     violations.extend(resources::check(history));
     violations.sort_by_key(|violation| violation.at);

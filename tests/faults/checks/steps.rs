@@ -1,11 +1,12 @@
 //! Checks that the steps of different candidates never overlap, and that their tokens increase.
 //!
-//! Only the leader's `DELETE` ends a step early. No release is excused, because none that has known
-//! bugs grants steps.
+//! Only the leader's `DELETE` or the loss of its grant ends a step early. No release is excused,
+//! because none that has known bugs grants steps.
 
 use std::collections::BTreeMap;
 
 use super::Violation;
+use super::losses::Losses;
 use crate::history::{Event, Record, Time};
 use crate::timeline::seconds;
 
@@ -15,11 +16,13 @@ struct Leader<'a> {
     host: &'a str,
     candidate: &'a str,
     token: u64,
+    /// When its last step was granted.
+    granted: Time,
     /// When all its steps have ended.
     until: Time,
 }
 
-pub fn check(history: &[Record]) -> Vec<Violation> {
+pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
     let mut leaders: BTreeMap<&String, Leader<'_>> = BTreeMap::new();
     let mut violations = Vec::new();
     for Record { at, host, event, .. } in history {
@@ -31,11 +34,15 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
             }
             // A response that arrives after the end of its step allows no work.
             Event::Step { election, candidate, token, until } if until > at => {
-                let next = Leader { host, candidate, token: *token, until: *until };
+                let next = Leader { host, candidate, token: *token, granted: *at, until: *until };
                 let leader = leaders.entry(election).or_insert(next);
                 if (leader.candidate, leader.token) == (next.candidate, next.token) {
+                    leader.granted = *at;
                     leader.until = leader.until.max(next.until);
                 } else {
+                    if losses.may_forget(leader.granted, *at) {
+                        leader.until = *at;
+                    }
                     violations.extend(check_change(*at, election, *leader, next));
                     *leader = next;
                 }

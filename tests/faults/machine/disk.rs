@@ -43,6 +43,9 @@ pub struct Disk {
     _mount: BackgroundSession,
 }
 
+/// The content of a disk at one moment.
+pub struct Snapshot(Files);
+
 impl Device {
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
@@ -141,6 +144,20 @@ impl Disk {
     /// Writes an atomic snapshot of all files into a new directory.
     pub fn copy_to(&self, path: &Path) {
         self.device.lock().files.export(ROOT, path);
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot(self.device.lock().files.clone())
+    }
+
+    /// The snapshot must be one of this disk, and the host must have no power.
+    pub fn restore(&self, snapshot: Snapshot) {
+        self.device.lock().files.restore(snapshot.0);
+    }
+
+    /// Removes a directory at the root of the disk, while the host has no power.
+    pub fn remove(&self, name: &str) {
+        self.device.lock().files.remove(name.as_ref());
     }
 
     pub fn erase(&self) {

@@ -32,7 +32,7 @@ pub struct Content {
     pub names: BTreeMap<OsString, u64>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Inode {
     /// The type and the permissions, as in stat(2).
     pub mode: u32,
@@ -44,6 +44,7 @@ pub struct Inode {
 }
 
 /// Inodes by their numbers, which are never used twice.
+#[derive(Clone)]
 pub struct Files {
     pub inodes: BTreeMap<u64, Inode>,
     last_inode: u64,
@@ -190,6 +191,19 @@ impl Files {
             named.extend(inode.current.names.values());
             self.inodes.insert(number, inode);
         }
+    }
+
+    /// Goes back to an earlier copy, all of which is durable then.
+    pub fn restore(&mut self, copy: Self) {
+        self.inodes = copy.inodes;
+        self.inodes.values_mut().for_each(Inode::sync);
+    }
+
+    /// Removes a name from the root directory, for good.
+    pub fn remove(&mut self, name: &OsStr) {
+        let root = self.inodes.get_mut(&ROOT).unwrap();
+        root.current.names.remove(name);
+        root.sync();
     }
 
     pub fn erase(&mut self) {

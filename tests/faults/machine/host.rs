@@ -18,6 +18,7 @@ use quorumd::base::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::disk::Disk;
+use super::dns::{self, Resolver};
 use super::files::Tearing;
 use super::network::Network;
 use super::programs::{self, Program, Version};
@@ -30,6 +31,8 @@ use crate::support::harness::repository;
 const START_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit status of a daemon after a write has failed.
 const DISK_FAILED: i32 = 4;
+/// The exit statuses of a daemon whose join token or data directory its cluster has refused.
+const REFUSED: [i32; 2] = [1, 3];
 
 pub struct Host {
     pub index: usize,
@@ -40,7 +43,7 @@ pub struct Host {
     pub recorder: Recorder,
     /// The folder with the history, the logs and `preload.so`.
     results: PathBuf,
-    network: Arc<Network>,
+    pub(super) network: Arc<Network>,
     state: Mutex<State>,
 }
 
@@ -55,6 +58,11 @@ pub struct State {
     pub namespace: Option<u64>,
     /// Supervises the daemon from its next start on.
     pub watchdog: Option<Watchdog>,
+    pub resolver: Resolver,
+    /// The host has an outdated volume or join token, so its daemon may exit.
+    pub may_be_refused: bool,
+    /// The seconds by which the true date of the run is ahead of the machine's.
+    pub skipped_seconds: i64,
     is_frozen: bool,
     /// The processes that have got SIGTERM, which systemd sends only once.
     stopping: BTreeSet<u32>,
@@ -124,6 +132,9 @@ impl Host {
             slew_percent,
             namespace,
             watchdog: None,
+            resolver: Resolver::Healthy,
+            may_be_refused: false,
+            skipped_seconds: 0,
             is_frozen,
             stopping,
             children,
@@ -172,8 +183,15 @@ impl Host {
 
     /// Steps the date of all processes, to this many seconds after the true date.
     pub fn set_date_offset(&self, seconds: i64) {
+        let seconds = seconds + self.state().skipped_seconds;
         let file = File::options().write(true).open(self.home.join("clock")).unwrap();
         file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
+    }
+
+    /// Advances the true date, and sets the host's clock to it.
+    pub fn skip_time(&self, seconds: i64) {
+        self.state().skipped_seconds += seconds;
+        self.set_date_offset(0);
     }
 
     pub fn kill(&self, process: u32) {
@@ -206,6 +224,7 @@ impl Host {
         self.network.plug(self.index, &self.name);
         let namespace = fs::metadata(self.namespace_path()).unwrap().ino();
         (state.namespace, state.is_frozen) = (Some(namespace), false);
+        dns::start(self.clone(), namespace);
         sensors::start(self.clone(), namespace);
     }
 
@@ -245,7 +264,7 @@ impl Host {
     fn restart_programs(&self) {
         let mut state = self.state();
         self.kill_silent_daemon(&mut state);
-        let State { children, stopping, .. } = &mut *state;
+        let State { children, stopping, may_be_refused, .. } = &mut *state;
         children.retain(|program, child| {
             let Some(status) = child.try_wait().unwrap() else { return true };
             let was_asked = stopping.contains(&child.id());
@@ -256,6 +275,9 @@ impl Host {
                     self.recorder.record(Event::Crashed { detail });
                 }
                 (Some(DISK_FAILED), _) if self.disk.take_has_run_full() => {
+                    self.recorder.note(detail)
+                }
+                (Some(code), _) if *may_be_refused && REFUSED.contains(&code) => {
                     self.recorder.note(detail)
                 }
                 (Some(code), _) if *program == Program::Daemon && (code != 0 || !was_asked) => {

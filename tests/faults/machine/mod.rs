@@ -2,6 +2,7 @@
 
 pub mod clone;
 pub mod disk;
+pub mod dns;
 mod files;
 mod fuse;
 pub mod host;

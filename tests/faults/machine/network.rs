@@ -4,16 +4,20 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use quorumd::base::Rng;
 use rustix::ioctl::{Updater, ioctl, opcode};
 
+use super::dns::Records;
 use super::run_tool;
 
 /// A narrow link drops frames that would wait for longer than this.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(200);
+/// The last bytes of the addresses to which hosts move. They are few, so that they are recycled.
+const ADDRESS_POOL: [u8; 8] = [1, 2, 3, 4, 5, 11, 12, 13];
 
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
@@ -47,6 +51,10 @@ struct State {
     rules: BTreeMap<u64, (Rule, Instant)>,
     /// Frames and their receivers, by the time of their arrival.
     delayed: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
+    /// The addresses of the hosts that have moved.
+    moved: BTreeMap<usize, Ipv4Addr>,
+    /// The host to which each DNS name leads.
+    names: BTreeMap<String, usize>,
     last_id: u64,
     rng: Rng,
 }
@@ -56,6 +64,7 @@ pub struct Network {
     frame_delayed: Condvar,
 }
 
+/// Returns the address that a host has until it moves.
 pub fn address(host: usize) -> String {
     format!("10.77.0.{}", host + 1)
 }
@@ -74,6 +83,10 @@ fn open_tap(name: &str) -> File {
 }
 
 impl State {
+    fn address(&self, host: usize) -> Ipv4Addr {
+        self.moved.get(&host).copied().unwrap_or_else(|| address(host).parse().unwrap())
+    }
+
     /// Returns when a frame arrives, or `None` if it is lost.
     fn arrival(&mut self, from: usize, to: usize, bytes: usize, now: Instant) -> Option<Instant> {
         let mut arrival = now;
@@ -110,8 +123,8 @@ impl State {
 
 impl Network {
     pub fn start(rng: Rng) -> Arc<Self> {
-        let (taps, rules, delayed) = Default::default();
-        let state = Mutex::new(State { taps, rules, delayed, last_id: 0, rng });
+        let (taps, rules, delayed, moved, names) = Default::default();
+        let state = Mutex::new(State { taps, rules, delayed, moved, names, last_id: 0, rng });
         let network = Arc::new(Self { state, frame_delayed: Condvar::new() });
         let weak = Arc::downgrade(&network);
         std::thread::spawn(move || Self::deliver_delayed_frames(&weak));
@@ -124,7 +137,8 @@ impl Network {
         run_tool(&format!("ip netns add {namespace}"));
         let mac = format!("02:00:00:00:00:{host:02x}");
         run_tool(&format!("ip link set {namespace} netns {namespace} name eth0 address {mac}"));
-        run_tool(&format!("ip -n {namespace} address add {}/24 dev eth0", address(host)));
+        let address = self.state.lock().unwrap().address(host);
+        run_tool(&format!("ip -n {namespace} address add {address}/24 dev eth0"));
         run_tool(&format!("ip -n {namespace} link set eth0 up"));
         run_tool(&format!("ip -n {namespace} link set lo up"));
         self.state.lock().unwrap().taps.insert(host, tap.clone());
@@ -140,6 +154,28 @@ impl Network {
     /// Drops all frames of a host from now on, so that its peers see no connection close.
     pub fn unplug(&self, host: usize) {
         self.state.lock().unwrap().taps.remove(&host);
+    }
+
+    /// Gives an unplugged host an address that no other host with a name has now.
+    pub fn renumber(&self, host: usize, rng: &mut Rng) -> Ipv4Addr {
+        let mut state = self.state.lock().unwrap();
+        let is_free = |it: &Ipv4Addr| state.names.values().all(|host| state.address(*host) != *it);
+        let pool = ADDRESS_POOL.map(|last| Ipv4Addr::new(10, 77, 0, last));
+        let free: Vec<_> = pool.into_iter().filter(is_free).collect();
+
+        let address = free[rng.below(free.len() as u64) as usize];
+        state.moved.insert(host, address);
+        address
+    }
+
+    /// Lets a DNS name lead to a host, wherever that host moves.
+    pub fn point(&self, name: &str, host: usize) {
+        self.state.lock().unwrap().names.insert(name.to_owned(), host);
+    }
+
+    pub fn records(&self) -> Records {
+        let state = self.state.lock().unwrap();
+        state.names.iter().map(|(name, host)| (name.clone(), state.address(*host))).collect()
     }
 
     /// Returns the id for [`remove_rule`](Self::remove_rule).

@@ -57,16 +57,25 @@ pub struct Version {
     pub folder: PathBuf,
     /// Release 0.1.0 has known bugs (`known_errors.rs`), and no `quorumctl service`.
     pub is_first_release: bool,
+    /// Releases before 0.4.0 have no `voters`.
+    pub can_be_declared: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
 
 impl Version {
     pub fn new(folder: &Path) -> Self {
-        let mut help = Command::new(folder.join("quorumctl"));
-        let status = help.args(["service", "--help"]).stdout(Stdio::null()).stderr(Stdio::null());
-        let is_first_release = !status.status().unwrap().success();
-        Self { folder: folder.to_owned(), is_first_release, mutation: None }
+        let has_command = |program: &str, command: &str| {
+            let mut help = Command::new(folder.join(program));
+            help.args([command, "--help"]).stdout(Stdio::null()).stderr(Stdio::null());
+            help.status().unwrap().success()
+        };
+        Self {
+            folder: folder.to_owned(),
+            is_first_release: !has_command("quorumctl", "service"),
+            can_be_declared: has_command("quorumd", "secret"),
+            mutation: None,
+        }
     }
 
     pub fn path(&self, program: &str) -> String {
