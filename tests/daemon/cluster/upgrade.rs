@@ -12,8 +12,8 @@ use quorumd::server::pki::Authority;
 use serde_json::Value;
 
 use crate::support::harness::{Cluster, Node, Options, Process, is_root, quorumctl, wait_until};
-use crate::support::harness::{certify, has, in_namespaces, test_directory};
-use crate::support::http::{ask, get};
+use crate::support::harness::{certify, has, in_namespaces, quorumd, test_directory};
+use crate::support::http::{ask, get, post};
 use crate::support::workload::Load;
 
 /// Restarts a node with a version that can read this format, while clients write through the other
@@ -53,6 +53,11 @@ fn rolling_upgrade_from_format_3_fails_no_write_and_loses_no_lease() {
 #[test]
 fn rolling_upgrade_from_format_4_fails_no_write_and_loses_no_lease() {
     upgrade_from(4);
+}
+
+#[test]
+fn rolling_upgrade_from_format_5_fails_no_write_and_loses_no_lease() {
+    upgrade_from(5);
 }
 
 fn upgrade_from(old: u32) {
@@ -146,6 +151,50 @@ fn a_cluster_of_format_3_opens_whole() {
 #[test]
 fn a_cluster_of_format_4_opens_whole() {
     open_released_cluster(include_bytes!("format_4_cluster.tar.gz"));
+}
+
+#[test]
+fn a_cluster_of_format_5_opens_whole() {
+    open_released_cluster(include_bytes!("format_5_cluster.tar.gz"));
+}
+
+/// The archive has the volumes of three voters and an ephemeral learner, their secret and join
+/// token, which protect nothing, and the last fencing token. Its certificates may have expired.
+#[test]
+fn a_declared_cluster_of_format_5_opens_and_its_token_admits_a_new_learner() {
+    const VOTERS: [&str; 3] = [
+        "--voters=q1=127.0.0.1:7401,q2=127.0.0.1:7402,q3=127.0.0.1:7403",
+        "--secret-file",
+        "secret",
+    ];
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let directory = test_directory();
+    unpack(include_bytes!("format_5_declared.tar.gz"), directory.path());
+
+    let run = |(port, name): (u16, &str)| {
+        let mut node = Node::new(name, &directory.path().join(name));
+        fs::create_dir_all(&node.home).unwrap();
+        let mut command = quorumd();
+        command.args(["run", "--name", name, "--listen", &format!("127.0.0.1:{port}")]);
+        command.arg("--data-dir").arg(&node.data).arg("--socket").arg(&node.socket);
+        command.args(if name.starts_with('q') { &VOTERS[..] } else { &["--token-file", "token"] });
+        command.current_dir(&directory);
+        node.spawn(command);
+        node
+    };
+    let mut nodes = Vec::from_iter((7401..).zip(["q1", "q2", "q3", "app", "new"]).map(run));
+    for node in &mut nodes {
+        node.until_ready();
+        assert_eq!(node.get("/v1/kv/of-learner").expect(200).text(), "v");
+        wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
+    }
+
+    let last = fs::read_to_string(directory.path().join("fencing-token")).unwrap();
+    let lock = post(&nodes[4].socket, "/v1/locks/x?for=1s", "").expect(200).json();
+    assert!(lock["token"].as_u64().unwrap() > last.parse().unwrap());
 }
 
 /// The archive has the configurations and data directories of three nodes of a released version, a
