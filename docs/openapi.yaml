@@ -2407,7 +2407,7 @@ components:
       properties:
         members: {"description":"All members, in order of their names.","items":{"$ref":"#/components/schemas/ClusterMemberView"},"type":"array"}
         node: {"description":"The name of the node that queried all members.","type":"string"}
-        silent: {"description":"Up to 100 members that do not respond to the leader. Absent if there are none.","items":{"$ref":"#/components/schemas/SilentMember"},"type":"array"}
+        silent: {"description":"Up to 100 members that do not respond to the leader, and all that have left. Absent if there are none.","items":{"$ref":"#/components/schemas/SilentMember"},"type":"array"}
       required: ["node","members"]
       type: "object"
     ClusterMemberView:
@@ -3309,11 +3309,12 @@ components:
       properties:
         blocks_ca_rotation: {"description":"True if a rotation of the CA waits for the member.","type":"boolean"}
         blocks_format: {"description":"True if the cluster waits for the member before it writes a newer format.","type":"boolean"}
+        has_left: {"description":"True if it is an ephemeral learner that has stopped cleanly, so that nothing is wrong.","type":"boolean"}
         has_lost_data: {"description":"True if a daemon without the member's data runs at its address.","type":"boolean"}
         name: {"description":"The name of the member.","type":"string"}
         removed_after_ms: {"description":"For an ephemeral learner, the silence after which it is removed. Null if the member stays.","format":"int64","type":["integer","null"]}
         silent_ms: {"description":"Milliseconds since its last response, or since the leader was elected.","format":"int64","type":"integer"}
-      required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation","has_lost_data"]
+      required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation","has_lost_data","has_left"]
       type: "object"
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."

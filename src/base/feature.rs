@@ -97,6 +97,8 @@ features! {
     EphemeralLearners = 5,
     /// A host records the services whose last candidate it was.
     DepartedServices = 5,
+    /// The record of an ephemeral learner says that it has stopped, and how long it was silent.
+    LearnerAbsences = 6,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

@@ -264,7 +264,8 @@ pub struct FullClusterAnswer {
     /// The status of all members.
     #[serde(flatten)]
     pub cluster: ClusterAnswer,
-    /// Up to 100 members that do not respond to the leader. Absent if there are none.
+    /// Up to 100 members that do not respond to the leader, and all that have left. Absent if there
+    /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<SilentMember>,
 }
@@ -293,6 +294,9 @@ pub struct SilentMember {
     pub blocks_ca_rotation: bool,
     /// True if a daemon without the member's data runs at its address.
     pub has_lost_data: bool,
+    /// True if it is an ephemeral learner that has stopped cleanly, so that nothing is wrong.
+    #[serde(default)]
+    pub has_left: bool,
 }
 
 impl SilentMember {

@@ -28,6 +28,7 @@ use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::{own_status, status_of};
+use crate::enroll::has_left;
 use crate::enroll::member_status::{self, NoStatus};
 use crate::node::{Node, NodeStatus};
 
@@ -96,7 +97,9 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     responses.sort_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
 
     let silent = status.replica.members.iter().filter_map(|member| {
-        let silent_ms = responses.iter().find_map(|(_, it, _)| it.silent_ms.get(&member.name))?;
+        let silent_ms = responses.iter().find_map(|(_, it, _)| it.silent_ms.get(&member.name));
+        // The leader takes a moment to miss a learner that has left.
+        let silent_ms = silent_ms.or_else(|| has_left(&context.node, member.node).then_some(&0))?;
         let mut silent = enrolment.describe_silent(member, Span::from_millis(*silent_ms));
         silent.has_lost_data =
             responses.iter().any(|(it, _, lost)| *lost && it.name == member.name);

@@ -11,6 +11,7 @@ use super::http::response::text;
 use super::shared::context::Context;
 use super::status::own_status;
 use super::{headroom, health, services};
+use crate::enroll::has_left;
 use crate::node::NodeStatus;
 use crate::telemetry::{METRICS_CONTENT_TYPE, render};
 
@@ -23,6 +24,9 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
     let own = own_status(&context.services, &observations);
     let views = services::views(node);
     status.replica.ready = own.ready;
+    // The lag of a learner that has left would raise an alert.
+    let members = status.replica.members.iter_mut().filter(|it| it.progress.is_some());
+    members.filter(|it| has_left(node, it.node)).for_each(|member| member.progress = None);
 
     let body = render(&status, node.timings(), |registry| {
         context.metrics.register(registry);

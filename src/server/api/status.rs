@@ -25,8 +25,8 @@ use super::shared::context::Context;
 use super::shared::permit::read_prefix;
 use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
-use crate::enroll::split_block;
-use crate::node::{Expiry, ExpiryKind, NodeStatus, PeerStatus, StartPhase, StartStatus};
+use crate::enroll::{has_left, split_block};
+use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
 pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
@@ -50,7 +50,7 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 pub(super) fn status_of(services: &Services, observations: &Observations) -> StatusAnswer {
     let Services { host, enrolment, .. } = services;
     let status = host.node().current_status();
-    let mut view = status_view(&status);
+    let mut view = status_view(host.node(), &status);
     view.bound_processes = host.bindings().processes() as u64;
     view.ready &= split_block(host.node()).is_none();
     view.health = symptoms::of_host(services, &status, observations);
@@ -82,7 +82,7 @@ pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult 
     Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))
 }
 
-fn status_view(status: &NodeStatus) -> StatusAnswer {
+fn status_view(node: &Node, status: &NodeStatus) -> StatusAnswer {
     let replica = &status.replica;
     StatusAnswer {
         node: status.name.clone(),
@@ -116,7 +116,7 @@ fn status_view(status: &NodeStatus) -> StatusAnswer {
         digest: HexId(status.digest),
         pending: replica.pending as u64,
         members: member_views(status),
-        links: links(status).map(link_view).collect(),
+        links: links(node, status).map(link_view).collect(),
         snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
         health: Vec::new(),
         notes: Vec::new(),
@@ -144,13 +144,19 @@ fn certificate_view(certificate: &Expiry) -> CertificateView {
     }
 }
 
-/// Returns the links, without those to nodes whose replacement is this node or is connected.
-pub(super) fn links(status: &NodeStatus) -> impl Iterator<Item = &PeerStatus> {
+/// Returns the links, without those to nodes whose replacement is this node or is connected, and
+/// to learners that have left.
+pub(super) fn links<'a>(
+    node: &Node,
+    status: &'a NodeStatus,
+) -> impl Iterator<Item = &'a PeerStatus> {
     let is_there = |name: &str| {
         name == status.name
             || status.links.iter().any(|it| it.connected.is_some() && it.name == name)
     };
-    status.links.iter().filter(move |link| link.connected.is_some() || !is_there(&link.name))
+    status.links.iter().filter(move |link| {
+        link.connected.is_some() || !(is_there(&link.name) || has_left(node, link.node))
+    })
 }
 
 fn link_view(link: &PeerStatus) -> LinkView {

@@ -21,8 +21,8 @@ use super::keyring::Keyring;
 use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
 use super::store::{Change, Stored, find, list};
 use super::{
-    EnrollError, MemberFile, add_members, ephemeral, listed, member_file, member_status, renew,
-    replace_voters, rotation, secret,
+    EnrollError, MemberFile, add_members, clean_stop, ephemeral, listed, member_file,
+    member_status, renew, replace_voters, rotation, secret,
 };
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 use crate::peer::JoinRequester;
@@ -187,8 +187,16 @@ impl Enrolment {
             ("foreign_peer", super::split::dialed_note(&status)),
             ("join_waits", add_members::awaited(&self.node)),
             ("members_differ", members_differ(&options, &status)),
+            (HealthCode::TwoVoters.kind().name, listed::two_voters(&status.replica)),
         ];
         notes.into_iter().filter_map(|(code, detail)| Some((code, detail?)))
+    }
+
+    /// Says which of the listed `voters` do not vote. Only a node that is ready knows the members.
+    pub(crate) fn missing_voters(&self, status: &NodeStatus) -> Option<String> {
+        let options = self.options.borrow();
+        let applies = options.secret_file.is_some() && status.replica.ready;
+        applies.then(|| listed::missing_voters(&options.listed, &status.replica.membership))?
     }
 
     /// Starts a rotation of the CA. The tasks of the members then carry it out.
@@ -237,6 +245,7 @@ impl Enrolment {
         let node = &self.node;
         let mut silent = SilentMember::new(member.name.clone(), silence.as_millis());
         silent.removed_after_ms = ephemeral::removed_after(node, member.node).map(Span::as_millis);
+        silent.has_left = clean_stop::has_left(node, member.node);
         silent.blocks_format = node.status().replica.format < FORMAT;
         silent.blocks_ca_rotation = find::<RotationRecord>(node, ROTATION).is_some();
         silent

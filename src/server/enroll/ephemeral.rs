@@ -10,13 +10,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorumd_base::{DRAINED_KEY, NodeId, Revision, Span, limits, log};
+use quorumd_base::{DRAINED_KEY, Feature, NodeId, Revision, Span, limits, log};
 use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 
 use super::records::{EPHEMERAL, EphemeralRecord, JOINS, JoinRecord};
 use super::store::{Change, Stored, find, list, wait_until_current};
-use super::{leftovers, membership};
+use super::{leftovers, membership, silence};
 use crate::node::{Node, NodeStatus, WantedMembers, sleep_at_most};
 
 /// Wait between two checks.
@@ -47,6 +47,7 @@ pub(super) fn register(change: Change, name: &str, join: &JoinRecord, member: No
         ephemeral_ms,
         expired: false,
         drained_ms: None,
+        silence: None,
     };
     let change = change.put(&key_of(member), &record);
     match join.replaces {
@@ -99,7 +100,7 @@ pub(crate) async fn record_removals(node: &Node, wanted: &WantedMembers) {
 }
 
 /// Returns the record of a member that is an ephemeral learner, and not about to vote.
-fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
+pub(super) fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
     let membership = &node.status().replica.membership;
     let votes = membership.is_voter(member)
         || membership.goal().is_some_and(|goal| goal.voters.contains(&member));
@@ -131,10 +132,11 @@ pub(super) async fn run(node: Node) {
             known == index && at.elapsed() < IDLE_INTERVAL
         });
 
-        if status.replica.membership_committed && (!is_swept || status.silences().next().is_some())
-        {
+        let all_respond = status.silences().next().is_none();
+        if status.replica.membership_committed && !(is_swept && all_respond) {
             match check(&node).await {
-                Ok(()) => swept = Some((index, Instant::now())),
+                // The end of a silence needs one more check.
+                Ok(()) => swept = all_respond.then(|| (index, Instant::now())),
                 Err(error) => log::debug!(%error, "cannot remove silent learners now; retrying"),
             }
         }
@@ -167,18 +169,27 @@ async fn remove_silent(
     status: &NodeStatus,
     present: Records,
 ) -> Result<(), RequestError> {
-    let silences: BTreeMap<_, _> =
-        status.silences().map(|(it, silence)| (it.node, silence)).collect();
+    let replica = &status.replica;
+    let progress: BTreeMap<_, _> =
+        replica.members.iter().filter_map(|it| Some((it.node, it.progress?))).collect();
+    let may_record = Feature::LearnerAbsences.is_in(replica.format);
     let mut wanted = membership::unchanged(status);
     let mut names = Vec::new();
 
     for (id, Stored { record, revision }) in present {
-        let is_over =
-            |silence: &Span| removed_after(node, id).is_some_and(|limit| *silence >= limit);
-        let expired = silences.get(&id).is_some_and(is_over);
-        if expired != record.expired {
+        let Some(&progress) = progress.get(&id) else { continue };
+        let limit = Span::from_millis(record.ephemeral_ms);
+        let measured = silence::measure(record.silence, replica.term, progress);
+        let expired = !progress.recent_active
+            && measured.is_some_and(|it| it.total_ms >= record.ephemeral_ms)
+            && removed_after(node, id).is_some();
+
+        let is_due =
+            may_record && !expired && silence::is_worth_recording(record.silence, measured, limit);
+        if expired != record.expired || is_due {
             let key = key_of(id);
-            let record = EphemeralRecord { expired, ..record };
+            let silence = measured.filter(|_| may_record);
+            let record = EphemeralRecord { expired, silence, ..record };
             Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await?;
         } else if expired {
             wanted.learners.remove(&id);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_engine::raft::Membership;
 use quorumd_engine::replica::{MemberStatus, ReplicaStatus, Seed};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
@@ -62,4 +63,44 @@ pub(super) fn voters_differ<'a>(
             listed.join(", ")
         )
     })
+}
+
+/// Says which of the listed `voters` neither vote nor are about to. During a replacement the old
+/// node still votes under the name, so that does not count.
+pub(super) fn missing_voters(
+    seeds: &BTreeMap<String, Seed>,
+    membership: &Membership,
+) -> Option<String> {
+    let mut voters = membership.voter_names();
+    let future = membership.goal().into_iter().flat_map(|goal| &goal.voters);
+    voters.extend(future.filter_map(|node| Some(membership.members().get(node)?.name.clone())));
+
+    let missing = seeds.iter().filter(|(name, seed)| seed.voter && !voters.contains(*name));
+    let (names, commands): (Vec<_>, Vec<_>) = missing
+        .map(|(name, Seed { address, .. })| {
+            let is_member = membership.members().values().any(|member| member.name == *name);
+            let command = if is_member {
+                format!("`quorumctl members promote {name}`")
+            } else {
+                format!("`quorumctl members add {name}={address} --voter`")
+            };
+            (name.as_str(), command)
+        })
+        .unzip();
+    (!names.is_empty()).then(|| {
+        format!(
+            "`voters` lists hosts that do not vote ({}): remove them from the list, or start them \
+             and run {}",
+            names.join(", "),
+            commands.join(" and ")
+        )
+    })
+}
+
+/// Says so on each voter of a cluster that has two, and is not changing.
+pub(super) fn two_voters(replica: &ReplicaStatus) -> Option<String> {
+    let membership = &replica.membership;
+    let is_pair = membership.voter_names().len() == 2 && membership.goal().is_none();
+    (is_pair && membership.is_voter(replica.node) && replica.removed.is_none())
+        .then(|| "the cluster has two voters, and stops if either fails: add a third".to_owned())
 }

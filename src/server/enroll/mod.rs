@@ -60,6 +60,7 @@
 //! may create tokens.
 
 mod add_members;
+mod clean_stop;
 mod clock_steps;
 mod enrolment;
 mod ephemeral;
@@ -79,10 +80,12 @@ mod renew;
 mod replace_voters;
 mod rotation;
 mod secret;
+mod silence;
 mod split;
 mod store;
 mod tokens;
 
+pub(crate) use clean_stop::{has_left, record_stop};
 pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolment};
 pub(crate) use ephemeral::record_removals;
 pub use error::EnrollError;

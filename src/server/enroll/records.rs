@@ -142,6 +142,19 @@ pub(super) struct EphemeralRecord {
     /// Since when it had been drained when it was removed. It is drained again if it returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained_ms: Option<u64>,
+    /// For how long leaders have missed the learner, unless that was only briefly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silence: Option<Silence>,
+}
+
+/// The time for which leaders have not heard from a learner, by their monotonic clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Silence {
+    /// The term of the leader that has written this.
+    pub term: u64,
+    /// The part of the time that passed in earlier terms.
+    pub earlier_ms: u64,
+    pub total_ms: u64,
 }
 
 /// The record of a member that can sign, `_ca/signers/<name>`.
@@ -210,6 +223,9 @@ pub(super) struct NodeRecord {
     /// When the certificate begins. `None` before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before_ms: Option<u64>,
+    /// True if a learner has stopped cleanly. Its next report withdraws this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
 }
 
 /// Encodes a record as JSON.

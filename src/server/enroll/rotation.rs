@@ -151,27 +151,37 @@ fn check_successor(rotation: &RotationRecord, trusted_pem: &str) -> Result<(), S
 /// Keeps the record `_ca/nodes/<name>` up to date. Does nothing in a cluster without a CA
 /// of its own: nobody reads the record there, and only requests of callers should create revisions.
 async fn report(node: &Node, key: &str) -> Result<(), String> {
+    // A report must not overtake the record of a stop.
+    if node.is_draining() {
+        return Ok(());
+    }
     // An outdated record would make this node's certificate look like that of another host.
     let reported = find::<NodeRecord>(node, key).map(|found| found.record);
     if reported.is_none() && list::<SignerRecord>(node, SIGNERS).is_empty() {
         return Ok(());
     }
+    let record = own_record(node);
+    if reported.as_ref() == Some(&record) {
+        return Ok(());
+    }
+    let made = Change::default().put(key, &record).submit_to(node).await;
+    made.map(drop).map_err(|error| error.to_string())
+}
+
+/// Returns what this node has to report while it runs.
+pub(super) fn own_record(node: &Node) -> NodeRecord {
     let credentials = node.tls().credentials();
     let reports_start = Feature::CertificateStarts.is_in(node.view().machine.format());
     let first_key = if ownership::is_recorded(node) { credentials.first_key() } else { None };
-    let record = NodeRecord {
+    NodeRecord {
         trusts: credentials.trusted().iter().map(Pin::to_string).collect(),
         issuer: credentials.issuer().map(|pin| pin.to_string()),
         not_after_ms: millis_since_1970(credentials.not_after()),
         node: first_key.map(|_| node.status().replica.node.get()),
         first_key: first_key.map(|pin| pin.to_string()),
         not_before_ms: reports_start.then(|| millis_since_1970(credentials.not_before())),
-    };
-    if reported.as_ref() == Some(&record) {
-        return Ok(());
+        stopped: false,
     }
-    let made = Change::default().put(key, &record).submit_to(node).await;
-    made.map(drop).map_err(|error| error.to_string())
 }
 
 /// Starts the next phase when all members have finished the current one, or when an operator ends

@@ -167,10 +167,14 @@ codes! {
     SupervisorStopped = "supervisor_stopped", Warning, There,
         "systemctl list-units --all 'quorumd-*'",
         "the host cannot run that work; start the unit, or disable it";
+    TwoVoters = "two_voters", Notice, Any, "quorumctl members",
+        "two voters tolerate no failure";
     Unknown = "unknown", Warning, There, "quorumctl status",
         "this problem was reported by a newer version of quorumd";
     VoterCannotWrite = "voter_cannot_write", Warning, Any, "quorumctl status --cluster",
         "writes fail if that voter is needed for a quorum";
+    VoterMissing = "voter_missing", Warning, Any, "quorumctl members",
+        "the cluster may tolerate fewer failures than its list of voters suggests";
     VoterReplaced = "voter_replaced", Critical, Any, "quorumctl status --cluster",
         "voters that were replaced cannot form a majority";
     WaitingToBeAdded = "waiting_to_be_added", Warning, There, "quorumctl status",

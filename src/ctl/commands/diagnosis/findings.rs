@@ -113,7 +113,8 @@ fn health(facts: &Facts) -> Vec<Finding> {
 
     let all = known_problems(facts);
     let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
-    let silent = members.filter(|member| member.error.is_some());
+    let has_left = |name: &str| facts.silent.iter().any(|it| it.has_left && it.name == name);
+    let silent = members.filter(|member| member.error.is_some() && !has_left(&member.name));
     let exposed: Vec<_> = silent.flat_map(|member| without_standby(facts, &member.name)).collect();
     let is_explained = |problem: &HealthProblem| match problem.code {
         PeerUnreachable => true,
@@ -208,6 +209,9 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
 
     let finding = |member: &ClusterMemberView| {
         let missed = facts.silent.iter().find(|silent| silent.name == member.name);
+        if missed.is_some_and(|silent| silent.has_left) {
+            return None;
+        }
         let what = silence(member).or_else(|| {
             // The member knows of nothing that would explain it.
             let status = member.status.as_ref()?;

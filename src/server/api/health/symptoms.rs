@@ -7,7 +7,7 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::Role;
 
-use super::supervisors;
+use super::{identity, supervisors};
 use crate::api::etcd::alarm_note;
 use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
@@ -16,7 +16,7 @@ use crate::api::shared::services::Services;
 use crate::api::shared::views::node_name;
 use crate::api::status::links;
 use crate::enroll::split_block;
-use crate::node::{ExpiryKind, NodeStatus, PeerStatus};
+use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};
 
 /// What the status and the metrics both show, and what is costly to find out.
 pub(in crate::api) struct Observations {
@@ -46,12 +46,14 @@ pub(in crate::api) fn of_host(
     status: &NodeStatus,
     observations: &Observations,
 ) -> Vec<HealthNote> {
-    let Services { host, reload_refused, .. } = services;
-    let mut notes = of_node(status);
+    let Services { host, enrolment, reload_refused, .. } = services;
+    let mut notes = identity::notes(host.node(), status);
+    notes.extend(of_node(host.node(), status));
     notes.extend_from_slice(&observations.files);
     notes.extend(alarm_note(host.node()));
     if status.replica.removed.is_none() {
         notes.extend(headroom::health(&observations.limits));
+        notes.extend(enrolment.missing_voters(status).map(|it| HealthCode::VoterMissing.note(it)));
     }
 
     let rules = host.access();
@@ -91,7 +93,7 @@ fn why_not_ready(status: &NodeStatus) -> Option<String> {
     }
 }
 
-fn of_node(status: &NodeStatus) -> Vec<HealthNote> {
+fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let mut notes = Vec::new();
     let mut note = |code: HealthCode, detail: String| notes.push(code.note(detail));
 
@@ -160,11 +162,12 @@ fn of_node(status: &NodeStatus) -> Vec<HealthNote> {
         }
     }
 
-    notes.extend(unreachable_peers(status).iter().map(|it| HealthCode::PeerUnreachable.note(it)));
+    let unreachable = unreachable_peers(node, status);
+    notes.extend(unreachable.iter().map(|it| HealthCode::PeerUnreachable.note(it)));
     notes
 }
 
-fn unreachable_peers(status: &NodeStatus) -> BTreeSet<String> {
+fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<String> {
     let silent: BTreeSet<_> = status.silences().map(|(member, _)| member.node).collect();
     let describe = |link: &PeerStatus| {
         let reason = if link.connected.is_none() {
@@ -176,5 +179,5 @@ fn unreachable_peers(status: &NodeStatus) -> BTreeSet<String> {
         };
         Some(format!("{}: {reason}", link.name))
     };
-    links(status).filter_map(describe).collect()
+    links(node, status).filter_map(describe).collect()
 }

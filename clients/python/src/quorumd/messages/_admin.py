@@ -193,6 +193,7 @@ class SilentMember:
     blocks_format: bool
     blocks_ca_rotation: bool
     has_lost_data: bool
+    has_left: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
