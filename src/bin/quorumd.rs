@@ -65,7 +65,11 @@ fn main() -> ExitCode {
     #[cfg(any(feature = "faults", feature = "mutants"))]
     quorumd_base::mutation::switch_on_for_process(std::env::var("QUORUMD_MUTATION").ok());
 
-    match Command::parse() {
+    let command = match daemon::parse_arguments() {
+        Ok(command) => command,
+        Err(code) => return code.into(),
+    };
+    match command {
         Command::Run(options) => daemon::run_with(&options),
         Command::Secret(options) => daemon::secret(&options),
         Command::Check { config, user } => daemon::check(&config, user.as_deref()),

@@ -14,6 +14,7 @@ use quorumd_client::Client;
 use quorumd_supervisor::OwnProgram;
 use quorumd_supervisor::command::guard::{exec, guard};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::print_note;
 
 use super::VERSION;
@@ -70,6 +71,7 @@ pub(super) struct CommandLine {
         long,
         global = true,
         env = "QUORUMD_SOCKET",
+        hide_env_values = true,
         default_value = "/run/quorumd/quorumd.sock",
         value_name = "PATH"
     )]
@@ -267,16 +269,20 @@ fn run_collected(own: OwnProgram, mut arguments: Vec<OsString>) -> u8 {
     let line = match parse(&mut arguments) {
         Ok(Ok(line)) => line,
         Ok(Err(error)) => return print_help_or_error(error, &arguments),
-        Err(advice) => return report_failure(Output::Text, &Failure::new(USAGE, advice)),
+        Err(advice) => return report_failure(Output::Text, Failure::new(USAGE, advice)),
     };
     let output = line.output;
+    if has_secret(&line.socket.to_string_lossy()) || has_secret_as_path(&arguments) {
+        let advice = "a path looks like a secret or a join token";
+        return report_failure(output, Failure::new(USAGE, advice));
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report_failure(Output::Text, &Failure::from(error)),
+        Err(error) => return report_failure(Output::Text, Failure::from(error)),
     };
     runtime
         .block_on(line.run(own, &arguments))
-        .unwrap_or_else(|failure| report_failure(output, &failure))
+        .unwrap_or_else(|failure| report_failure(output, failure))
 }
 
 /// Parses a command line. An invalid one is first translated from the words of other tools, or
@@ -293,9 +299,24 @@ pub(super) fn parse(
     }
 }
 
+/// Commands create and print their paths. A secret as a value, as for `put`, is the user's choice.
+fn has_secret_as_path(arguments: &[OsString]) -> bool {
+    if !arguments.iter().any(|word| has_secret(&word.to_string_lossy())) {
+        return false;
+    }
+    let matches = CommandLine::command().try_get_matches_from(arguments).ok();
+    std::iter::successors(matches.as_ref(), |it| Some(it.subcommand()?.1)).any(|matches| {
+        let paths = matches.ids().filter_map(|id| matches.try_get_many(id.as_str()).ok()?);
+        paths.flatten().any(|path: &PathBuf| has_secret(&path.to_string_lossy()))
+    })
+}
+
 fn print_help_or_error(error: clap::Error, arguments: &[OsString]) -> u8 {
     // Only help and errors need the definition with the sections, which is slow to build.
     let error = definition().try_get_matches_from(arguments).err().unwrap_or(error);
+    if has_secret(&error.to_string()) {
+        return report_failure(Output::Text, Failure::new(USAGE, error.to_string()));
+    }
     // This fails only if the output is closed.
     let _ = error.print();
     if error.use_stderr() {
@@ -303,20 +324,21 @@ fn print_help_or_error(error: clap::Error, arguments: &[OsString]) -> u8 {
     }
     // No script must believe that `put KEY --help` has stored this value.
     Put::check_value(CommandLine::command(), arguments)
-        .map_or_else(|it| report_failure(Output::Text, &it), |()| SUCCESS)
+        .map_or_else(|it| report_failure(Output::Text, it), |()| SUCCESS)
 }
 
-fn report_failure(output: Output, failure: &Failure) -> u8 {
+fn report_failure(output: Output, mut failure: Failure) -> u8 {
+    failure.message = without_secret(&failure.message).into_owned();
     match output {
         _ if failure.message.is_empty() => {}
         Output::Json => {
-            let line = serde_json::to_string(failure).unwrap_or_default();
+            let line = serde_json::to_string(&failure).unwrap_or_default();
             // If standard error is closed, the error is lost.
             let _ = writeln!(std::io::stderr(), "{line}");
         }
         Output::Text => print_note(&failure.message),
         Output::Yaml => {
-            let _ = writeln!(std::io::stderr(), "{}", yaml::document(failure).unwrap_or_default());
+            let _ = writeln!(std::io::stderr(), "{}", yaml::document(&failure).unwrap_or_default());
         }
     }
     failure.status

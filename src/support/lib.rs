@@ -14,6 +14,8 @@ pub mod file_watch;
 pub mod logging;
 pub mod os;
 #[cfg(feature = "daemon")]
+pub mod secrets;
+#[cfg(feature = "daemon")]
 pub mod socket_owner;
 #[cfg(feature = "daemon")]
 pub mod systemd;

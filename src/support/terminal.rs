@@ -4,9 +4,11 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
 use super::os::is_invisible;
+use super::secrets::without_secret;
 
 /// Writes a message to standard error. If standard error is closed, the message is lost.
 pub fn print_note(line: &str) {
+    let line = without_secret(line);
     let _ = writeln!(io::stderr(), "quorumctl: {}", for_terminal(line.as_bytes()));
 }
 

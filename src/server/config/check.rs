@@ -15,6 +15,7 @@ use quorumd_support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
 
 use super::declared::{self, Bootstrap, Declared};
 use super::file::{self, File, HttpAuth};
+use super::inline_secrets;
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 use crate::enroll::AuthorityOptions;
 use crate::telemetry::LogOptions;
@@ -50,6 +51,10 @@ pub fn parse(
 }
 
 fn read(root: &Node, directory: &Path, report: &mut Report) -> Option<Config> {
+    inline_secrets::refuse(root, "", report);
+    if !report.errors.is_empty() {
+        return None;
+    }
     let content = file::read(root, report);
     assemble(content, directory, report)
 }

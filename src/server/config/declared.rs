@@ -94,11 +94,16 @@ fn bootstrap(text: &str) -> Result<Bootstrap, String> {
     }
 }
 
+/// Returns the name of the node on a host: without the domain, if that makes it too long.
+fn node_name_of(host: &str) -> &str {
+    if is_node_name(host) { host } else { host.split('.').next().unwrap_or(host) }
+}
+
 /// Parses `NAME` or `NAME=HOST:PORT` into a name and an address.
 fn voter(text: &str) -> Result<(String, String), String> {
     let (name, address) = match text.trim().split_once('=') {
         Some((name, address)) => (name, values::address(address)),
-        None => (text.trim(), values::address(&format!("{}:{PORT}", text.trim()))),
+        None => (node_name_of(text.trim()), values::address(&format!("{}:{PORT}", text.trim()))),
     };
     let voter = values::name(name).ok().zip(address.ok());
     voter.ok_or_else(|| "NAME or NAME=HOST:PORT, such as \"q1\" or \"q1=10.0.0.1:7400\"".into())
@@ -200,7 +205,11 @@ impl<'a> OwnNode<'a> {
             }
         };
         let mut members = seeds(voters.iter().cloned());
-        let name = self.name(listed_name(&host_name(), &members))?;
+        let host = host_name();
+        let mut name = self.name(listed_name(&host, &members))?;
+        if self.member.is_none() && !members.contains_key(&name) {
+            name = self.listed_in_any_case(&host, &members).unwrap_or(name);
+        }
 
         if !members.contains_key(&name) {
             if self.member.is_none() {
@@ -267,18 +276,29 @@ impl<'a> OwnNode<'a> {
     /// Returns the given name, or the `listed` one, or the one so far, or that of the host.
     fn name(&self, listed: Option<String>) -> Result<String, String> {
         let so_far = self.member.as_ref().map(|member| member.name().to_owned());
-        let name = self.name.clone().or(listed).or(so_far.clone()).unwrap_or_else(host_name);
+        let name = self.name.clone().or(listed).or(so_far.clone());
+        let name = name.unwrap_or_else(|| node_name_of(&host_name()).to_owned());
         match so_far {
-            Some(other) if other != name => Err(format!(
+            Some(own) if own.eq_ignore_ascii_case(&name) => Ok(own),
+            Some(other) => Err(format!(
                 "this node is called {name}, but {} has the data of {other}: correct `name` or \
                  `data_dir`",
                 self.data_dir.display()
             )),
-            _ if !is_node_name(&name) => {
+            None if !is_node_name(&name) => {
                 Err(format!("set `name`, because the host name {name:?} is not {NODE_NAME_RULE}"))
             }
-            _ => Ok(name),
+            None => Ok(name),
         }
+    }
+
+    /// Returns the only voter that this node can be, given that host names have no case.
+    fn listed_in_any_case(&self, host: &str, voters: &BTreeMap<String, Seed>) -> Option<String> {
+        let host = host.to_ascii_lowercase();
+        only(voters.keys().filter(|voter| match &self.name {
+            Some(given) => given.eq_ignore_ascii_case(voter),
+            None => is_same_host(&host, &voter.to_ascii_lowercase()),
+        }))
     }
 
     /// Returns the addresses of the other voters, and its own, as the node has last seen them.
@@ -308,10 +328,18 @@ fn listed_name(host: &str, voters: &BTreeMap<String, Seed>) -> Option<String> {
     if voters.contains_key(host) {
         return Some(host.to_owned());
     }
+    only(voters.keys().filter(|name| is_same_host(host, name)))
+}
+
+/// Returns true if two names are equal, or differ only in that one has a longer domain.
+fn is_same_host(one: &str, other: &str) -> bool {
     let extends =
         |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.starts_with('.'));
-    let mut matches = voters.keys().filter(|name| extends(name, host) || extends(host, name));
-    matches.next().filter(|_| matches.next().is_none()).cloned()
+    one == other || extends(one, other) || extends(other, one)
+}
+
+fn only<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    names.next().filter(|_| names.next().is_none()).cloned()
 }
 
 fn unusable_secret(error: PkiError) -> String {
@@ -346,7 +374,11 @@ mod tests {
     fn a_voter_is_a_name_with_an_optional_address() {
         assert_eq!(voter(" q1"), Ok(("q1".into(), "q1:7400".into())));
         assert_eq!(voter("q1=[fd00::1]:1"), Ok(("q1".into(), "[fd00::1]:1".into())));
-        for invalid in ["", "q1=", "=a:1", "q1=host", "q1:7400", "q1=0.0.0.0:1", "a b"] {
+        let long = format!("q1.{}.svc.cluster.local", "n".repeat(50));
+        assert_eq!(voter(&long), Ok(("q1".into(), format!("{long}:7400"))));
+        for invalid in
+            ["", "q1=", "=a:1", "q1=host", "q1:7400", "q1.lan:7400", "q1=0.0.0.0:1", "a b"]
+        {
             assert!(voter(invalid).is_err(), "{invalid:?}");
         }
     }

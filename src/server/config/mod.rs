@@ -19,6 +19,7 @@ mod declared;
 mod file;
 #[cfg(test)]
 mod hostile_test;
+mod inline_secrets;
 mod options;
 mod own_address;
 

@@ -15,7 +15,9 @@ use super::{daemon_user, sockets, volume};
 use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
 use crate::node::free_bytes;
-use crate::pki::{Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, replace_obstacle};
+use crate::pki::{
+    Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, is_pipe, replace_obstacle,
+};
 
 /// Prints every error that can be found without starting the node. Root reads the files as `user`,
 /// or else as the user that runs the daemon.
@@ -189,7 +191,11 @@ pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> 
     let mut warnings = guarded_files(config, file).exposures();
     warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
     if let Some(secret) = config.secret_file() {
-        warnings.extend(volume::exposure(secret).into_iter().chain(secret_warning(secret, own)));
+        warnings.extend(volume::exposure(secret));
+        // Only the daemon may read its pipe, and reports the result as a problem.
+        if !is_pipe(secret) {
+            warnings.extend(secret_warning(secret, own));
+        }
     }
     warnings
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::anyhow;
 use quorumd_engine::storage::StorageError;
 use quorumd_engine::wire::HelloRefusal;
+use quorumd_support::secrets::without_secret;
 
 use crate::node::{Ended, StartError};
 use crate::pki::PkiError;
@@ -128,7 +129,8 @@ pub(super) fn report_result(result: Result<(), Failure>) -> ExitCode {
         Ok(()) => ExitCode::Clean,
         Err(failure) => {
             let mut stderr = std::io::stderr().lock();
-            let _ = writeln!(stderr, "quorumd: {:#}", failure.error);
+            let _ =
+                writeln!(stderr, "quorumd: {}", without_secret(&format!("{:#}", failure.error)));
             // The stream stays locked until the process has ended, so other threads log no more.
             std::mem::forget(stderr);
             failure.code

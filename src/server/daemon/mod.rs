@@ -16,6 +16,7 @@
 //!   ends with its parent process (`parent`).
 
 mod admission;
+mod arguments;
 mod check;
 mod daemon_user;
 mod descriptors;
@@ -44,6 +45,7 @@ mod watchdog;
 mod dev_files_test;
 
 pub use crate::node::Allocator;
+pub use arguments::parse_arguments;
 pub use check::check;
 pub use dev::{DevOptions, dev};
 pub use exit::{ExitCode, version, write_manual};

@@ -14,7 +14,7 @@ use quorumd_support::os::create_directories;
 use super::check;
 use super::exit::{ExitCode, print_line, report_result};
 use crate::config::{self, Config};
-use crate::pki::{Authority, Pin, read_pem, replace_file};
+use crate::pki::{Authority, Pin, is_pipe, read_pem, replace_file};
 
 /// What is added to a configuration that names no CA.
 const SECTION: &str = "\nca: {dir: ca}\n";
@@ -82,7 +82,8 @@ fn create(config: &Config, path: &Path) -> anyhow::Result<()> {
 /// Returns true if the key in `directory` is that of the secret file, and a rotation has brought a
 /// newer CA.
 fn is_spare_copy(config: &Config, directory: &Path, roots: &str) -> bool {
-    let secret = config.secret_file().and_then(|file| Authority::load_secret(file).ok());
+    let file = config.secret_file().filter(|file| !is_pipe(file));
+    let secret = file.and_then(|file| Authority::load_secret(file).ok());
     let (Some(secret), Ok(own)) = (secret, Authority::load(directory)) else { return false };
     own.pin() == secret.pin() && Pin::of_pem(roots).last() != Some(&own.pin())
 }

@@ -154,8 +154,11 @@ fn find_group(table: &str, group: &str) -> Option<u32> {
 /// file that other users can read is refused. The file's group may read it only if that is root's
 /// group, because members of the daemon's group are ordinary callers.
 pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
+    // Any text can be a token, so a path that leads nowhere may be the token itself.
+    let may_be_token = path.file_name().is_some_and(|name| name.len() >= TOKEN_BYTES_MIN);
+    let shown = if may_be_token { path.with_file_name("…") } else { path.to_owned() };
     let metadata = fs::metadata(path)
-        .with_context(|| format!("cannot read http.token_file {}", path.display()))?;
+        .with_context(|| format!("cannot read http.token_file {}", shown.display()))?;
     let mode = metadata.permissions().mode() & 0o777;
     if mode & 0o007 != 0 || (mode & 0o070 != 0 && metadata.gid() != 0) {
         bail!(

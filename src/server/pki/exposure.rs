@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags, statvfs, statx};
+
 /// The files of a node that other users must not get at.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuardedFiles {
@@ -28,7 +30,8 @@ impl GuardedFiles {
 
 fn open_key(key: &Path) -> Option<String> {
     let mode = key.metadata().ok()?.mode() & 0o777;
-    (mode & 0o027 != 0).then(|| {
+    let strangers = if is_mounted_read_only(key) { 0o005 } else { 0o027 };
+    (mode & strangers != 0).then(|| {
         format!(
             "the private key {0} can be read or changed by other users (mode {mode:04o}): run \
              `chmod 600 {0}`, and replace the key if somebody may have copied it",
@@ -44,10 +47,22 @@ fn changeable(path: &Path) -> Option<String> {
     let strangers = if found.gid() == found.uid() { 0o002 } else { 0o022 };
     // In a sticky directory, nobody can replace the files of others.
     let is_sticky = found.is_dir() && mode & 0o1000 != 0;
-    (mode & strangers != 0 && !is_sticky).then(|| {
+    (mode & strangers != 0 && !is_sticky && !is_mounted_read_only(path)).then(|| {
         format!(
             "{0} can be changed by other users (mode {mode:04o}): run `chmod go-w {0}`",
             path.display()
         )
     })
+}
+
+/// Returns true if a container engine has mounted the path or its directory read-only, whatever its
+/// mode. A larger read-only tree does not count: it is the daemon's sandbox, and binds nobody else.
+fn is_mounted_read_only(path: &Path) -> bool {
+    let is_mount = |path: &Path| {
+        statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+            .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    };
+    let directory = if path.is_dir() { None } else { path.parent() };
+    statvfs(path).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
+        && (is_mount(path) || directory.is_some_and(is_mount))
 }

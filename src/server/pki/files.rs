@@ -9,7 +9,7 @@ use std::path::Path;
 
 use quorumd_support::os;
 
-use super::{PkiError, pem};
+use super::{PkiError, pem, pipes};
 
 /// Largest file that is read, in bytes. A bundle of some dozens of roots is smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -21,7 +21,19 @@ pub fn read_pem(path: &Path) -> Result<String, PkiError> {
     pem::strict(&content).map_err(|why| PkiError::Form { path: path.to_owned(), why })
 }
 
+/// Reads a pipe now, so that its writer need not wait until the content is needed. An error shows
+/// then.
+pub(crate) fn drain_pipe(path: &Path) {
+    if pipes::is_pipe(path) {
+        let _ = read_bounded(path);
+    }
+}
+
 pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    pipes::read_once(path, || read_anew(path))
+}
+
+fn read_anew(path: &Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
     if content.len() as u64 > FILE_BYTES_MAX {

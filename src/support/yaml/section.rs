@@ -6,6 +6,7 @@ use quorumd_base::Span;
 
 use super::source::{Node, NodeIndex, Value};
 use super::{typos, values};
+use crate::secrets::has_secret;
 
 /// The errors and warnings found so far, each with its position.
 #[derive(Debug, Default)]
@@ -305,6 +306,9 @@ pub fn found(value: &Value) -> String {
 
 /// Shortens text from the file for a message, and escapes control characters.
 fn clipped(text: &str) -> String {
+    if has_secret(text) {
+        return "…".to_owned();
+    }
     let mut clipped: String =
         text.chars().take(60).flat_map(|letter| letter.escape_debug()).collect();
     if text.chars().nth(60).is_some() {

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::os::{replace_file, rfc3339, since_1970};
+use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::escaped;
 use serde_json::{Map, Value, json};
 
@@ -37,6 +38,8 @@ const UNIT: &[&str] = &[
     "quorumd.service",
     "--property=ActiveState,SubState,Result,ExecMainStatus,NRestarts,ActiveEnterTimestamp",
 ];
+/// A full line of PEM has 64 letters, but a path made from it loses its double slashes.
+const ENCODED_LETTERS_MIN: usize = 56;
 /// The sections of the configuration that the archive contains. `access` is missing, because its
 /// rules name keys.
 const SECTIONS: &[&str] = &[
@@ -92,7 +95,9 @@ impl DebugArchive {
             ("quorumd.yaml", configuration(&self.config.path)),
         ];
 
-        let files = files.map(|(name, content)| (format!("quorumd-debug/{name}"), content));
+        let files = files.map(|(name, content)| {
+            (format!("quorumd-debug/{name}"), content.split_inclusive('\n').map(harmless).collect())
+        });
         let now = since_1970(SystemTime::now());
         replace_file(&self.file, 0o600, archive(&files, now.as_secs()))
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
@@ -104,6 +109,21 @@ impl DebugArchive {
         );
         session.output.print(&json!({ "file": file }), text)?;
         Ok(SUCCESS)
+    }
+}
+
+/// Returns a line without what may be a part of a secret. Earlier versions have logged secrets that
+/// were given as a path, and the journal has each of their lines as an entry of its own.
+fn harmless(line: &str) -> String {
+    let words =
+        line.split(|letter: char| !letter.is_ascii_alphanumeric() && !"+/".contains(letter));
+    let mut encoded = words.filter(|word| word.len() >= ENCODED_LETTERS_MIN);
+    if has_secret(line) {
+        format!("{}\n", without_secret(line))
+    } else if encoded.any(|word| word.bytes().filter(u8::is_ascii_uppercase).count() > 8) {
+        "[hidden, because it looks like a part of a key]\n".to_owned()
+    } else {
+        line.to_owned()
     }
 }
 
@@ -157,8 +177,9 @@ fn configuration(path: &Path) -> String {
 
 /// Removes comments and unknown sections. The known ones contain only the paths of secrets.
 fn without_secrets(text: &str) -> String {
-    if text.contains("-----BEGIN") {
-        return "# the file contains a key or a certificate instead of its path\n".to_owned();
+    if has_secret(text) {
+        return "# the file contains a key, a certificate or a token instead of its path\n"
+            .to_owned();
     }
 
     let mut shown = String::new();
@@ -188,7 +209,7 @@ fn without_secrets(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{SECTIONS, log_line, without_secrets};
+    use super::{SECTIONS, harmless, log_line, without_secrets};
 
     #[test]
     fn configuration_has_no_rules_comments_and_keys() {
@@ -216,6 +237,13 @@ mod tests {
         let mut names: Vec<&str> = names.filter(|name| *name != "access").collect();
         names.sort_unstable();
         assert_eq!(names, SECTIONS);
+    }
+
+    #[test]
+    fn the_lines_of_a_logged_key_are_hidden() {
+        assert!(!harmless(&format!("22:13:20Z {}\n", "aB3+".repeat(16))).contains("aB3"));
+        let volume = format!("cannot read /var/lib/Volumes/{}\n", "0a".repeat(32));
+        assert_eq!(harmless(&volume), volume);
     }
 
     #[test]
