@@ -236,6 +236,7 @@ async fn serve(
         never = join_requests.refuse() => match never {},
         never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
         never = joining => match never {},
+        never = volume::keep_certificate_valid(config, &tls) => match never {},
         signal = signals.next() => {
             log::info!(signal, "stopped before the node had started");
             cleanup.remove();
@@ -311,6 +312,7 @@ async fn serve_until_stopped(
             return Err(anyhow!("the local API server ended unexpectedly: {ended:?}").into());
         }
         never = rejoining => match never {},
+        never = learner::follow_token(&config, node) => match never {},
         never = report_status(node) => match never {},
         never = reloader.run(&services.host, reloads) => match never {},
     };
@@ -350,6 +352,9 @@ async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Ou
         // The server now stops accepting connections, and ends all waits and streams. The node is
         // not drained, because requests on accepted connections cannot wait for the next daemon.
         node.mark_as_stopping();
+        if Learner::of(config).is_some() {
+            enroll::record_stop(node, election).await;
+        }
         stop_server.as_mut().await
     };
     let served = tokio::select! {

@@ -6,18 +6,27 @@
 //! DATA_DIR/command-line.yaml    the options, if the node has no configuration file
 //! ```
 
+use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use quorumd_base::log;
+use tokio::task::block_in_place;
 
+use super::check;
 use super::dev_files::make_directory;
 use super::exit::{ExitCode, Failure};
 use super::run_options::Source;
-use crate::config::{Config, has_data};
-use crate::pki::{Authority, Validity, replace_file};
+use crate::config::{Config, Declared, has_data};
+use crate::enroll::AuthorityOptions;
+use crate::node::sleep_at_most;
+use crate::pki::{Authority, LiveTls, PkiError, Validity, drain_pipe, replace_file};
+
+/// Wait between two comparisons of an empty voter's certificate with the clock.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The caller has locked the data directory.
 pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
@@ -29,6 +38,13 @@ pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
             data_dir.display()
         );
         return Err(Failure::new(ExitCode::DataDirectory, error));
+    }
+
+    if let Some(
+        Declared::Voter { secret_file: file } | Declared::Learner { token_file: file, .. },
+    ) = &config.declared
+    {
+        drain_pipe(file);
     }
 
     make_directory(&data_dir.join("tls"))?;
@@ -43,10 +59,7 @@ pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
         let authority = Authority::load_secret(file)?;
         make_directory(&ca.directory)?;
         authority.replace(&ca.directory)?;
-
-        let validity = Validity::for_node_certificate(ca.life.as_duration());
-        let issued = authority.issue(&config.name, validity)?;
-        issued.install(&config.tls.cert, &config.tls.ca, authority.certificate_pem())?;
+        issue_certificate(config, ca)?;
     }
 
     // An unchanged file is not written, so that a node starts on a full disk.
@@ -56,6 +69,45 @@ pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
         replace_file(&source.path, 0o600, text)?;
     }
     Ok(())
+}
+
+fn issue_certificate(config: &Config, ca: &AuthorityOptions) -> Result<(), PkiError> {
+    let authority = Authority::load(&ca.directory)?;
+    let validity = Validity::for_node_certificate(ca.life.as_duration());
+    let issued = authority.issue(&config.name, validity)?;
+    issued.install(&config.tls.cert, &config.tls.ca, authority.certificate_pem())
+}
+
+/// Issues the certificate of an empty voter again whenever it is not valid: the clock has been set
+/// since, or the voter has waited for months. Runs until the node has started, which then renews
+/// its certificate like any member.
+pub(super) async fn keep_certificate_valid(config: &Config, tls: &LiveTls) -> Infallible {
+    let is_empty_voter = config.secret_file().is_some() && !has_data(&config.data_dir);
+    let Some(ca) = config.authority.as_ref().filter(|_| is_empty_voter) else {
+        return std::future::pending().await;
+    };
+    let reissue = || -> Result<(), Failure> {
+        issue_certificate(config, ca)?;
+        Ok(tls.replace(&check::credentials(config)?)?)
+    };
+
+    let mut has_failed = false;
+    loop {
+        sleep_at_most(CHECK_INTERVAL).await;
+        if tls.credentials().check_dates(&config.tls.cert).is_ok() {
+            continue;
+        }
+
+        let result = block_in_place(reissue);
+        match &result {
+            Ok(()) => log::info!("the certificate did not fit the clock, and was issued again"),
+            Err(_) if has_failed => {}
+            Err(Failure { error, .. }) => {
+                log::warn!(%error, "cannot issue a certificate; retrying")
+            }
+        }
+        has_failed = result.is_err();
+    }
 }
 
 /// Closes a file or a tree to other users. Kubernetes opens volumes to `fsGroup` at each mount.

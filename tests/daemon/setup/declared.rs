@@ -1,7 +1,11 @@
 //! Tests clusters that form by themselves: `quorumd run` with `--voters` or `--token-file`.
 
+mod clocks;
+mod health;
 mod inputs;
 mod learners;
+mod strangers;
+mod volumes;
 mod voters;
 
 use std::fs;
