@@ -394,6 +394,9 @@ impl Cluster {
         let inflight = self.inflight.remove(&node);
         let mut options = Options { format: self.readable_format(), ..self.options.clone() };
         options.raft.is_witness = node == 0 && self.plan.seed.is_multiple_of(4);
+        // Half of the clusters with dated revisions take each start for the end of a long outage.
+        options.has_voter_list = self.plan.seed % 8 == 3;
+        options.last_contact = Some(quorumd_base::WallMillis(0));
         let now = self.now;
         let host = &mut self.nodes[node];
         if let Err(error) = host.start(now, &options, inflight.as_ref(), &mut self.rng) {
@@ -574,6 +577,13 @@ impl Cluster {
                 }
                 if published.status {
                     self.dial_contacts(node);
+                    let process = self.nodes[node].process.as_ref().expect("it is running");
+                    let status = process.replica.status();
+                    crate::ensure!(
+                        status.lost_entry.is_none() && status.peers_with_lost_entries.is_empty(),
+                        "no_false_loss",
+                        "no disk has gone back, but n{id} finds lost entries: {status:?}"
+                    );
                 }
                 let state = &mut self.nodes[node].state;
                 if !std::mem::take(&mut state.may_have_wrong_events) && !state.may_differ {

@@ -66,6 +66,7 @@ impl Cluster {
             to_name: self.nodes[to].name.clone(),
             to_node: None,
             claim: self.known_peers(from).claim(),
+            overlap: None,
         };
         let hello = decode_hello(&encode_hello(&hello)).expect("a hello can be decoded");
         let link = self.network.next_number();
@@ -79,7 +80,9 @@ impl Cluster {
         node: usize,
     ) -> std::sync::MutexGuard<'_, quorumd_engine::replica::KnownPeers> {
         let process = self.nodes[node].process.as_ref().expect("the process runs");
-        process.known_peers.lock().expect("no thread panics with this lock")
+        let mut known_peers = process.known_peers.lock().expect("no thread panics with this lock");
+        known_peers.set_time(self.nodes[node].clock.now(self.now).wall);
+        known_peers
     }
 
     pub(crate) fn hello_arrives(&mut self, from: usize, to: usize, link: u64, hello: Hello) {

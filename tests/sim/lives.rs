@@ -29,7 +29,7 @@ impl Cluster {
         let seeds: BTreeMap<String, Seed> = (0..listed).map(seed).collect();
         let state = ClaimedState::Blank { members_digest: Bootstrap::members_digest(&seeds) };
         let format = self.readable_format();
-        let claim = |node| Claim { node, boot: Boot(1), format, state: state.clone() };
+        let claim = |node| Claim::new(node, Boot(1), format, state.clone());
         let mut asking = Vec::new();
         for host in &mut self.nodes[..listed] {
             let (name, wall) = (host.name.clone(), host.clock.now(self.now).wall);

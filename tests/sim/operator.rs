@@ -340,12 +340,8 @@ impl Cluster {
             name: host.name.clone(),
             to_name: self.nodes[other].name.clone(),
             to_node: None,
-            claim: Claim {
-                node: host.id,
-                boot: Default::default(),
-                format: self.readable_format(),
-                state,
-            },
+            claim: Claim::new(host.id, Default::default(), self.readable_format(), state),
+            overlap: None,
         };
         let hello = decode_hello(&encode_hello(&hello)).expect("a hello can be decoded");
         let answer = self.known_peers(other).answer_hello(&hello);

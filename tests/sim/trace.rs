@@ -84,6 +84,7 @@ pub fn brief(message: &PeerMessage) -> String {
         }
         PeerMessage::Addresses { own, .. } => format!("is at {own}"),
         PeerMessage::Ping { .. } | PeerMessage::Pong { .. } => format!("{message:?}"),
+        PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::Unfit { reason } => format!("unfit to lead: {reason:?}"),
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),

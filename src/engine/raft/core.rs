@@ -51,6 +51,8 @@ pub struct Raft {
     pub(super) last_led: Instant,
     /// The newest round of reads that this node has responded to.
     pub(super) last_round: (Term, u64),
+    /// See [`Raft::contradicted`].
+    pub(super) contradicted: Option<Index>,
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) state: State,
@@ -139,6 +141,7 @@ impl Raft {
             all_matched: snapshot_index,
             last_led: now,
             last_round: (Term(0), 0),
+            contradicted: None,
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
             state: State::Follower(Follower::new(None, None, now)),

@@ -3,7 +3,7 @@
 //!
 //! `read` handles reads through a follower.
 
-use quorumd_base::{Index, NodeId, Term, log, mutant};
+use quorumd_base::{Index, NodeId, Term, mutant};
 
 use super::roles::State;
 use super::{AppendRejection, Body, Entry, Payload, Raft};
@@ -56,6 +56,9 @@ impl Raft {
         }
 
         if self.log.term_at(prev_index) != Some(prev_term) {
+            if prev_index <= self.commit {
+                self.contradicted = Some(prev_index);
+            }
             self.reject_append(from, prev_index, prev_term);
             return;
         }
@@ -125,7 +128,7 @@ impl Raft {
 
         if first <= self.log.last_index() {
             if first <= self.commit {
-                self.report_lost_entries(first);
+                self.contradicted = Some(first);
                 return false;
             }
             self.log.truncate_from(first);
@@ -143,21 +146,10 @@ impl Raft {
         true
     }
 
-    /// Logs that the leader wants to replace a committed entry, once for each leader. Only a leader
-    /// that lost committed entries does this.
-    fn report_lost_entries(&mut self, index: Index) {
-        let term = self.term;
-        let commit = self.commit;
-        let State::Follower(follower) = &mut self.state else { return };
-        if !std::mem::replace(&mut follower.is_loss_reported, true)
-            && let Some(leader) = follower.leader
-        {
-            log::error!(
-                %leader, %term, %index, %commit,
-                "refused to replace a committed entry: the leader has lost committed entries; stop \
-                 the leader, and replace it with `quorumctl members replace NAME`"
-            );
-        }
+    /// Returns the index of a committed entry in place of which a leader had another one. That
+    /// happens only if a majority of the voters has lost entries.
+    pub(crate) fn contradicted(&self) -> Option<Index> {
+        self.contradicted
     }
 
     /// Acknowledges `matched` as soon as both `matched` and the current term are durable, which may

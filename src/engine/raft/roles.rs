@@ -37,8 +37,6 @@ pub(super) struct Follower {
     pub(super) reads: BTreeMap<ReadContext, Instant>,
     /// True if this node has voted for another one and waits for the end of that election.
     pub(super) has_voted: bool,
-    /// True once this node has logged that this leader wants to replace committed entries.
-    pub(super) is_loss_reported: bool,
 }
 
 impl Follower {
@@ -48,14 +46,7 @@ impl Follower {
         last_contact: Option<Instant>,
         deadline: Instant,
     ) -> Self {
-        Self {
-            leader,
-            last_contact,
-            deadline,
-            reads: BTreeMap::new(),
-            has_voted: false,
-            is_loss_reported: false,
-        }
+        Self { leader, last_contact, deadline, reads: BTreeMap::new(), has_voted: false }
     }
 }
 

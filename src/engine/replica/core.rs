@@ -13,6 +13,8 @@ use super::disk::{Disk, needs_no_outcome};
 use super::divergence::Digests;
 use super::grace::Grace;
 use super::handover::LeadershipTransfer;
+use super::history::epoch::NewEpoch;
+use super::history::lost::LostHistory;
 use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::expiry::ExpiryTable;
@@ -60,6 +62,8 @@ pub struct Replica {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
     pub(super) cluster: ClusterId,
+    /// True if the cluster has bootstrapped itself from a list of `voters`, and this node has one.
+    pub(super) is_declared: bool,
     pub(super) options: Options,
 
     // Consensus, and the state that it replicates.
@@ -94,6 +98,10 @@ pub struct Replica {
     pub(super) receiver: Receiver,
     pub(super) retention: Retention,
     pub(super) grace: Option<Grace>,
+
+    // Disks that went back in time: `history/`.
+    pub(super) lost_history: LostHistory,
+    pub(super) new_epoch: NewEpoch,
 
     // Whether this node is fit to serve and to lead.
     pub(super) caught_up: bool,
@@ -244,6 +252,8 @@ impl Replica {
         // Everything below is routed by the leadership that these steps find.
         self.notice_leadership(at);
         self.notice_members(at);
+        self.notice_lost_history();
+        self.advance_new_epoch(now);
 
         // A leader responds to its own keepalives in the first step, and the second completes them.
         self.renew_confirmed(at);
@@ -279,6 +289,7 @@ impl Replica {
         self.publish_handover();
         self.update_contacts();
         self.publish_own_membership();
+        self.claim_position();
 
         self.save_and_cut(now);
         self.end_grace(now.instant);
@@ -362,7 +373,8 @@ impl Replica {
                 && self.falls_behind().is_none()
                 && !self.disk.hangs
                 && !self.needs_snapshot()
-                && self.own_membership.removal().is_none(),
+                && self.own_membership.removal().is_none()
+                && self.lost_history.own.is_none(),
             behind: self.behind(),
             disk_full: self.disk.refuses_writes(),
             falls_behind: self.falls_behind().is_some(),
@@ -372,6 +384,8 @@ impl Replica {
             pending: self.callers.len() + self.requests.own(),
             snapshots: self.receiver.status().into_iter().chain(self.sender.status()).collect(),
             removed: self.own_membership.removal(),
+            lost_entry: self.lost_history.own,
+            peers_with_lost_entries: self.lost_history.confirmed().map(|(node, _)| node).collect(),
             digests_agreed: self.digests.agreed(),
             election_timeout: self.options.raft.election_timeout,
             is_handing_over: self.is_handing_over(),
@@ -395,6 +409,9 @@ impl Replica {
         }
         if ticket == CAUGHT_UP {
             self.caught_up = result.is_ok();
+            if self.caught_up {
+                self.known_peers().set_absence(None);
+            }
             self.published.status = true;
             self.leases_caught_up();
         } else {
@@ -460,6 +477,7 @@ impl Replica {
     fn refuses(&self) -> Option<RequestError> {
         let reason = match self.own_membership.removal() {
             _ if self.draining => UnavailableReason::ShuttingDown,
+            _ if self.lost_history.own.is_some() => UnavailableReason::HistoryLost,
             Some(removal) => UnavailableReason::Removed(removal),
             None => return None,
         };
@@ -467,6 +485,8 @@ impl Replica {
     }
 
     fn peer_up(&mut self, now: Instant, peer: NodeId) {
+        self.compare_history(peer);
+        self.consider_new_epoch();
         self.raft.connected(now, peer);
         if self.raft.leader() == Some(peer) {
             self.resend_all(now);
@@ -474,8 +494,12 @@ impl Replica {
     }
 
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
+        if self.lost_history.separates_from(from) {
+            return;
+        }
         match message {
             PeerMessage::Digest(report) => self.receive_digest(from, report),
+            PeerMessage::HistoryLost { index } => self.receive_history_lost(from, index),
             PeerMessage::Unfit { reason } => self.receive_unfit_report(now, from, reason),
             PeerMessage::UnfitToLead => {
                 self.receive_unfit_report(now, from, Unfitness::CannotWrite)
@@ -528,6 +552,10 @@ impl Replica {
     }
 
     fn raft_message(&mut self, now: Instant, from: NodeId, message: Message) {
+        // The member repeats its request after the next heartbeat.
+        if matches!(message.body, Body::ReadRequest { .. }) && self.awaits_epoch() {
+            return;
+        }
         if let Body::AppendAccepted { matched } = message.body {
             self.mark_promise(from, message.term, matched);
         }

@@ -56,6 +56,7 @@ mod grace;
 mod handover;
 #[cfg(test)]
 mod handover_test;
+mod history;
 mod lag;
 mod leases;
 mod log_clock;
@@ -78,6 +79,7 @@ pub use action::{Action, Published};
 pub use core::Replica;
 pub use divergence::Divergence;
 pub use event::{Event, Now, Ticket};
+pub use history::epoch::CONTACT_INTERVAL;
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};

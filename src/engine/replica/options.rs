@@ -1,6 +1,6 @@
 //! The settings of one replica, with their defaults.
 
-use quorumd_base::{Span, limits};
+use quorumd_base::{Span, WallMillis, limits};
 
 use crate::watch::HistoryOptions;
 use crate::wire::FORMAT;
@@ -44,6 +44,10 @@ pub struct Options {
     pub digest_every: u64,
     /// Time after which a request without an outcome is sent again.
     pub resend_interval: Span,
+    /// True if the node has a list of `voters`: see `history/epoch.rs`.
+    pub has_voter_list: bool,
+    /// When this voter last had a leader, as its data directory says at the start.
+    pub last_contact: Option<WallMillis>,
 }
 
 impl Default for Options {
@@ -65,6 +69,8 @@ impl Default for Options {
             snapshot_bytes_per_second: limits::SNAPSHOT_BYTES_PER_SECOND_DEFAULT,
             digest_every: limits::DIGEST_INTERVAL_ENTRIES,
             resend_interval: Span::from_millis(500),
+            has_voter_list: false,
+            last_contact: None,
         }
     }
 }

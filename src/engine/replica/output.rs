@@ -96,7 +96,9 @@ impl Replica {
         self.apply(now, ready.committed);
 
         for read in ready.reads {
-            self.reads.confirmed(read.context, read.index);
+            if let Err(applied) = self.reads.confirmed(read.context, read.index) {
+                self.leave_history(applied);
+            }
             self.probe_confirmed(read.context, read.index, now);
             self.keepalives_confirmed(read.context, read.index);
         }

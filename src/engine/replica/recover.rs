@@ -8,6 +8,8 @@ use super::core::Leadership;
 use super::disk::Disk;
 use super::divergence::Digests;
 use super::handover::LeadershipTransfer;
+use super::history::epoch::NewEpoch;
+use super::history::lost::LostHistory;
 use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::keepalives::Keepalives;
@@ -107,6 +109,7 @@ impl Replica {
             node,
             boot,
             cluster: genesis.cluster,
+            is_declared: options.has_voter_list && genesis.revision.is_some(),
             raft,
             view: Arc::new(RwLock::new(view)),
             known_peers: Arc::new(Mutex::new(known_peers)),
@@ -134,6 +137,8 @@ impl Replica {
             disk: Disk::default(),
             lag: Lag::default(),
             digests: Digests::default(),
+            lost_history: LostHistory::default(),
+            new_epoch: NewEpoch::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),
             receiver: Receiver::default(),
@@ -165,6 +170,8 @@ impl Replica {
         self.members_applied(now, index, &membership);
         self.publish_own_membership();
         self.update_contacts();
+        self.claim_position();
+        self.claim_absence();
     }
 }
 
@@ -198,5 +205,5 @@ fn claim(
     // `KnownPeers` fills in the index of the membership.
     let membership = Index(0);
     let state = ClaimedState::Member { cluster, term, last_term, last_index, membership };
-    Claim { node: log.identity.node, boot: log.boot, format, state }
+    Claim::new(log.identity.node, log.boot, format, state)
 }

@@ -74,6 +74,10 @@ pub struct ReplicaStatus {
     pub snapshots: Vec<SnapshotStatus>,
     /// Set when this node was removed from the cluster.
     pub removed: Option<Removal>,
+    /// An entry that this node has applied, and that the cluster has lost (`history/lost.rs`).
+    pub lost_entry: Option<Index>,
+    /// On the leader: the nodes that have applied such entries.
+    pub peers_with_lost_entries: Vec<NodeId>,
     /// The last index at which a quorum of the voters had the same digest as this node.
     pub digests_agreed: Index,
 }
@@ -81,9 +85,10 @@ pub struct ReplicaStatus {
 impl ReplicaStatus {
     /// Returns why this node is not current, so that its streams may lack changes.
     pub fn why_outdated(&self) -> Option<RequestError> {
-        match self.removed.map(UnavailableReason::Removed) {
+        let lost = self.lost_entry.map(|_| UnavailableReason::HistoryLost);
+        match lost.or(self.removed.map(UnavailableReason::Removed)) {
             None if self.leader.is_none() => Some(RequestError::NoLeader),
-            removed => removed.or(self.behind).map(RequestError::Unavailable),
+            outside => outside.or(self.behind).map(RequestError::Unavailable),
         }
     }
 
@@ -182,6 +187,12 @@ pub enum UnavailableReason {
     /// The leader's disk has less free space than its reserve.
     #[error("the leader's disk is full: free space on it")]
     DiskFull,
+    /// This node has applied entries that the cluster has lost.
+    #[error(
+        "the cluster has lost writes that this host still has: use another host, and run \
+         `quorumctl doctor`"
+    )]
+    HistoryLost,
     /// The user has reached the limit of remembered idempotency keys.
     #[error(
         "this user has sent more writes with an Idempotency-Key in the last 10 minutes than the \

@@ -1,8 +1,9 @@
 //! Begins epochs, so that no two histories give out the same number.
 //!
-//! A history begins when a cluster is bootstrapped, when it is recovered from one member, and when
-//! a backup is restored. The files from which it continues may know only a part of what came
-//! before, so all numbers are also derived from the clock:
+//! A history begins when a cluster is bootstrapped, when it is recovered from one member, when a
+//! backup is restored, and when its volumes may have been (`replica/history/epoch.rs`). The files
+//! from which it continues may know only a part of what came before, so all numbers are also
+//! derived from the clock:
 //!
 //! - An **epoch** is a second since 1970 and 20 random bits. If the clock is behind, it takes the
 //!   second after that of the epoch before.
@@ -42,6 +43,11 @@ impl EpochStart {
         let revision = second.saturating_sub(REVISIONS_SINCE) * REVISIONS_PER_SECOND;
         let epoch = Epoch(second << RANDOM_BITS | random & RANDOM_MASK);
         Self { epoch, revision: Revision(revision) }
+    }
+
+    /// Returns the second in which an epoch was drawn, unless the clock was behind then.
+    pub fn time_of(epoch: Epoch) -> WallMillis {
+        WallMillis((epoch.get() >> RANDOM_BITS) * 1_000)
     }
 
     /// Raises the numbers above those of an earlier history.
@@ -127,7 +133,7 @@ impl StateMachine {
         mutant!(RecoveryKeepsRevision, let start = None);
         if let Some(start) = start {
             self.discard_staged();
-            // The only member applies this before it serves, so nobody waits for the compaction.
+            // Few callers wait for this compaction, because the voters have just started.
             while self.compact_revision < self.revision {
                 self.compact(self.revision, &mut Effects::default());
             }

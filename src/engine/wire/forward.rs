@@ -19,6 +19,8 @@ pub enum PeerMessage {
         own: String,
         /// The addresses that other voters have announced to the sender, if the sender is a voter.
         voters: Vec<Member>,
+        /// Members with "ip:port" at which the sender, a voter, has just seen them. Format 6.
+        ips: Vec<Member>,
     },
     /// The digest of the sender's state, which the receiver compares with its own.
     Digest(DigestReport),
@@ -43,6 +45,11 @@ pub enum PeerMessage {
         message: Message,
         /// The keepalives that wait for a quorum.
         keepalives: Vec<KeepaliveRequest>,
+    },
+    /// The leader's log lacks an entry that the receiver has applied. Format 6.
+    HistoryLost {
+        /// The index of that entry.
+        index: Index,
     },
     /// Asks the leader to keep leases alive.
     Keepalive(KeepaliveRequest),

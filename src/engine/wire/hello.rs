@@ -3,7 +3,7 @@
 //! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
 //! messages.
 
-use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term, limits};
+use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term, WallMillis, limits};
 
 use super::WireError;
 use super::codec::{codes, message, one_of};
@@ -45,6 +45,17 @@ pub struct Hello {
     pub to_node: Option<NodeId>,
     /// The dialer's incarnation, boot, format and cluster.
     pub claim: Claim,
+    /// Set if the dialer has found another cluster at the addresses of its `voters`. Format 6.
+    pub overlap: Option<Overlap>,
+}
+
+/// What a voter says to the cluster that responds at its listed addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Overlap {
+    /// The first epoch of the dialer's cluster, which tells when that was bootstrapped.
+    pub first_epoch: Epoch,
+    /// The listed names under which nodes of another cluster have responded.
+    pub names: Vec<String>,
 }
 
 /// A statement of a node about its program and its data directory.
@@ -58,6 +69,41 @@ pub struct Claim {
     pub format: u32,
     /// The cluster to which the node belongs, if any.
     pub state: ClaimedState,
+    /// The last entry that the node has applied. Format 6.
+    pub position: Option<Position>,
+    /// Set by a voter of a declared cluster that has not caught up since its start. Format 6.
+    pub absence: Option<Absence>,
+}
+
+impl Claim {
+    /// Returns the claim of a node that has not loaded its state.
+    pub fn new(node: NodeId, boot: Boot, format: u32, state: ClaimedState) -> Self {
+        Self { node, boot, format, state, position: None, absence: None }
+    }
+}
+
+/// An applied entry, and the state's numbers after it (`replica/history/lost.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The index of the entry.
+    pub index: Index,
+    /// Its term.
+    pub term: Term,
+    /// Tells it from another history's entry with that index and term. `None` if it was cut.
+    pub checksum: Option<u32>,
+    /// The state's epoch.
+    pub epoch: Epoch,
+    /// The state's revision.
+    pub revision: Revision,
+}
+
+/// The time that a voter has been without a leader, on its own clock (`replica/history/epoch.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Absence {
+    /// When it last had one, according to its data directory.
+    pub since: WallMillis,
+    /// When it made the claim.
+    pub until: WallMillis,
 }
 
 /// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
@@ -224,8 +270,12 @@ message! {
         4 to_name: 1..=limits::NODE_NAME_BYTES_MAX,
         5 claim,
         6 to_node,
+        7 overlap,
     }
-    Claim, checked by check_claim { 1 node, 2 boot, 3 format, .. state }
+    Overlap { 1 first_epoch, 2 names: (1..=limits::VOTERS_MAX, 1..=limits::NODE_NAME_BYTES_MAX) }
+    Claim, checked by check_claim { 1 node, 2 boot, 3 format, .. state, 6 position, 7 absence }
+    Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
+    Absence { 1 since, 2 until }
 }
 
 one_of! {

@@ -84,7 +84,8 @@ pub use frame::{
     read_join_answer, read_join_request,
 };
 pub use hello::{
-    Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    Absence, Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    Overlap, Position,
 };
 pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 pub use learner_change::LearnerChange;

@@ -62,9 +62,14 @@ frames! {
     0x1c WithAges { 1 message, 2 members, 3 ages: 0..=limits::LEASE_AGES_MAX },
     0x1d Ping { 1 context },
     0x1e Pong { 1 context, 2 latency },
-    0x1f Addresses { 1 own: 1..=limits::ADDRESS_BYTES_MAX, 2 voters: 0..=limits::VOTERS_MAX },
+    0x1f Addresses {
+        1 own: 1..=limits::ADDRESS_BYTES_MAX,
+        2 voters: 0..=limits::VOTERS_MAX,
+        3 ips: 0..=limits::MEMBERS_MAX
+    },
     0x20 Snapshot(message),
     0x21 WithChanges { 1 message, 2 changes: 1..=LearnerChange::PER_APPEND_MAX },
+    0x22 HistoryLost { 1 index },
     0x30 Members(message),
     0x31 MembersAnswer(message),
 }

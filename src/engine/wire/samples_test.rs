@@ -517,12 +517,7 @@ fn claim(rng: &mut Rng) -> Claim {
             membership: Index(number(rng)),
         }
     };
-    Claim {
-        node: NodeId(number(rng)),
-        boot: Boot(number(rng)),
-        format: rng.next_u64() as u32,
-        state,
-    }
+    Claim::new(NodeId(number(rng)), Boot(number(rng)), rng.next_u64() as u32, state)
 }
 
 pub(crate) fn hello(rng: &mut Rng) -> Hello {
@@ -533,6 +528,7 @@ pub(crate) fn hello(rng: &mut Rng) -> Hello {
         to_name: text(rng, 1, 253),
         to_node: maybe(rng, |rng| NodeId(number(rng).max(1))),
         claim: claim(rng),
+        overlap: None,
     }
 }
 

@@ -118,6 +118,7 @@ fn generated() -> String {
     of_leases(&mut line);
     format_4(&mut line);
     format_5(&mut line);
+    format_6(&mut line);
     lines
 }
 
@@ -259,7 +260,8 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
     line("frame", &encode_frame(&PeerMessage::Ping { context: 1 }));
     line("frame", &encode_frame(&PeerMessage::Pong { context: 1, latency: Some(latency) }));
     let voters = vec![crate::raft::Member { name: "b".into(), address: "b:1".into() }];
-    line("frame", &encode_frame(&PeerMessage::Addresses { own: "a:1".into(), voters }));
+    let addresses = PeerMessage::Addresses { own: "a:1".into(), voters, ips: Vec::new() };
+    line("frame", &encode_frame(&addresses));
 
     let candidacy = Candidacy {
         name: "e".into(),
@@ -323,6 +325,20 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
         Body::AppendRequest { prev_index: Index(7), prev_term: term, entries, commit: index };
     let message = Message { from: NodeId(1), to: NodeId(3), term, body };
     line("frame", &encode_frame(&PeerMessage::WithChanges { message, changes: vec![change] }));
+}
+
+fn format_6(line: &mut impl FnMut(&str, &[u8])) {
+    let (index, term, epoch, revision) = (Index(8), Term(2), Epoch(5), Revision(9));
+    let mut hello = samples::hello(&mut Rng::new(1));
+    hello.claim.position =
+        Some(super::Position { index, term, checksum: Some(0), epoch, revision });
+    hello.claim.absence = Some(super::Absence { since: WallMillis(3), until: WallMillis(4) });
+    hello.overlap = Some(super::Overlap { first_epoch: epoch, names: vec!["a".to_owned()] });
+    line("hello", &encode_hello(&hello));
+    line("frame", &encode_frame(&PeerMessage::HistoryLost { index }));
+    let ips = vec![crate::raft::Member { name: "b".into(), address: "10.0.0.2:1".into() }];
+    let addresses = PeerMessage::Addresses { own: "a:1".into(), voters: Vec::new(), ips };
+    line("frame", &encode_frame(&addresses));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

@@ -56,6 +56,13 @@ pub enum Past {
     },
 }
 
+impl Past {
+    /// Returns true if the node has a list of `voters`.
+    pub(super) fn is_declared(&self) -> bool {
+        matches!(self, Self::Declared | Self::DeclaredOnce)
+    }
+}
+
 /// A blank node that looks for its cluster.
 pub(super) struct BlankNode<'a> {
     pub(super) cluster_name: String,
@@ -242,6 +249,7 @@ impl BlankNode<'_> {
             to_name: to_name.to_owned(),
             to_node: None,
             claim: self.peer_auth.claim(),
+            overlap: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use quorumd_engine::replica::{Bootstrap, BootstrapStep};
 use quorumd_engine::wire::{ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 use super::bootstrap::{BlankNode, LISTEN, PAUSES};
-use super::{Clock, NO_MAJORITY, StartPhase};
+use super::{Clock, NO_MAJORITY, Past, StartPhase};
 use crate::peer::{Links, PeerAuth, PeerError, PeerFault};
 
 /// A member that has dialed this node does so again within this time, even if DNS is slow.
@@ -62,6 +62,8 @@ pub enum Obstacle {
     NotReplaced(String),
     /// The cluster has no member of this name. Contains `NAME=ADDRESS`.
     NotMember(String),
+    /// No member responds, and `bootstrap: never` is set.
+    Forbidden,
 }
 
 impl fmt::Display for Obstacle {
@@ -90,6 +92,12 @@ impl fmt::Display for Obstacle {
                  {name}: that one must be stopped, this one reachable, and a majority of the \
                  voters running with their data; {NO_MAJORITY}; if {name} was demoted, run \
                  `quorumctl members replace {name}` on a voter"
+            ),
+            Self::Forbidden => write!(
+                f,
+                "this node is empty, no member of its cluster responds, and `bootstrap` is \
+                 `never`: mount its volume and restart it, or start the other voters; only if all \
+                 data is lost for good, start all voters once with `bootstrap: auto`"
             ),
             Self::NotMember(voter) => write!(
                 f,
@@ -130,7 +138,8 @@ pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
             node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
         }
-        if node.peer_auth.signs().is_quiet()
+        if node.starting.past == Past::Declared
+            && node.peer_auth.signs().is_quiet()
             && let BootstrapStep::Adopt(genesis) = found(bootstrap, &responses)
         {
             return genesis;
@@ -178,7 +187,9 @@ fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
         Some(Obstacle::OtherSecret(name.clone()))
     } else {
         let dialer = signs.survivor.clone().map(Obstacle::Member).or(signs.dialer.clone());
-        dialer.filter(|_| !signs.is_quiet() && !is_refused(HelloRefusal::Format))
+        let forbidden = (node.starting.past == Past::DeclaredOnce).then_some(Obstacle::Forbidden);
+        let obstacle = dialer.filter(|_| !signs.is_quiet()).or(forbidden);
+        obstacle.filter(|_| !is_refused(HelloRefusal::Format))
     };
     if let Some(obstacle) = obstacle {
         return StartPhase::EmptyVoter(obstacle);

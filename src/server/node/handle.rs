@@ -135,6 +135,10 @@ impl Node {
                     let reason = UnavailableReason::Removed(removal);
                     return Err(RequestError::Unavailable(reason));
                 }
+                // The same revision has another meaning in the history that the cluster continues.
+                if min_revision.is_some() && self.status().replica.lost_entry.is_some() {
+                    return Err(RequestError::Unavailable(UnavailableReason::HistoryLost));
+                }
                 if applied == Index(0) {
                     return Err(RequestError::NotReady);
                 }

@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
-use quorumd_base::{JOIN_PREFIX, NodeId, limits};
+use quorumd_base::{Epoch, JOIN_PREFIX, NodeId, limits};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
-use super::Past;
 use super::empty_voter::{Obstacle, Signs};
+use super::encounters::Encounters;
 use super::error::Ended;
 use super::original::SelfProbe;
+use super::{Clock, Past};
 use crate::peer::PeerAuth;
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
@@ -30,6 +31,11 @@ pub(super) struct NodePeerAuth {
     pub(super) self_probe: SelfProbe,
     past: Past,
     signs: Mutex<Signs>,
+    encounters: Mutex<Encounters>,
+    /// Holds a permit if a node of another cluster has sent an overlap.
+    pub(super) overlap_reported: Notify,
+    /// True once this process and a member of its cluster have accepted each other.
+    was_accepted: AtomicBool,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
@@ -67,6 +73,9 @@ impl NodePeerAuth {
             self_probe: SelfProbe::new(),
             past: past.clone(),
             signs: Mutex::new(Signs::new()),
+            encounters: Mutex::default(),
+            overlap_reported: Notify::new(),
+            was_accepted: AtomicBool::new(false),
             refusals: Mutex::default(),
             voters_before,
             reports,
@@ -89,6 +98,24 @@ impl NodePeerAuth {
     /// Returns the signs of a cluster that this blank node has seen.
     pub(super) fn signs(&self) -> MutexGuard<'_, Signs> {
         lock(&self.signs)
+    }
+
+    pub(super) fn encounters(&self) -> MutexGuard<'_, Encounters> {
+        lock(&self.encounters)
+    }
+
+    pub(super) fn first_epoch(&self) -> Option<Epoch> {
+        lock(&self.known_peers()).first_epoch()
+    }
+
+    /// Notes the hello of a node of another cluster.
+    fn dialed_by_stranger(&self, hello: &Hello) {
+        let mut encounters = self.encounters();
+        encounters.stranger.set(hello.name.clone());
+        if let Some(overlap) = &hello.overlap {
+            encounters.overlap.set(overlap.clone());
+            self.overlap_reported.notify_one();
+        }
     }
 
     /// Returns the response of this node while it is blank, and notes who sent the hello.
@@ -132,18 +159,23 @@ impl NodePeerAuth {
     /// was rolled back is rejected again.
     ///
     /// `Removed` and `ClusterIdentity` count when so many voters send them that the others are not
-    /// a quorum. A single voter may lag or belong to another cluster. Nodes of another cluster that
-    /// dial this one count too, because the members that this node knows may be unreachable.
+    /// a quorum. A single voter may lag or belong to another cluster.
     ///
     /// `ClusterIdentity` ends the process for good, and therefore also needs two voters: one voter
     /// against this node does not show which of them has the wrong directory. The two then exchange
-    /// nothing, and connect again when the wrong one is repaired.
+    /// nothing, and connect again when the wrong one is repaired. It ends no node that has had a
+    /// link or has a list of `voters`: more likely, its peers' names have moved to other hosts.
     fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known: &BTreeSet<String>) {
         let mut refusals = lock(&self.refusals);
         let is_certain = match refusal {
             HelloRefusal::RolledBack => {
                 let is_voter = known.contains(by) || self.voters_before.contains(by);
                 is_voter && refusals.insert(by.to_owned(), refusal) == Some(refusal)
+            }
+            HelloRefusal::ClusterIdentity
+                if self.past.is_declared() || self.was_accepted.load(Ordering::Relaxed) =>
+            {
+                false
             }
             HelloRefusal::ClusterIdentity | HelloRefusal::Removed => {
                 refusals.insert(by.to_owned(), refusal);
@@ -169,6 +201,7 @@ impl NodePeerAuth {
 
     /// Forgets the peer's last rejection, because the two nodes have accepted each other.
     fn forget_refusal(&self, by: &str) {
+        self.was_accepted.store(true, Ordering::Relaxed);
         let refusal = lock(&self.refusals).remove(by);
         if refusal.is_some() {
             // The receiver lives as long as the process.
@@ -179,7 +212,10 @@ impl NodePeerAuth {
 
 impl PeerAuth for NodePeerAuth {
     fn claim(&self) -> Claim {
-        lock(&self.known_peers()).claim()
+        let known_peers = self.known_peers();
+        let mut known_peers = lock(&known_peers);
+        known_peers.set_time(Clock.now().wall);
+        known_peers.claim()
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
@@ -189,11 +225,17 @@ impl PeerAuth for NodePeerAuth {
         let has_replica = self.has_replica.load(Ordering::Acquire);
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
+        known_peers.set_time(Clock.now().wall);
         let response = known_peers.answer_hello(hello);
         if known_peers.cluster().is_none() {
             return self.respond_as_blank(hello, response);
         }
         match &response {
+            HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
+                if self.past.is_declared() {
+                    self.encounters().expecting_successor.set(hello.name.clone());
+                }
+            }
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
                 if !has_replica {
                     return HelloAnswer::Refused(HelloRefusal::NotReady);
@@ -204,9 +246,7 @@ impl PeerAuth for NodePeerAuth {
                     self.forget_refusal(&hello.name);
                 }
             }
-            HelloAnswer::Refused(refusal @ HelloRefusal::ClusterIdentity) => {
-                self.notice_refusal(&hello.name, *refusal, &known_peers.voters());
-            }
+            HelloAnswer::Refused(HelloRefusal::ClusterIdentity) => self.dialed_by_stranger(hello),
             HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
             HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
         }
@@ -229,6 +269,9 @@ impl PeerAuth for NodePeerAuth {
             HelloAnswer::Refused(refusal) => {
                 if matches!(refusal, HelloRefusal::NotReady | HelloRefusal::RolledBack) {
                     self.self_probe.due.notify_one();
+                }
+                if *refusal == HelloRefusal::ClusterIdentity {
+                    self.encounters().stranger.set(peer_name.to_owned());
                 }
                 self.notice_refusal(peer_name, *refusal, &known_peers.voters());
             }
@@ -262,7 +305,7 @@ mod tests {
 
     fn claim(node: u64) -> Claim {
         let state = crate::fixtures::member_state();
-        Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
+        Claim::new(NodeId(node), Boot(1), 1, state)
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
@@ -286,6 +329,7 @@ mod tests {
             to_name: "n1".to_owned(),
             to_node: Some(NodeId(1)),
             claim: claim(2),
+            overlap: None,
         };
 
         // The hello has taken the first table, and waits for its lock while the replica starts.

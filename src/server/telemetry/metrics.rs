@@ -299,6 +299,8 @@ mod tests {
                 pending: 4,
                 snapshots: Vec::new(),
                 removed: None,
+                lost_entry: None,
+                peers_with_lost_entries: Vec::new(),
                 digests_agreed: Index(64),
                 election_timeout: Span::from_millis(625),
                 is_handing_over: true,

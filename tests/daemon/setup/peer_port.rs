@@ -62,7 +62,8 @@ impl UnauthorizedPeer {
             name: name.to_owned(),
             to_name: "n1".to_owned(),
             to_node: None,
-            claim: Claim { node: NodeId(7), boot: Boot(1), format: FORMAT, state },
+            claim: Claim::new(NodeId(7), Boot(1), FORMAT, state),
+            overlap: None,
         };
         Self { tls: TlsConfigs::new(&credentials).unwrap(), hello }
     }

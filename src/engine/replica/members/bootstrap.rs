@@ -275,7 +275,7 @@ mod tests {
 
     fn blank(node: u64) -> Claim {
         let state = ClaimedState::Blank { members_digest: Bootstrap::members_digest(&seeds()) };
-        Claim { node: NodeId(node), boot: Boot(1), format: 1, state }
+        Claim::new(NodeId(node), Boot(1), 1, state)
     }
 
     #[test]

@@ -6,11 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorumd_base::{ClusterId, Index, NodeId, Term};
+use quorumd_base::{ClusterId, Epoch, Index, NodeId, Term, WallMillis};
 
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
-use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use crate::wire::{
+    Absence, Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass, Position,
+};
 
 /// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
 /// an old copy of its data directory is then still refused.
@@ -37,8 +39,8 @@ pub struct KnownPeers {
     known: BTreeMap<NodeId, Member>,
     marks: BTreeMap<NodeId, PeerMark>,
     marks_changed: bool,
-    /// The last entry in the latest accepted claim of each peer since this node started.
-    claimed_logs: BTreeMap<NodeId, (Term, Index)>,
+    /// The latest accepted claim of each peer since this node started.
+    claims: BTreeMap<NodeId, Claim>,
     /// The removed nodes that still have a mark, in the order of their removal.
     removed: VecDeque<NodeId>,
     /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
@@ -46,8 +48,6 @@ pub struct KnownPeers {
     claimed_index: Index,
     /// The format in which the members write. All nodes that connect must be able to read it.
     format: u32,
-    /// The newest format that each peer can read, as it has claimed last.
-    readable: BTreeMap<NodeId, u32>,
 }
 
 impl KnownPeers {
@@ -65,11 +65,10 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_changed: false,
-            claimed_logs: BTreeMap::new(),
+            claims: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
             format: 1,
-            readable: BTreeMap::new(),
         }
     }
 
@@ -97,11 +96,10 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
-            claimed_logs: BTreeMap::new(),
+            claims: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
             format,
-            readable: BTreeMap::new(),
         };
 
         known_peers.set_members(membership, known);
@@ -116,6 +114,12 @@ impl KnownPeers {
     /// Returns the cluster's identity, or `None` if this node is blank.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.genesis.as_ref().map(|genesis| genesis.cluster)
+    }
+
+    /// Returns the epoch with which the cluster began, if it has bootstrapped with dated numbers.
+    pub fn first_epoch(&self) -> Option<Epoch> {
+        let genesis = self.genesis.as_ref().filter(|genesis| genesis.revision.is_some())?;
+        Some(genesis.first_state().epoch())
     }
 
     /// Returns the names of the voters in the newest configuration that is known to be committed
@@ -226,7 +230,7 @@ impl KnownPeers {
                     && (last_term, last_index) < (mark.last_term, mark.last_index);
                 // A lower boot with a newer log is not an earlier state of the same disk. The
                 // higher boot was an outdated copy, which connected while the original was away.
-                let is_ahead = self.claimed_logs.get(&claim.node).is_some_and(|&claimed| {
+                let is_ahead = self.claimed_log(claim.node).is_some_and(|claimed| {
                     (last_term, last_index) > claimed.max((mark.last_term, mark.last_index))
                 });
                 let older = (claim.boot < mark.boot && !is_ahead) || term < mark.term || lost;
@@ -272,8 +276,7 @@ impl KnownPeers {
         let excess = self.removed.len().saturating_sub(REMOVED_MARKS_MAX);
         for node in self.removed.drain(..excess) {
             self.marks.remove(&node);
-            self.readable.remove(&node);
-            self.claimed_logs.remove(&node);
+            self.claims.remove(&node);
             self.marks_changed = true;
         }
     }
@@ -282,6 +285,23 @@ impl KnownPeers {
     pub(crate) fn set_durable(&mut self, durable: (Term, Term, Index)) {
         if let ClaimedState::Member { term, last_term, last_index, .. } = &mut self.claim.state {
             (*term, *last_term, *last_index) = durable;
+        }
+    }
+
+    /// Sets the last entry that this node has applied.
+    pub(crate) fn set_position(&mut self, position: Position) {
+        self.claim.position = Some(position);
+    }
+
+    /// Begins or ends the absence that this node claims.
+    pub(crate) fn set_absence(&mut self, absence: Option<Absence>) {
+        self.claim.absence = absence;
+    }
+
+    /// Tells the time on the wall clock, which the next claim may need.
+    pub fn set_time(&mut self, wall: WallMillis) {
+        if let Some(absence) = &mut self.claim.absence {
+            absence.until = wall;
         }
     }
 
@@ -302,18 +322,28 @@ impl KnownPeers {
 
     /// Returns the newest format that a peer has claimed to read, or zero.
     pub(crate) fn format_of(&self, peer: NodeId) -> u32 {
-        self.readable.get(&peer).copied().unwrap_or(0)
+        self.claims.get(&peer).map_or(0, |claim| claim.format)
     }
 
-    /// Remembers which format an accepted member can read, and raises its mark to the boot and term
+    /// Returns the latest claim of each peer that has connected since this node started.
+    pub(crate) fn claims(&self) -> &BTreeMap<NodeId, Claim> {
+        &self.claims
+    }
+
+    /// Returns the last entry in such a claim.
+    fn claimed_log(&self, peer: NodeId) -> Option<(Term, Index)> {
+        match self.claims.get(&peer)?.state {
+            ClaimedState::Member { last_term, last_index, .. } => Some((last_term, last_index)),
+            ClaimedState::Blank { .. } => None,
+        }
+    }
+
+    /// Remembers the claim of an accepted member, and raises its mark to the boot and term
     /// that it claims. The last entry that it claims is not binding, because a leader of the same
     /// term may still replace that entry.
     pub fn mark_claim(&mut self, claim: &Claim) {
-        self.readable.insert(claim.node, claim.format);
-        let ClaimedState::Member { term, last_term, last_index, membership, .. } = claim.state
-        else {
-            return;
-        };
+        self.claims.insert(claim.node, claim.clone());
+        let ClaimedState::Member { term, membership, .. } = claim.state else { return };
         // The original is back after an outdated copy: see `check_member`.
         if let Some(mark) = self.marks.get_mut(&claim.node)
             && claim.boot < mark.boot
@@ -321,7 +351,6 @@ impl KnownPeers {
             mark.boot = claim.boot;
             self.marks_changed = true;
         }
-        self.claimed_logs.insert(claim.node, (last_term, last_index));
         self.claimed_index = self.claimed_index.max(membership);
         let last_term = Term(0);
         let last_index = Index(0);
@@ -383,7 +412,7 @@ mod tests {
             last_index: Index(last.1),
             membership: Index(0),
         };
-        Claim { node: NodeId(node), boot: Boot(boot), format: 1, state }
+        Claim::new(NodeId(node), Boot(boot), 1, state)
     }
 
     fn known_peers() -> KnownPeers {
@@ -451,6 +480,7 @@ mod tests {
             to_name: "n1".to_owned(),
             to_node: None,
             claim,
+            overlap: None,
         }
     }
 
@@ -495,7 +525,7 @@ mod tests {
         let kept: Vec<u64> =
             known_peers.take_changed_marks().iter().map(|mark| mark.node.get()).collect();
         assert_eq!(kept, Vec::from_iter([2].into_iter().chain((100..).take(REMOVED_MARKS_MAX))));
-        assert_eq!(known_peers.readable.len(), kept.len());
+        assert_eq!(known_peers.claims.len(), kept.len());
         let response = |name, node, index| {
             known_peers.answer_hello(&hello_with_configuration(name, node, index))
         };
@@ -542,7 +572,7 @@ mod tests {
         let mut known_peers = known_peers();
         let blank = |name: &str, node| {
             let state = ClaimedState::Blank { members_digest: 5 };
-            let claim = Claim { node: NodeId(node), boot: Boot(1), format: 1, state };
+            let claim = Claim::new(NodeId(node), Boot(1), 1, state);
             Hello { name: name.to_owned(), ..hello(claim) }
         };
         let refused = HelloAnswer::Refused;

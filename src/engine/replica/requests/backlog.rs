@@ -110,6 +110,7 @@ fn is_urgent(operation: &Operation) -> bool {
             | Operation::RevokeIdle { .. }
             | Operation::RevokeLeases { .. }
             | Operation::RevokeWithCause { .. }
+            | Operation::StartEpoch { .. }
             | Operation::Withdraw { .. }
     )
 }

@@ -22,7 +22,8 @@ use crate::replica::Ticket;
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     unsent: Vec<Ticket>,
-    requested: BTreeMap<ReadContext, Vec<Ticket>>,
+    /// Each with the index that was applied at the time of the request.
+    requested: BTreeMap<ReadContext, (Index, Vec<Ticket>)>,
     confirmed: BTreeMap<Index, Vec<Ticket>>,
     revisions: BTreeMap<Revision, Vec<Ticket>>,
 }
@@ -44,29 +45,34 @@ impl Reads {
     }
 
     /// Notes that a read index request with `context` was sent for all reads that needed one.
-    pub(crate) fn requested(&mut self, context: ReadContext) {
+    pub(crate) fn requested(&mut self, context: ReadContext, applied: Index) {
         let tickets = std::mem::take(&mut self.unsent);
-        let earlier = self.requested.insert(context, tickets);
+        let earlier = self.requested.insert(context, (applied, tickets));
         assert!(earlier.is_none(), "read context {context} was used twice");
     }
 
     /// Notes that the leader confirmed `context`: its reads complete once `index` is applied.
-    pub(crate) fn confirmed(&mut self, context: ReadContext, index: Index) {
-        if let Some(tickets) = self.requested.remove(&context) {
-            self.confirmed.entry(index).or_default().extend(tickets);
+    /// Fails with an index that was applied before the request, if the leader has not reached it.
+    pub(crate) fn confirmed(&mut self, context: ReadContext, index: Index) -> Result<(), Index> {
+        let Some((applied, tickets)) = self.requested.remove(&context) else { return Ok(()) };
+        if index < applied {
+            return Err(applied);
         }
+        self.confirmed.entry(index).or_default().extend(tickets);
+        Ok(())
     }
 
     /// Queues the reads of `context` again, because their read index request failed.
     pub(crate) fn aborted(&mut self, context: ReadContext) {
-        if let Some(tickets) = self.requested.remove(&context) {
+        if let Some((_, tickets)) = self.requested.remove(&context) {
             self.unsent.extend(tickets);
         }
     }
 
     /// Queues all unconfirmed reads again, because the leader or the connection to it has changed.
     pub(crate) fn restart(&mut self) {
-        self.unsent.extend(std::mem::take(&mut self.requested).into_values().flatten());
+        let requested = std::mem::take(&mut self.requested).into_values();
+        self.unsent.extend(requested.flat_map(|(_, tickets)| tickets));
     }
 
     /// Forgets the callers that have left.
@@ -76,7 +82,7 @@ impl Reads {
             tickets.retain(|&ticket| callers.contains(ticket));
             !tickets.is_empty()
         };
-        self.requested.retain(|_, tickets| keep(tickets));
+        self.requested.retain(|_, (_, tickets)| keep(tickets));
         self.confirmed.retain(|_, tickets| keep(tickets));
         self.revisions.retain(|_, tickets| keep(tickets));
     }
@@ -121,11 +127,11 @@ mod tests {
     fn a_read_waits_for_its_index_and_not_for_another() {
         let mut reads = Reads::default();
         reads.queue(Ticket(1));
-        reads.requested(ReadContext(1));
+        reads.requested(ReadContext(1), Index(0));
         reads.queue(Ticket(2));
-        reads.requested(ReadContext(2));
-        reads.confirmed(ReadContext(2), Index(9));
-        reads.confirmed(ReadContext(1), Index(5));
+        reads.requested(ReadContext(2), Index(0));
+        reads.confirmed(ReadContext(2), Index(9)).unwrap();
+        reads.confirmed(ReadContext(1), Index(5)).unwrap();
         assert_eq!(reads.take_served(Index(4), Revision(1)), vec![]);
         assert_eq!(reads.take_served(Index(5), Revision(1)), vec![Ticket(1)]);
         assert_eq!(reads.take_served(Index(9), Revision(1)), vec![Ticket(2)]);
@@ -138,14 +144,14 @@ mod tests {
         reads.queue(Ticket(1));
         reads.queue(Ticket(2));
         reads.wait_for(Ticket(3), Revision(7));
-        reads.requested(ReadContext(1));
+        reads.requested(ReadContext(1), Index(0));
         reads.retain(&callers);
         assert!(!reads.has_unsent(), "it may still be answered");
         reads.restart();
-        reads.confirmed(ReadContext(1), Index(5));
+        reads.confirmed(ReadContext(1), Index(5)).unwrap();
         assert_eq!(reads.take_served(Index(9), Revision(9)), vec![], "a late answer is ignored");
-        reads.requested(ReadContext(2));
-        reads.confirmed(ReadContext(2), Index(5));
+        reads.requested(ReadContext(2), Index(0));
+        reads.confirmed(ReadContext(2), Index(5)).unwrap();
         assert_eq!(reads.take_served(Index(9), Revision(9)), vec![Ticket(2)]);
     }
 }

@@ -11,6 +11,7 @@ use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
 use crate::raft::{Body, Payload, ProposeError, Raft, Role, Urgency};
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
+use crate::replica::history::epoch::NewEpoch;
 use crate::replica::log_clock::stamp;
 use crate::replica::retention::Retention;
 use crate::replica::{Action, Now, Replica, RequestError, Ticket};
@@ -75,6 +76,10 @@ impl Replica {
         self.retries.paused_until = None;
         self.published.status = true;
 
+        self.compare_histories();
+        self.new_epoch = NewEpoch::Settled;
+        self.consider_new_epoch();
+
         self.resend_all(now);
         self.transfer.leader_changed(now);
         self.restart_pings(now);
@@ -90,7 +95,7 @@ impl Replica {
         }
     }
 
-    fn has_applied_own_term(&self) -> bool {
+    pub(crate) fn has_applied_own_term(&self) -> bool {
         self.view().machine.applied_term() == self.raft.term()
     }
 
@@ -272,6 +277,14 @@ impl Replica {
         if !self.admission.has_accepted() || self.group_deadline().is_some() {
             return;
         }
+        let is_held_back = match self.new_epoch {
+            NewEpoch::Undecided => true,
+            NewEpoch::Submitted => !self.admission.put_new_epoch_first(),
+            NewEpoch::Appended(_) | NewEpoch::Settled => false,
+        };
+        if is_held_back {
+            return;
+        }
 
         // The time is part of the entry, so that all replicas apply the entry with the same time.
         let log_time = {
@@ -294,6 +307,9 @@ impl Replica {
                     }
                 }
                 self.admission.appended(now.instant);
+                if self.new_epoch == NewEpoch::Submitted {
+                    self.new_epoch = NewEpoch::Appended(proposed.first);
+                }
             }
             Err(error) => {
                 let reason = match error {
@@ -366,12 +382,16 @@ impl Replica {
         if self.leadership.leader.is_none() || !(self.reads.has_unsent() || has_keepalives) {
             return;
         }
+        if self.awaits_epoch() {
+            return;
+        }
 
         let context = self.next_context();
         if self.raft.read(now, context).is_err() {
             return;
         }
-        self.reads.requested(context);
+        let applied = self.view().machine.applied_index();
+        self.reads.requested(context, applied);
         if has_keepalives {
             self.admission.await_confirmation(context);
         }
@@ -400,6 +420,9 @@ impl Replica {
 
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         assert!(to != self.node, "a node must not send a message to itself");
+        if self.lost_history.separates_from(to) {
+            return;
+        }
         let message = match message {
             PeerMessage::Raft(message) if matches!(message.body, Body::AppendRequest { .. }) => {
                 self.with_changes(message)

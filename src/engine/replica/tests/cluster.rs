@@ -30,6 +30,8 @@ use crate::wire::{
 pub(crate) struct Cluster {
     pub(crate) replicas: BTreeMap<NodeId, Replica>,
     pub(crate) now: Instant,
+    /// What the wall clocks of these nodes showed at `Instant::ZERO`, in milliseconds.
+    pub(crate) clocks_at_start: BTreeMap<NodeId, u64>,
     pub(crate) answers: BTreeMap<(NodeId, Ticket), Result<Outcome, RequestError>>,
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
     pub(crate) paused: BTreeSet<NodeId>,
@@ -81,6 +83,7 @@ impl Cluster {
         let mut cluster = Self {
             replicas: BTreeMap::new(),
             now: Instant::ZERO,
+            clocks_at_start: BTreeMap::new(),
             answers: BTreeMap::new(),
             cut: BTreeSet::new(),
             paused: BTreeSet::new(),
@@ -119,8 +122,9 @@ impl Cluster {
         cluster
     }
 
-    fn clocks(&self) -> Now {
-        Now { instant: self.now, wall: WallMillis(1_000_000 + self.now.as_micros() / 1_000) }
+    pub(crate) fn clocks(&self, node: NodeId) -> Now {
+        let at_start = self.clocks_at_start.get(&node).unwrap_or(&1_000_000);
+        Now { instant: self.now, wall: WallMillis(at_start + self.now.as_micros() / 1_000) }
     }
 
     /// Delivers everything until nothing is left to do at this instant.
@@ -172,19 +176,19 @@ impl Cluster {
     }
 
     fn deliver_delayed(&mut self) {
-        let now = self.clocks();
         let (done, rest) = std::mem::take(&mut self.delayed)
             .into_iter()
-            .partition::<VecDeque<_>, _>(|(at, ..)| *at <= now.instant);
+            .partition::<VecDeque<_>, _>(|(at, ..)| *at <= self.now);
         self.delayed = rest;
         for (_, node, event) in done {
+            let now = self.clocks(node);
             self.replicas.get_mut(&node).expect("only members get events").handle(now, event);
         }
     }
 
     fn poll(&mut self, node: NodeId) {
         loop {
-            let now = self.clocks();
+            let now = self.clocks(node);
             let replica = self.replicas.get_mut(&node).expect("only members are polled");
             let actions = replica.poll(now);
             crate::raft::check(replica.raft());
@@ -269,7 +273,7 @@ impl Cluster {
     /// refuses.
     pub(crate) fn join(&mut self, node: NodeId, name: &str, via: NodeId) -> bool {
         let state = ClaimedState::Blank { members_digest: 0 };
-        let claim = Claim { node, boot: Boot(1), format: FORMAT, state };
+        let claim = Claim::new(node, Boot(1), FORMAT, state);
         let known_peers = self.replicas[&via].shared_known_peers();
         let answer =
             known_peers.lock().expect("no test panics with it").answer_hello(&hello(name, claim));
@@ -384,7 +388,7 @@ impl Cluster {
     }
 
     pub(crate) fn event(&mut self, node: NodeId, event: Event) {
-        let now = self.clocks();
+        let now = self.clocks(node);
         self.replicas.get_mut(&node).expect("it is a member").handle(now, event);
     }
 
@@ -492,6 +496,7 @@ pub(crate) fn hello(name: &str, claim: Claim) -> Hello {
         to_name: String::new(),
         to_node: None,
         claim,
+        overlap: None,
     }
 }
 

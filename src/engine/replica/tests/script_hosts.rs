@@ -547,6 +547,7 @@ fn role(role: Role) -> &'static str {
 
 fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) -> String {
     match message {
+        PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")
         }

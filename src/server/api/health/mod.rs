@@ -2,6 +2,7 @@
 //!
 //! `symptoms.rs` observes this host, and `client/messages/health/` makes the list of problems.
 
+mod identity;
 pub(super) mod journal;
 mod supervisors;
 pub(super) mod symptoms;
@@ -41,6 +42,9 @@ pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
 pub(super) fn check_ready(status: &NodeStatus) -> Result<(), ApiError> {
     if status.draining {
         return Err(RequestError::Unavailable(UnavailableReason::ShuttingDown).into());
+    }
+    if status.replica.lost_entry.is_some() {
+        return Err(RequestError::Unavailable(UnavailableReason::HistoryLost).into());
     }
     if let Some(removal) = status.replica.removed {
         return Err(removal.into());

@@ -14,7 +14,7 @@ const STANDBY: &str = r#"{"state": "standby", "since_ms": 1}"#;
 
 impl Fleet {
     /// Starts a learner with the token that has this option. Its first user creates the token.
-    fn run_learner(&self, node: &mut Node, option: &str) {
+    pub(super) fn run_learner(&self, node: &mut Node, option: &str) {
         let file = self.file(option);
         if !file.exists() {
             fs::write(&file, ctl(&self.voters[0], &format!("token create {option}"))).unwrap();
@@ -24,7 +24,7 @@ impl Fleet {
         node.spawn(command);
     }
 
-    fn learner(&self, name: &str, option: &str) -> Node {
+    pub(super) fn learner(&self, name: &str, option: &str) -> Node {
         let mut node = self.host(name);
         self.run_learner(&mut node, option);
         node.until_ready();

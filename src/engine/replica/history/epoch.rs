@@ -1,0 +1,136 @@
+//! Begins a new epoch if the voters of a declared cluster may have been restored from snapshots.
+//!
+//! Restored voters would issue the fencing tokens of the lost history again. A leader therefore
+//! lets all numbers jump, before it appends or confirms anything else, for either of two reasons:
+//!
+//! - **A long outage**, which voters cannot tell from a restore. All that have connected to the
+//!   leader have just started, and were without a leader for over ten minutes by their own clocks.
+//!   The numbers follow the slowest of these clocks. So one wrong clock among several neither
+//!   causes a jump nor lengthens it.
+//! - **A member with lost entries** (`lost.rs`). The numbers then exceed that member's, whatever
+//!   the clocks say.
+//!
+//! A needless jump ends no lock and loses no key (`state/epoch.rs`).
+
+use quorumd_base::{Feature, Index, NodeId, Rng, Span, WallMillis, log};
+
+use crate::replica::{Now, Replica};
+use crate::state::{EpochStart, Operation};
+use crate::wire::Absence;
+
+/// How often a voter records that it has a leader ([`Options::last_contact`]).
+///
+/// [`Options::last_contact`]: crate::replica::Options::last_contact
+pub const CONTACT_INTERVAL: Span = Span::from_secs(20);
+/// A shorter outage changes no numbers.
+const LONG_OUTAGE: Span = Span::from_secs(10 * 60);
+
+/// A leader's progress towards a new epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum NewEpoch {
+    /// None is needed, or it has begun.
+    #[default]
+    Settled,
+    /// One may be needed. The state must first have all entries of earlier terms.
+    Undecided,
+    /// The command waits to be appended.
+    Submitted,
+    /// The command is at this index.
+    Appended(Index),
+}
+
+fn is_long(Absence { since, until }: Absence) -> bool {
+    // The record may be an interval older than the start of the outage.
+    until.0.saturating_sub(since.0) > (LONG_OUTAGE + CONTACT_INTERVAL).as_millis()
+}
+
+impl Replica {
+    /// Makes hellos say since when this voter has been without a leader. Called at the start.
+    pub(crate) fn claim_absence(&mut self) {
+        let is_claimed = self.is_declared && Feature::HistoryChecks.is_in(self.format.current);
+        let since = self.options.last_contact.filter(|_| is_claimed);
+        self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
+    }
+
+    /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
+    /// has changed, and when a peer has connected.
+    pub(crate) fn consider_new_epoch(&mut self) {
+        let has_reason =
+            self.known_peers().claim().absence.is_some() || self.lost_history.is_suspected();
+        if self.new_epoch == NewEpoch::Settled
+            && self.leadership.leads
+            && self.is_declared
+            && has_reason
+        {
+            self.new_epoch = NewEpoch::Undecided;
+        }
+    }
+
+    /// Takes the next step towards a new epoch.
+    pub(crate) fn advance_new_epoch(&mut self, now: Now) {
+        match self.new_epoch {
+            NewEpoch::Undecided if self.has_applied_own_term() => {
+                self.new_epoch = NewEpoch::Settled;
+                if let Some(start) = self.needed_epoch(now.wall) {
+                    log::warn!(
+                        "the voters may have been restored from snapshots, so revisions and \
+                         fencing tokens jump ahead"
+                    );
+                    self.new_epoch = NewEpoch::Submitted;
+                    let operation = Operation::StartEpoch { start: Some(start) };
+                    self.requests.submit_own(operation, now.instant);
+                }
+            }
+            NewEpoch::Appended(index) if self.raft.commit() >= index => {
+                self.new_epoch = NewEpoch::Settled;
+            }
+            NewEpoch::Settled
+            | NewEpoch::Undecided
+            | NewEpoch::Submitted
+            | NewEpoch::Appended(_) => {}
+        }
+    }
+
+    /// Returns true if this leader must confirm no read yet. A voter that has caught up claims no
+    /// absence any more, so its next leader would not repeat a jump that was lost.
+    pub(crate) fn awaits_epoch(&self) -> bool {
+        self.new_epoch != NewEpoch::Settled
+    }
+
+    fn needed_epoch(&self, wall: WallMillis) -> Option<EpochStart> {
+        let epoch = self.view().machine.epoch();
+        // A later epoch than a member's has already left that member's numbers behind.
+        let lost = self.lost_history.confirmed().map(|(_, it)| (it.epoch, it.revision));
+        let lost = lost.filter(|(other, _)| *other >= epoch).max();
+        let outage_end = self.end_of_long_outage(wall);
+        if lost.is_none() && outage_end.is_none() {
+            return None;
+        }
+
+        // Two restores of one snapshot must draw different epochs.
+        let random = Rng::new(wall.0 ^ self.node.get()).next_u64();
+        let start = EpochStart::draw(outage_end.unwrap_or_default(), random);
+        let start = lost.map_or(start, |(epoch, revision)| start.after(epoch, revision));
+        start.is_exact().then_some(start)
+    }
+
+    /// Returns the time on the slowest clock, if all voters that have connected were long absent.
+    fn end_of_long_outage(&self, wall: WallMillis) -> Option<WallMillis> {
+        let known_peers = self.known_peers();
+        let own = Absence { until: wall, ..known_peers.claim().absence? };
+        let membership = self.raft.membership();
+
+        // A voter with lost entries was not restored, and did not elect this leader.
+        let counts =
+            |node: &NodeId| membership.is_voter(*node) && !self.lost_history.separates_from(*node);
+        let others = known_peers.claims().iter().filter(|(node, _)| counts(node));
+        let voters = others.map(|(node, claim)| (*node, claim.absence));
+        let voters: Vec<(NodeId, Option<Absence>)> =
+            voters.chain([(self.node, Some(own))]).collect();
+
+        let is_quorum = membership.is_quorum(|node| voters.iter().any(|(it, _)| *it == node));
+        let ends = voters.iter().map(|(_, it)| it.filter(|it| is_long(*it)).map(|it| it.until));
+        // `None` is the smallest, so one voter without a long absence prevents the jump.
+        ends.min().flatten().filter(|_| is_quorum)
+    }
+}

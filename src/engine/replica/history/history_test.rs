@@ -1,0 +1,274 @@
+//! Tests clusters whose voters go back to snapshots of their disks.
+
+use quorumd_base::{Boot, Epoch, Index, NodeId, Revision, Rng, Span, WallMillis};
+
+use crate::raft::HardState;
+use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
+use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
+use crate::state::Outcome;
+use crate::storage::RecoveredLog;
+use crate::wire::{FORMAT, Genesis, HelloAnswer};
+
+const SECOND: Span = Span::from_secs(1);
+const HOUR: u64 = 3_600_000;
+/// The time of the snapshots, in 2027.
+const THEN: u64 = 1_800_000_000_000;
+const LOST: RequestError = RequestError::Unavailable(UnavailableReason::HistoryLost);
+const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// The disk of a node that has never saved its state.
+#[derive(Clone)]
+struct Disk {
+    boot: Boot,
+    hard_state: HardState,
+    entries: Vec<crate::raft::Entry>,
+}
+
+fn start(cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
+    let mut log = blank_log(node, 3);
+    let (epoch, format, revision) = (Some(Epoch(5)), Some(FORMAT), Some(Revision(100)));
+    log.genesis = log.genesis.map(|genesis| Genesis { epoch, format, revision, ..genesis });
+    let Disk { boot, hard_state, entries } = disk;
+    let log = RecoveredLog { boot: Boot(boot.get() + 1), hard_state, entries, ..log };
+    let recovery = Recovery { log, machine: None };
+    let replica = Replica::recover(recovery, options, Rng::new(node.get()), cluster.now);
+    cluster.replicas.insert(node, replica.unwrap());
+}
+
+fn declared() -> Options {
+    Options {
+        has_voter_list: true,
+        last_contact: Some(WallMillis(THEN)),
+        // The stores of the harness do not go back.
+        save_interval: Span::from_secs(100_000),
+        ..Options::default()
+    }
+}
+
+fn new_cluster() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.set_clocks([THEN; 3]);
+    let empty = Disk { boot: Boot(0), hard_state: HardState::default(), entries: Vec::new() };
+    ALL.into_iter().for_each(|node| start(&mut cluster, node, empty.clone(), declared()));
+    cluster.connect_all();
+    cluster.elect();
+    cluster.write(NodeId(1), "k", "old");
+    cluster
+}
+
+impl Cluster {
+    fn set_clocks(&mut self, clocks: [u64; 3]) {
+        let passed = self.now.as_micros() / 1_000;
+        self.clocks_at_start = ALL.into_iter().zip(clocks.map(|it| it - passed)).collect();
+    }
+
+    fn disk(&self, node: NodeId) -> Disk {
+        let replica = &self.replicas[&node];
+        let raft = replica.raft();
+        let entry = |index| raft.entry(Index(index)).unwrap().clone();
+        Disk {
+            boot: replica.boot,
+            hard_state: HardState {
+                term: raft.term(),
+                vote: raft.status().vote,
+                commit: raft.commit(),
+            },
+            entries: (1..=raft.last_index().get()).map(entry).collect(),
+        }
+    }
+
+    fn restore(&mut self, disks: &[Disk]) {
+        for (node, disk) in ALL.into_iter().zip(disks) {
+            start(self, node, disk.clone(), declared());
+        }
+    }
+
+    /// Shows `to` the hello of `from`.
+    fn greet(&mut self, from: NodeId, to: NodeId) {
+        let wall = self.clocks(from).wall;
+        self.replicas[&from].known_peers().set_time(wall);
+        let hello = hello(&format!("n{from}"), self.replicas[&from].known_peers().claim());
+        let mut known_peers = self.replicas[&to].known_peers();
+        if matches!(known_peers.answer_hello(&hello), HelloAnswer::Accepted { .. }) {
+            known_peers.mark_claim(&hello.claim);
+        }
+        drop(known_peers);
+        self.event(to, Event::PeerUp { peer: from });
+    }
+
+    fn connect_all(&mut self) {
+        let running = ALL.into_iter().filter(|node| !self.paused.contains(node));
+        let running: Vec<NodeId> = running.collect();
+        for &from in &running {
+            running.iter().filter(|to| **to != from).for_each(|&to| self.greet(from, to));
+        }
+    }
+
+    fn write(&mut self, node: NodeId, key: &str, value: &str) {
+        let ticket = self.submit(node, put(key, value), Span::from_secs(5));
+        self.advance(Span::from_secs(5));
+        assert!(matches!(self.answer(node, ticket), Some(Ok(_))));
+    }
+
+    /// Requests a lock before there is a leader, and returns its token.
+    fn token(&mut self, name: &str) -> u64 {
+        let ticket = self.submit(NodeId(1), lock(name, Span::from_secs(60)), Span::from_secs(9));
+        self.advance(Span::from_secs(9));
+        match self.answer(NodeId(1), ticket) {
+            Some(Ok(Outcome::Acquired { token, .. })) => token.get(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.replicas[&NodeId(1)].view().machine.epoch()
+    }
+
+    /// Restarts the first two voters, while the third has no links.
+    fn restore_majority(&mut self, disks: &[Disk]) {
+        self.paused.insert(NodeId(3));
+        self.restore(&disks[..2]);
+        self.connect_all();
+        self.advance(Span::from_secs(5));
+    }
+
+    #[track_caller]
+    fn assert_third_voter_has_left(&mut self) {
+        let third = NodeId(3);
+        let read = self.read(third, SECOND);
+        let write = self.submit(third, put("k", "late"), SECOND);
+        self.advance(SECOND);
+        assert_eq!(self.answer(third, read), Some(&Err(LOST)));
+        assert_eq!(self.answer(third, write), Some(&Err(LOST)));
+        assert!(!self.replicas[&third].status().ready);
+        assert_eq!(self.value(third, "k").unwrap(), "lost");
+        self.write(NodeId(1), "others", "go on");
+    }
+}
+
+/// Returns a cluster, and the snapshots from before its last writes.
+fn after_snapshots() -> (Cluster, [Disk; 3]) {
+    let mut cluster = new_cluster();
+    let disks = ALL.map(|node| cluster.disk(node));
+    (0..5).for_each(|_| cluster.write(NodeId(1), "k", "lost"));
+    (cluster, disks)
+}
+
+#[test]
+fn a_member_with_lost_entries_is_told_and_its_tokens_are_left_behind() {
+    let (mut cluster, disks) = after_snapshots();
+    let before = cluster.token("a");
+    let kept = cluster.disk(NodeId(3)).entries;
+
+    cluster.restore_majority(&disks);
+    cluster.paused.clear();
+    cluster.connect_all();
+    assert!(cluster.token("b") > before);
+    cluster.assert_third_voter_has_left();
+    assert_eq!(cluster.disk(NodeId(3)).entries, kept);
+
+    let leader = cluster.leader_among(&[1, 2]).unwrap();
+    assert_eq!(cluster.replicas[&leader].status().peers_with_lost_entries, [NodeId(3)]);
+    let epoch = cluster.epoch();
+    cluster.connect_all();
+    cluster.advance(SECOND);
+    assert_eq!(cluster.epoch(), epoch, "one jump is enough");
+}
+
+#[test]
+fn two_histories_with_the_same_terms_are_told_apart() {
+    let mut cluster = new_cluster();
+    let disks = ALL.map(|node| cluster.disk(node));
+    cluster.restore_majority(&disks);
+    cluster.paused.clear();
+    cluster.write(NodeId(1), "k", "lost");
+    let lost = cluster.replicas[&NodeId(3)].known_peers().claim().position.unwrap();
+
+    cluster.restore_majority(&disks);
+    (0..5).for_each(|_| cluster.write(NodeId(1), "k", "new"));
+    assert_eq!(cluster.replicas[&NodeId(1)].raft().term_at(lost.index), Some(lost.term));
+    cluster.paused.clear();
+    cluster.connect_all();
+    cluster.assert_third_voter_has_left();
+}
+
+#[test]
+fn without_a_hello_an_append_or_a_read_index_shows_the_loss() {
+    for loses_appends in [false, true] {
+        let (mut cluster, disks) = after_snapshots();
+        cluster.restore_majority(&disks);
+        if loses_appends {
+            cluster.lose = |message| message.is_bulky();
+        }
+        cluster.paused.clear();
+        cluster.advance(Span::from_secs(3));
+        assert_eq!(cluster.replicas[&NodeId(3)].status().lost_entry.is_some(), !loses_appends);
+
+        let read = cluster.read(NodeId(3), SECOND);
+        cluster.advance(SECOND);
+        assert_eq!(cluster.answer(NodeId(3), read), Some(&Err(LOST)));
+    }
+}
+
+#[test]
+fn tokens_rise_with_the_slowest_clock_after_all_voters_were_long_absent() {
+    let (mut cluster, disks) = after_snapshots();
+    cluster.set_clocks([THEN + 900 * HOUR, THEN + HOUR, THEN + 2 * HOUR]);
+    cluster.restore(&disks);
+    cluster.connect_all();
+
+    let micros_since_2026 = (THEN + HOUR - 1_767_225_600_000) * 1_000;
+    assert_eq!(cluster.token("a") / 1_000_000, micros_since_2026 / 1_000_000);
+    assert_eq!(cluster.value(NodeId(2), "k").unwrap(), "old");
+
+    // The next leader has caught up before its election.
+    let epoch = cluster.epoch();
+    cluster.event(cluster.leader().unwrap(), Event::TransferLeadership);
+    cluster.write(NodeId(1), "k", "new");
+    assert_eq!(cluster.epoch(), epoch);
+}
+
+#[test]
+fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
+    let (soon, late) = (THEN + HOUR / 6, THEN + HOUR);
+    for (clocks, has_voter_list) in [
+        ([soon; 3], true),
+        ([late, soon, soon], true),
+        ([soon, late, soon], true),
+        ([soon, soon, late], true),
+        ([late; 3], false),
+    ] {
+        let mut cluster = new_cluster();
+        let epoch = cluster.epoch();
+        cluster.set_clocks(clocks);
+        for node in ALL {
+            let disk = cluster.disk(node);
+            start(&mut cluster, node, disk, Options { has_voter_list, ..declared() });
+        }
+        cluster.connect_all();
+        assert!(cluster.token("a") < 200);
+        assert_eq!(cluster.epoch(), epoch, "{clocks:?}");
+    }
+}
+
+#[test]
+fn tokens_rise_whenever_the_first_leader_after_a_restore_dies() {
+    for delivered in 0..80 {
+        let (mut cluster, disks) = after_snapshots();
+        cluster.set_clocks([THEN + HOUR; 3]);
+        cluster.restore(&disks);
+        cluster.connect_all();
+        while cluster.leader().is_none() {
+            cluster.advance_a_little();
+            cluster.deliver_some(1);
+        }
+        cluster.deliver_some(delivered);
+
+        let leader = cluster.leader().unwrap();
+        cluster.paused.insert(leader);
+        let other = cluster.node_other_than(leader);
+        cluster.write(other, "k", "new");
+        let revision = cluster.replicas[&other].view().machine.revision();
+        assert!(revision > Revision(1_000_000), "after {delivered} messages");
+    }
+}

@@ -1,0 +1,172 @@
+//! Finds members that have applied entries which the cluster has lost, and keeps them out of it.
+//!
+//! Every leader has all committed entries. So each of these observations proves a loss:
+//!
+//! - The leader's log lacks the entry that a member's hello names as applied. The leader then
+//!   exchanges no message with that member, so that its data stays fit for `quorumd recover`.
+//! - An append contradicts a committed entry (`raft/follower.rs`).
+//! - A read index is below what this node had applied when it requested that index.
+//!
+//! The first needs format 6, and works even if both histories have used the same terms. The others
+//! also cover a link that is older than the lost entries.
+//!
+//! Such a member refuses all requests and ignores its peers until its process ends. The others go
+//! on, because the operator may have restored the voters on purpose.
+
+use std::collections::BTreeMap;
+
+use quorumd_base::{Feature, Index, NodeId, log};
+
+use crate::raft::{Entry, Payload};
+use crate::replica::core::NEVER;
+use crate::replica::{Action, Replica, RequestError, UnavailableReason};
+use crate::wire::{PeerMessage, Position};
+
+/// The first bytes of a command have its time and its request's id, which no history repeats.
+const IDENTIFYING_BYTES: usize = 64;
+
+/// What this node knows about lost entries.
+#[derive(Debug, Default)]
+pub(crate) struct LostHistory {
+    /// An entry that this node has applied, and that the cluster has lost.
+    pub(crate) own: Option<Index>,
+    /// On a leader: the peers whose position is not in its log.
+    peers: BTreeMap<NodeId, LostPeer>,
+    /// The index in this node's claim.
+    claimed: Index,
+}
+
+#[derive(Debug)]
+struct LostPeer {
+    position: Position,
+    /// True once the loss is certain, and the peer was told of it on the current link.
+    is_confirmed: bool,
+}
+
+impl LostHistory {
+    /// Returns true if this node must exchange no message with `peer`.
+    pub(crate) fn separates_from(&self, peer: NodeId) -> bool {
+        self.own.is_some() || self.peers.contains_key(&peer)
+    }
+
+    /// Returns the peers that certainly have entries which this leader lacks.
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (NodeId, Position)> {
+        self.peers.iter().filter(|(_, it)| it.is_confirmed).map(|(node, it)| (*node, it.position))
+    }
+
+    /// Returns true if a peer may have such entries.
+    pub(super) fn is_suspected(&self) -> bool {
+        !self.peers.is_empty()
+    }
+}
+
+fn checksum(entry: &Entry) -> u32 {
+    match &entry.payload {
+        Payload::Command(bytes) => crc32fast::hash(&bytes[..bytes.len().min(IDENTIFYING_BYTES)]),
+        Payload::Empty | Payload::Membership(_) => 0,
+    }
+}
+
+impl Replica {
+    /// Makes this node's hellos name the last entry that it has applied.
+    pub(crate) fn claim_position(&mut self) {
+        let view = self.view();
+        let machine = &view.machine;
+        let index = machine.applied_index();
+        if index == self.lost_history.claimed || !Feature::HistoryChecks.is_in(machine.format()) {
+            return;
+        }
+
+        let position = Position {
+            index,
+            term: machine.applied_term(),
+            checksum: self.raft.entry(index).map(checksum),
+            epoch: machine.epoch(),
+            revision: machine.revision(),
+        };
+        drop(view);
+        self.lost_history.claimed = index;
+        self.known_peers().set_position(position);
+    }
+
+    /// Compares the hellos of all peers with the log, after the leadership has changed.
+    pub(crate) fn compare_histories(&mut self) {
+        self.lost_history.peers.clear();
+        if self.leadership.leads {
+            let peers: Vec<NodeId> = self.known_peers().claims().keys().copied().collect();
+            peers.into_iter().for_each(|peer| self.compare_history(peer));
+        }
+    }
+
+    /// Compares the last hello of `peer` with the log, if this node leads.
+    pub(crate) fn compare_history(&mut self, peer: NodeId) {
+        let position = self.known_peers().claims().get(&peer).and_then(|claim| claim.position);
+        self.published.status |= self.lost_history.peers.remove(&peer).is_some();
+        if let Some(position) = position.filter(|it| self.leadership.leads && self.lacks(it)) {
+            self.lost_history.peers.insert(peer, LostPeer { position, is_confirmed: false });
+        }
+    }
+
+    fn lacks(&self, position: &Position) -> bool {
+        // The peer will depose this leader, and the next one compares again.
+        if position.term > self.raft.term() {
+            return false;
+        }
+        // Nothing is known about an entry before the start of the log.
+        let Some(term) = self.raft.term_at(position.index) else {
+            return position.index > self.raft.last_index();
+        };
+        let checksums = self.raft.entry(position.index).map(checksum).zip(position.checksum);
+        term != position.term || checksums.is_some_and(|(own, other)| own != other)
+    }
+
+    /// Acts on the proofs of a loss that Raft or this leader has found.
+    pub(crate) fn notice_lost_history(&mut self) {
+        if let Some(index) = self.raft.contradicted() {
+            self.leave_history(index);
+        }
+        if !self.lost_history.is_suspected() {
+            return;
+        }
+
+        let (term, applied_term) = (self.raft.term(), self.view().machine.applied_term());
+        for (&to, LostPeer { position, is_confirmed }) in &mut self.lost_history.peers {
+            // A deposed leader may lack an older entry that its successor has committed (figure 8
+            // of the paper), but not once an entry of a later term is committed in its own log.
+            if !*is_confirmed && (position.term == term || position.term < applied_term) {
+                *is_confirmed = true;
+                let index = position.index;
+                self.actions.push(Action::Send { to, message: PeerMessage::HistoryLost { index } });
+                self.published.status = true;
+            }
+        }
+    }
+
+    /// Handles a leader's report that its log lacks the entry `index`.
+    pub(crate) fn receive_history_lost(&mut self, from: NodeId, index: Index) {
+        // No learner may stop another node. An unknown sender may be a voter of the other history.
+        let membership = self.raft.membership();
+        let may_lead = membership.is_voter(from) || !membership.contains(from);
+        if may_lead && index <= self.raft.commit() {
+            self.leave_history(index);
+        }
+    }
+
+    /// Stops serving, because the cluster has lost the applied entry `index`.
+    pub(crate) fn leave_history(&mut self, index: Index) {
+        if self.lost_history.own.is_some() {
+            return;
+        }
+        log::error!(
+            %index,
+            "the cluster has lost committed entries that this node has applied, so this node \
+             stops serving; keep its data, and run `quorumctl doctor`"
+        );
+        self.lost_history.own = Some(index);
+        self.published.status = true;
+        let error = RequestError::Unavailable(UnavailableReason::HistoryLost);
+        for ticket in self.callers.overdue(NEVER) {
+            self.give_up(ticket, Some(error));
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Deals with disks that go back in time, as when the voters' volumes are restored from snapshots.
+//!
+//! Raft assumes that a majority keeps what it has acknowledged. If it does not, the cluster
+//! continues a second history under the same identity, and would use its numbers a second time.
+//!
+//! - `lost.rs` stops the members that still have the first history.
+//! - `epoch.rs` makes the numbers of the second history exceed those of the first.
+
+pub(super) mod epoch;
+#[cfg(test)]
+mod history_test;
+pub(super) mod lost;

@@ -1,0 +1,74 @@
+//! Describes the problems that arise when volumes go back in time, or names move to other hosts.
+
+use quorumd_client::messages::HealthNote;
+use quorumd_client::messages::health::HealthCode;
+use quorumd_engine::wire::HelloRefusal;
+
+use crate::node::{Node, NodeStatus, PeerStatus};
+use crate::peer::PeerError;
+
+pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
+    let encounters = node.encounters();
+    let notes = [
+        (HealthCode::HistoryLost, lost_history(status)),
+        (HealthCode::SecondCluster, encounters.stranger.get().map(|name| second_cluster(name))),
+        (HealthCode::VoterReplaced, replaced(status, encounters.expecting_successor.get())),
+    ];
+    notes.into_iter().filter_map(|(code, detail)| Some(code.note(detail?))).collect()
+}
+
+fn lost_history(status: &NodeStatus) -> Option<String> {
+    let replica = &status.replica;
+    // A node that is not a member of this history may have been stopped or emptied since.
+    let has_lost = |link: &&PeerStatus| {
+        link.connected.is_some() && replica.peers_with_lost_entries.contains(&link.node)
+    };
+    let own = replica.lost_entry.map(|_| &status.name);
+    let peers: Vec<&String> = status.links.iter().filter(has_lost).map(|it| &it.name).collect();
+    let name = own.or(peers.first().copied())?;
+    let others = match peers.len() {
+        0 | 1 => String::new(),
+        count => format!(" (like {} more)", count - 1),
+    };
+    Some(format!(
+        "most voters went back to older data, and {name}{others} has writes that they lost, so it \
+         serves nothing; to keep those writes, stop all daemons and run `quorumd recover` there; \
+         to keep the writes since instead, empty its data directory and restart it; see \"Volumes \
+         went back in time\" in docs/operations/recovery.md"
+    ))
+}
+
+fn second_cluster(name: &str) -> String {
+    format!(
+        "this node has met a node {name} of another cluster with the same CA, whose address is in \
+         the journal: correct the names or addresses that lead from one cluster to the other, or \
+         stop the wrong one; if a data directory is the wrong one, mount the right one or empty it"
+    )
+}
+
+/// Says so if this node has no leader, and it or most of its voters are earlier incarnations.
+fn replaced(status: &NodeStatus, expecting_successor: Option<&String>) -> Option<String> {
+    let replica = &status.replica;
+    let is_other = |link: &&PeerStatus| {
+        replica.membership.is_voter(link.node)
+            && link.connected.is_none()
+            && link.last_error == Some(PeerError::Refused(HelloRefusal::WrongNode))
+    };
+    let others: Vec<&PeerStatus> = status.links.iter().filter(is_other).collect();
+    let is_possible = replica.membership.is_quorum(|node| others.iter().all(|it| it.node != node));
+
+    let cause = match expecting_successor {
+        _ if replica.leader.is_some() => return None,
+        Some(name) => format!("{name} knows this node with another data directory"),
+        None if is_possible => return None,
+        None => {
+            let names: Vec<&str> = others.iter().map(|link| link.name.as_str()).collect();
+            format!("this node knows {} with other data directories", names.join(" and "))
+        }
+    };
+    Some(format!(
+        "{cause}, as when voters return with the volumes that they had before a replacement; a \
+         leader would take them back, so if there is none, start them on their newest volumes, or \
+         see \"Quorum lost for good\" in docs/operations/recovery.md"
+    ))
+}

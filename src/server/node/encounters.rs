@@ -1,0 +1,62 @@
+//! Remembers the hellos and responses which show that this node's place in its cluster is disputed.
+//!
+//! Only certificates of this node's CA get this far. `enroll/split.rs` and the health problems
+//! decide what follows.
+
+use std::time::{Duration, Instant};
+
+use quorumd_base::Epoch;
+use quorumd_engine::wire::Overlap;
+
+use super::Node;
+
+/// Nodes that meet do so again every few seconds, even if DNS is slow.
+const REMEMBERED_FOR: Duration = Duration::from_secs(15);
+
+/// The last observation of each kind.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Encounters {
+    /// The name of a node of another cluster that has dialed this node, or responded to it.
+    pub(crate) stranger: Recent<String>,
+    /// What such a node has said about the addresses of its `voters`.
+    pub(crate) overlap: Recent<Overlap>,
+    /// The name of a member that has dialed this node as a later incarnation of its name.
+    pub(crate) expecting_successor: Recent<String>,
+}
+
+/// A value that is forgotten unless it is set again.
+#[derive(Clone, Debug)]
+pub(crate) struct Recent<T>(Option<(T, Instant)>);
+
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T> Recent<T> {
+    pub(super) fn set(&mut self, value: T) {
+        self.0 = Some((value, Instant::now()));
+    }
+
+    pub(crate) fn get(&self) -> Option<&T> {
+        self.0.as_ref().filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(value, _)| value)
+    }
+}
+
+impl Node {
+    /// Returns what this node has lately seen of other clusters and incarnations.
+    pub(crate) fn encounters(&self) -> Encounters {
+        self.shared.introducer.peer_auth.encounters().clone()
+    }
+
+    /// Waits until a node of another cluster has sent an [`Overlap`].
+    pub(crate) async fn until_overlap(&self) {
+        self.shared.introducer.peer_auth.overlap_reported.notified().await;
+    }
+
+    /// Returns the epoch with which the cluster began, unless `quorumd init` has made it.
+    pub(crate) fn first_epoch(&self) -> Option<Epoch> {
+        self.shared.introducer.peer_auth.first_epoch()
+    }
+}

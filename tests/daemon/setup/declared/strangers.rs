@@ -1,0 +1,130 @@
+//! Tests two clusters, or a cluster and new hosts, that have one secret and the same names.
+
+use std::fs;
+
+use super::{Fleet, ctl, lose_volume, until_doctor_says};
+use crate::setup::join::hosts::{problem, until_problem};
+use crate::support::harness::{Node, wait_until};
+use crate::support::http::post;
+
+impl Fleet {
+    /// Prepares other hosts with the same names and secret.
+    fn twin(&self, size: usize) -> Self {
+        let twin = Self::prepare(size);
+        fs::copy(self.file("secret"), twin.file("secret")).unwrap();
+        twin
+    }
+
+    /// Lets the list lead to other addresses, as if DNS had changed. The voters stay where they are.
+    fn move_names(&mut self, list: &str) {
+        for voter in 0..self.voters.len() {
+            self.voters[voter].stop();
+            self.run_with(voter, list, "secret");
+            self.voters[voter].until_ready();
+        }
+    }
+}
+
+#[track_caller]
+fn lock(node: &Node, name: &str, status: u16) {
+    post(&node.socket, &format!("/v1/locks/{name}?for=1h"), "").expect(status);
+}
+
+#[test]
+fn empty_hosts_at_the_listed_addresses_bootstrap_no_second_cluster() {
+    for size in [1, 3] {
+        let mut blue = Fleet::start(size);
+        let mut green = blue.twin(size);
+        blue.move_names(&green.list());
+        (0..size).for_each(|voter| green.run(voter));
+        for node in &green.voters {
+            until_problem(node, "waiting_to_be_added", "has the data of one");
+        }
+        lock(&blue.voters[0], "x", 200);
+    }
+}
+
+#[test]
+fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
+    let mut blue = Fleet::start(3);
+    let mut green = blue.twin(3);
+    green.run_all();
+    let token = ctl(&green.voters[0], "token create");
+    fs::write(green.file("--ttl=1h"), token).unwrap();
+    let learner = green.learner("app", "--ttl=1h");
+    blue.move_names(&green.list());
+
+    for node in green.voters.iter().chain([&learner]) {
+        until_problem(node, "split_cluster", "at the addresses of an older one");
+        lock(node, "x", 503);
+        wait_until("keys are refused", || (node.get("/v1/kv/k").status == 503).then_some(()));
+    }
+    until_problem(&green.voters[0], "second_cluster", "another cluster with the same CA");
+    until_doctor_says(&blue.voters[0], "another cluster with the same CA");
+    lock(&blue.voters[0], "x", 200);
+
+    // Without a link, the last old voter reaches only strangers. It waits for its peers.
+    blue.voters[..2].iter_mut().for_each(Node::kill);
+    blue.voters[2].stop();
+    blue.run_with(2, &green.list(), "secret");
+    until_problem(&blue.voters[2], "second_cluster", "another cluster");
+    blue.run(0);
+    blue.voters[2].until_ready();
+
+    drop(blue);
+    let node = &green.voters[0];
+    wait_until("the older cluster is gone", || {
+        green.voters.iter().all(|it| problem(it, "second_cluster").is_none()).then_some(())
+    });
+    let advice = problem(node, "split_cluster").unwrap();
+    ctl(node, advice.rsplit_once("quorumctl ").unwrap().1.trim_end_matches('`'));
+    lock(node, "x", 200);
+}
+
+#[test]
+fn a_cluster_goes_on_if_it_is_older_or_restored_or_only_one_address_is_shared() {
+    let older = Fleet::start(3);
+    let mut dialer = older.twin(3);
+    dialer.run_all();
+    let mut newer = older.twin(3);
+    newer.run_all();
+    let mut restored = older.twin(3);
+    restored.run_all();
+    let backup = restored.file("backup").display().to_string();
+    ctl(&restored.voters[0], &format!("backup save {backup}"));
+    ctl(&restored.voters[0], &format!("backup restore --yes {backup}"));
+
+    let first = |fleet: &Fleet| fleet.list().split_once(',').unwrap().0.to_owned();
+    let one_shared = dialer.list().replace(&first(&dialer), &first(&newer));
+    for (list, other) in
+        [(older.list(), &older), (restored.list(), &restored), (one_shared, &newer)]
+    {
+        dialer.move_names(&list);
+        until_problem(&other.voters[0], "second_cluster", "another cluster");
+    }
+
+    // By now, the first two have been dialed for many rounds, and the third for at least two.
+    wait_until("the dials end", || {
+        problem(&restored.voters[0], "second_cluster").is_none().then_some(())
+    });
+    for fleet in [&older, &dialer, &newer, &restored] {
+        lock(&fleet.voters[0], "x", 200);
+    }
+}
+
+#[test]
+fn a_learner_keeps_running_at_the_recycled_address_of_another_clusters_learner() {
+    let production = Fleet::start(3);
+    let mut staging = production.twin(3);
+    staging.run_all();
+
+    let mut host = staging.learner("app", "--ephemeral=1h");
+    lose_volume(&mut host);
+    production.run_learner(&mut host, "--ephemeral=1h");
+    until_problem(&host, "second_cluster", "another cluster");
+    for node in &staging.voters {
+        until_problem(node, "second_cluster", "a node app of another cluster");
+    }
+    host.until_ready();
+    lock(&host, "x", 200);
+}
