@@ -41,7 +41,7 @@ fn find(text: &str) -> Option<usize> {
     BEGINNINGS.iter().filter_map(|beginning| text.find(beginning)).chain(tokens).min()
 }
 
-/// Tells a token from a host name or a path, by a part as long as a pin, with letters in both cases.
+/// Tells a token from a host name or a path, by a part as long as a pin, in mixed case.
 fn is_token(text: &str) -> bool {
     let is_inside = |letter: char| letter.is_ascii_alphanumeric() || "-_.+\r\n\\".contains(letter);
     let word = text.split(|letter| !is_inside(letter)).next().unwrap_or_default();
