@@ -14,7 +14,7 @@ use quorumd_base::log;
 use quorumd_engine::wire::JoinRefusal;
 use quorumd_support::os::Backoff;
 use tokio::sync::watch;
-use tokio::task::block_in_place;
+use tokio::task::{JoinSet, block_in_place};
 use tokio::time::sleep;
 
 use super::admission::{Applicant, OwnAddress, Round, load_or_create_key};
@@ -29,6 +29,8 @@ use crate::pki::{Issued, JoinToken, LiveTls};
 const FIRST_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// The pauses between the attempts to join again. The first leaves the leader time to add the node.
 const LATER_PAUSES: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
+/// The pauses between two calls on the members in the token. Each call ends within a minute.
+const CALL_PAUSES: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(10));
 /// Wait between two checks whether the node is a member.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -152,6 +154,30 @@ pub(super) fn is_removed(node: &Node) -> bool {
         status.replica.leader.is_none() && status.links.iter().any(|it| it.last_error == other_ca);
     let has_expired = node.tls().credentials().not_after() < SystemTime::now();
     status.replica.removed.is_some() || has_missed_rotation || has_expired
+}
+
+/// Calls on the members that the token names, whenever the node is isolated. The token may be
+/// newer than all that the node knows about the voters.
+pub(super) async fn follow_token(config: &Config, node: &Node) -> Infallible {
+    let Some(learner) = Learner::of(config) else { return std::future::pending().await };
+    let mut calls = JoinSet::new();
+    let mut pauses = CALL_PAUSES;
+    loop {
+        sleep_at_most(pauses.pause()).await;
+        if !node.status().is_isolated() {
+            calls.shutdown().await;
+            pauses = CALL_PAUSES;
+            continue;
+        }
+
+        // An address that hangs must not keep the others from being dialed again.
+        while calls.try_join_next().is_some() {}
+        let Ok(token) = block_in_place(|| JoinToken::load(learner.token_file)) else { continue };
+        for address in token.addresses.clone() {
+            let node = node.clone();
+            calls.spawn(async move { node.call_on(&address).await });
+        }
+    }
 }
 
 /// Joins again whenever `is_outside` says so, if the node is an ephemeral learner. Keeps the reason

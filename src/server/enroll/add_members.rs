@@ -21,7 +21,7 @@ use super::store::{
     Change, RECORDS_PER_CHANGE, Stored, find, has_expired, list, now_ms, wait_until_current,
 };
 use super::{ephemeral, joins, membership, ownership};
-use crate::node::{Member, Node, Topic, sleep_at_most};
+use crate::node::{Member, Node, Responder, Topic, sleep_at_most};
 
 /// Wait between two checks of the joining hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -243,34 +243,35 @@ async fn dial(
     for (name, join) in due {
         let node = node.clone();
         dialing.spawn(async move {
-            let identified = node.identify(&name, &join.address).await;
-            (name, join, identified)
+            let expected = joins::joined_key(&node, &join);
+            let has_joined = |there: &Responder| {
+                // A removed or cancelled host of the same name may still run at an address.
+                let key = there.first_key.map(|pin| pin.to_string());
+                let is_at_own_address = there.address == join.address;
+                if is_at_own_address && expected.is_some() && expected != key {
+                    log::warn!(
+                        name,
+                        address = %join.address,
+                        "the daemon there does not have the key that joined, and is not added"
+                    );
+                }
+                if expected.is_some() { expected == key } else { is_at_own_address }
+            };
+            let found = node.search(&name, &[&join.address], has_joined).await;
+            (name, join, found)
         });
     }
 
     let mut responding = Vec::new();
     while let Some(dialed) = dialing.join_next().await {
         // A dial that panicked counts as failed, and is repeated.
-        let Ok((name, join, identified)) = dialed else { continue };
-        let expected = joins::joined_key(node, &join);
-        match identified {
-            // A removed or cancelled host of the same name may still run at this address.
-            Ok((_, key)) if expected.is_some() && expected != key.map(|pin| pin.to_string()) => {
-                log::warn!(
-                    name,
-                    address = %join.address,
-                    "the daemon there does not have the key that joined, and is not added"
-                );
-                schedule.failed(name, Instant::now());
-            }
-            Ok((claim, _)) => {
+        let Ok((name, join, found)) = dialed else { continue };
+        match found {
+            Some(Responder { claim, .. }) => {
                 schedule.next.remove(&name);
                 responding.push((name, join, claim.node));
             }
-            Err(error) => {
-                log::debug!(name, address = %join.address, %error, "joining host unreachable");
-                schedule.failed(name, Instant::now());
-            }
+            None => schedule.failed(name, Instant::now()),
         }
     }
     responding

@@ -1,21 +1,25 @@
 //! Replaces voters that have lost their data, while this node leads and has a list of `voters`.
 //!
-//! A voter is replaced if it is silent, and an empty node of its name responds at its listed
-//! address. This is the change that `quorumctl members replace` requests, so it needs a majority,
-//! and the leases of the old node run out as after a crash. The names of the voters never change.
+//! A voter is replaced if it is silent, and an empty node of its name responds at its address,
+//! or at an IP address from which it has dialed a voter. This is the change that `quorumctl members
+//! replace` requests, so it needs a majority, and the leases of the old node run out as after a
+//! crash. The names of the voters never change.
 //!
 //! A replacement that dies before it votes is given up, because it would block all other changes.
+//! It is taken in again when it returns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorumd_base::{NodeId, Span, log};
+use quorumd_engine::replica::MemberStatus;
 use quorumd_engine::wire::ClaimedState;
 use tokio::task::JoinSet;
 
 use super::enrolment::LiveOptions;
 use super::membership;
-use crate::node::{Member, Node, NodeStatus, WantedMembers, sleep_at_most};
+use crate::node::{Member, Node, NodeStatus, Responder, WantedMembers, sleep_at_most};
 
 /// Wait between two searches for silent voters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,10 +28,14 @@ const GIVE_UP_AFTER: Span = Span::from_secs(5);
 
 /// Never returns.
 pub(super) async fn run(node: Node, options: LiveOptions) {
+    // The last replacement of each voter that this leader has seen.
+    let mut replacements: BTreeMap<NodeId, NodeId> = BTreeMap::new();
     loop {
         let status = membership::until_leading(&node).await;
         let options = options.borrow().clone();
 
+        replacements.retain(|old, _| status.replica.membership.is_voter(*old));
+        replacements.extend(pending(&status).map(|(old, new)| (old.node, new.node)));
         if let Some(wanted) = without_failed_replacements(&status) {
             request(&node, &status, wanted).await;
         }
@@ -35,20 +43,11 @@ pub(super) async fn run(node: Node, options: LiveOptions) {
         // A voter whose host is gone must not delay the replacement of another one.
         let mut checks = JoinSet::new();
         let voters = membership::unchanged(&status).voters;
-        for (old, Member { name, address }) in voters.clone() {
+        for (old, recorded) in voters {
             if is_silent(&status, old) {
-                let address = options.listed.get(&name).map_or(address, |it| it.address.clone());
-                checks.spawn(replace(node.clone(), old, Member { name, address }));
-            }
-        }
-
-        // After `quorumd recover`, the others are empty, and their list may lack this node. Being
-        // dialed keeps them from bootstrapping a second cluster.
-        if voters.len() == 1 {
-            for (name, seed) in options.listed.clone().into_iter().filter(|it| it.0 != status.name)
-            {
-                let node = node.clone();
-                checks.spawn(async move { drop(node.identify(&name, &seed.address).await) });
+                let listed = options.listed.get(&recorded.name).map(|it| it.address.clone());
+                let given_up = replacements.get(&old).copied();
+                checks.spawn(replace(node.clone(), Vacancy { old, recorded, listed, given_up }));
             }
         }
         checks.join_all().await;
@@ -56,44 +55,78 @@ pub(super) async fn run(node: Node, options: LiveOptions) {
     }
 }
 
-/// Replaces the voter `old`, if another node of its name responds at the address of `member`.
-async fn replace(node: Node, old: NodeId, member: Member) {
-    let Ok((claim, _)) = node.identify(&member.name, &member.address).await else { return };
+/// A silent voter.
+struct Vacancy {
+    old: NodeId,
+    recorded: Member,
+    /// Its address in the list of `voters`.
+    listed: Option<String>,
+    /// The replacement that was given up, if this leader knows of one.
+    given_up: Option<NodeId>,
+}
+
+impl Vacancy {
+    fn is_for(&self, Responder { address, claim, .. }: &Responder) -> bool {
+        // A node with data was given up, or replaced while its volume was not mounted. Anywhere but
+        // at the voter's own address, it may be a host that an operator has retired.
+        let is_empty = matches!(claim.state, ClaimedState::Blank { .. });
+        let is_back = *address == self.recorded.address || Some(claim.node) == self.given_up;
+        claim.node != self.old && (is_empty || is_back)
+    }
+}
+
+/// Replaces a silent voter, if another node of its name is found.
+async fn replace(node: Node, vacancy: Vacancy) {
+    let Vacancy { old, recorded, listed, .. } = &vacancy;
+    let Member { name, address } = recorded;
+    let listed = listed.as_ref().unwrap_or(address);
+    let addresses = [listed.as_str(), address];
+    let Some(found) = node.search(name, &addresses, |it| vacancy.is_for(it)).await else { return };
 
     // Dialing can take seconds, in which the voter may have returned or been removed.
     let status = node.status();
     let mut wanted = membership::unchanged(&status);
-    let Some(recorded) = wanted.voters.remove(&old) else { return };
-
-    // A node with data was given up, or replaced while its volume was not mounted. It returns only
-    // at the voter's own address, because the list may lead to a host that an operator has retired.
-    let is_empty = matches!(claim.state, ClaimedState::Blank { .. });
-    if claim.node == old || !is_silent(&status, old) || !(is_empty || recorded == member) {
+    if wanted.voters.remove(old).as_ref() != Some(recorded) || !is_silent(&status, *old) {
         return;
     }
 
-    wanted.voters.insert(claim.node, member);
+    // A host name stays, because DNS will catch up.
+    let is_host_name = listed.parse::<SocketAddr>().is_err();
+    let is_stated = addresses.contains(&found.address.as_str());
+    let address = if is_host_name && !is_stated { listed.clone() } else { found.address };
+    wanted.voters.insert(found.claim.node, Member { name: name.clone(), address });
     if request(&node, &status, wanted).await {
-        log::warn!(name = recorded.name, "a voter has lost its data, and a new node replaces it");
+        log::warn!(name, "a voter has lost its data, and a new node replaces it");
     }
+}
+
+/// Returns the voters beside which a replacement catches up, each with that replacement.
+fn pending(status: &NodeStatus) -> impl Iterator<Item = (&MemberStatus, &MemberStatus)> {
+    let members = &status.replica.members;
+    members.iter().filter(|member| member.voter).flat_map(move |old| {
+        members
+            .iter()
+            .filter(move |new| !new.voter && new.name == old.name)
+            .map(move |new| (old, new))
+    })
 }
 
 /// Returns the members without the replacements that are dead or were cancelled, if there are any.
 fn without_failed_replacements(status: &NodeStatus) -> Option<WantedMembers> {
-    let members = &status.replica.members;
     let is_dead =
         |node| status.silences().any(|(it, time)| it.node == node && time >= GIVE_UP_AFTER);
     let before = membership::unchanged(status);
     let mut wanted = before.clone();
 
-    for old in members.iter().filter(|member| member.voter) {
-        for new in members.iter().filter(|member| !member.voter && member.name == old.name) {
-            if wanted.voters.contains_key(&old.node) {
-                wanted.learners.remove(&new.node);
-            } else if is_dead(new.node) && wanted.voters.remove(&new.node).is_some() {
-                let member = Member { name: old.name.clone(), address: old.address.clone() };
-                wanted.voters.insert(old.node, member);
-            }
+    for (old, new) in pending(status) {
+        if wanted.voters.contains_key(&old.node) {
+            wanted.learners.remove(&new.node);
+        } else if is_dead(new.node) && wanted.voters.remove(&new.node).is_some() {
+            // A voter that is gone keeps the address of its replacement, so that any later leader
+            // takes the replacement in again.
+            let address = if is_dead(old.node) { &new.address } else { &old.address };
+            let member = Member { name: old.name.clone(), address: address.clone() };
+            wanted.voters.insert(old.node, member);
         }
     }
     (wanted != before).then_some(wanted)

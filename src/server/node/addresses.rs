@@ -5,11 +5,15 @@
 //!    addresses of the other voters, so a node that finds one voter finds them all.
 //! 3. The leader records an announced address in the membership if the member responds there, and
 //!    no longer at its recorded address. Join tokens and `original.rs` use the recorded address.
+//! 4. Names may be stale or fail to resolve. So a node remembers the IP addresses of its links
+//!    (`ip_file.rs`). A voter relays them on each new link, and tells the other voters when it sees
+//!    a member at a new one: the member may not know the leader, which must then dial it.
 //!
 //! A refused copy of a member has no link, and therefore cannot announce anything.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
 use quorumd_base::{Feature, NodeId, limits, log};
@@ -21,7 +25,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::runner::Runner;
-use super::{IntroductionError, Member, Node, Topic};
+use super::{IntroductionError, Member, Node, Topic, saved_ips};
+use crate::peer::with_ip;
 
 /// Shortest time between two checks, so that hosts that start together share one log entry.
 const CHECK_GAP: Duration = Duration::from_millis(300);
@@ -53,8 +58,57 @@ impl Runner {
         }
     }
 
-    /// Sends the address of this node to `peers`. A voter adds those of the other voters.
+    /// Sends the address of this node to `peers`. A voter adds those of the other voters, and the
+    /// IP addresses of the members that each peer dials.
     pub(super) fn announce_addresses(&self, peers: impl IntoIterator<Item = NodeId>) {
+        let membership = self.replica.raft().membership();
+        for peer in peers {
+            let ips = if membership.is_voter(peer) {
+                self.seen(self.contacts.keys())
+            } else {
+                self.seen(membership.voters())
+            };
+            self.send_addresses(peer, ips);
+        }
+    }
+
+    /// Tells the other voters about the members that this node has seen at a new IP address.
+    pub(super) fn relay_new_ips(&self) {
+        let names = self.shared.introducer.hints.ips.take_news();
+        if !names.is_empty() {
+            let moved = self.contacts.iter().filter(|(_, member)| names.contains(&member.name));
+            self.relay_ips(moved.map(|(node, _)| node));
+        }
+    }
+
+    fn relay_ips<'a>(&self, members: impl IntoIterator<Item = &'a NodeId>) {
+        let ips = self.seen(members);
+        if ips.is_empty() {
+            return;
+        }
+        for &voter in self.replica.raft().membership().voters() {
+            self.send_addresses(voter, ips.clone());
+        }
+    }
+
+    /// Returns "ip:port" of those `members` that this voter has a link with, or was dialed by,
+    /// unless the membership has the same address. An IP address from the past is not passed on,
+    /// because it would displace a current one.
+    fn seen<'a>(&self, members: impl IntoIterator<Item = &'a NodeId>) -> Vec<Member> {
+        if !self.replica.raft().membership().is_voter(self.replica.node()) {
+            return Vec::new();
+        }
+        let hints = &self.shared.introducer.hints;
+        let seen = |node: &NodeId| {
+            let Member { name, address: recorded } = self.contacts.get(node)?;
+            let ip = self.links.ip_of(*node).or_else(|| hints.ips.caller(name))?;
+            let address = with_ip(hints.announced(*node).as_ref().unwrap_or(recorded), ip)?;
+            (address != *recorded).then(|| Member { name: name.clone(), address })
+        };
+        members.into_iter().filter_map(seen).take(limits::MEMBERS_MAX).collect()
+    }
+
+    fn send_addresses(&self, peer: NodeId, mut ips: Vec<Member>) {
         let hints = &self.shared.introducer.hints;
         let node = self.replica.node();
         let membership = self.replica.raft().membership();
@@ -71,21 +125,34 @@ impl Runner {
         }
 
         // The cluster's format would not do: without a leader, a node may not know the current one.
-        let message = PeerMessage::Addresses { own, voters };
-        for peer in peers {
-            if Feature::Addresses.is_in(self.replica.format_of(peer)) {
-                self.links.send(peer, message.clone());
-            }
+        let format = self.replica.format_of(peer);
+        if !Feature::PeerIps.is_in(format) {
+            ips.clear();
+        }
+        if Feature::Addresses.is_in(format) {
+            self.links.send(peer, PeerMessage::Addresses { own, voters, ips });
         }
     }
 
-    /// Stores the addresses that a peer has sent, and relays the new address of a voter.
-    pub(super) fn receive_addresses(&self, from: NodeId, address: &str, voters: &[Member]) {
+    /// Stores the addresses that a peer has sent, and relays its own if that is new.
+    pub(super) fn receive_addresses(
+        &self,
+        from: NodeId,
+        address: &str,
+        voters: &[Member],
+        ips: &[Member],
+    ) {
         let introducer = &self.shared.introducer;
         let membership = self.replica.raft().membership();
+        let is_member = |name: &str| membership.members().values().any(|it| it.name == name);
         introducer.hints.make_room(|node| membership.contains(node));
+        introducer.hints.ips.make_room(is_member);
         let is_new = introducer.hints.set_announced(from, address);
         introducer.address_announced.notify_one();
+        if is_new {
+            // The port may have changed.
+            self.relay_ips([&from]);
+        }
 
         // A learner speaks only for itself.
         if !membership.is_voter(from) {
@@ -94,6 +161,11 @@ impl Runner {
         for (node, contact) in &self.contacts {
             if let Some(voter) = voters.iter().find(|voter| voter.name == contact.name) {
                 introducer.hints.set_relayed(*node, &voter.address);
+            }
+        }
+        for Member { name, address } in ips.iter().filter(|it| is_member(&it.name)) {
+            if let Ok(address) = address.parse() {
+                introducer.hints.ips.set_relayed(name, address);
             }
         }
         if is_new && membership.is_voter(self.replica.node()) {
@@ -113,8 +185,15 @@ impl Node {
         self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
     }
 
-    /// Records the new addresses of members, whenever this node leads. Never returns.
+    /// Remembers the IP addresses of peers, and records the new addresses of members whenever this
+    /// node leads. Never returns.
     pub(super) async fn record_addresses(self) {
+        let saved = saved_ips(Path::new(&self.status().storage.data_dir));
+        self.shared.introducer.hints.ips.restore(&saved);
+        tokio::join!(self.clone().save_ips(saved), self.record_moves());
+    }
+
+    async fn record_moves(&self) {
         let mut status = self.follow(Topic::Status);
         let mut pauses = PAUSES;
         // Without this, a short outage would sooner or later replace an address that works.

@@ -7,22 +7,27 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use quorumd_base::{NodeId, Span};
+use quorumd_base::{NodeId, Span, log};
 use quorumd_engine::raft::Member;
 use quorumd_engine::wire::{
-    Claim, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
+    Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
 };
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
 use super::peer_auth::NodePeerAuth;
 use crate::peer::{
-    AddressHints, JoinCall, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
+    AddressHints, JoinCall, Origin, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
+    with_ip,
 };
 use crate::pki::{LiveTls, Pin};
+
+/// How long a search dials only the addresses of a node, and not yet where it was seen.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The data with which this node introduces itself to others.
 pub(super) struct Introducer {
@@ -48,6 +53,14 @@ impl fmt::Debug for Introducer {
 pub struct Introduced {
     /// Its incarnation.
     pub node: NodeId,
+}
+
+/// A node that a search has found.
+pub(crate) struct Responder {
+    pub(crate) address: String,
+    pub(crate) claim: Claim,
+    /// The first key of its certificate.
+    pub(crate) first_key: Option<Pin>,
 }
 
 /// The reason why the incarnation of a node is not known.
@@ -84,6 +97,75 @@ impl Node {
         name: &str,
         address: &str,
     ) -> Result<(Claim, Option<Pin>), IntroductionError> {
+        self.identify_at(name, address, Origin::Stated).await
+    }
+
+    /// Dials a new node at its `addresses`, and at those from which it has dialed a voter. Returns
+    /// the first responder that `is_wanted`, with its address. Any of them may be a stranger.
+    pub(crate) async fn search(
+        &self,
+        name: &str,
+        addresses: &[&str],
+        is_wanted: impl Fn(&Responder) -> bool,
+    ) -> Option<Responder> {
+        let mut routes: Vec<(String, Origin)> = Vec::new();
+        let stated = addresses.iter().map(|address| ((*address).to_owned(), Origin::Stated));
+        let ips = &self.shared.introducer.hints.ips;
+        let seen = ips.addresses_of_successor(name, addresses.first()?);
+        for route in stated.chain(seen.into_iter().map(|address| (address, Origin::Seen))) {
+            if routes.iter().all(|(other, _)| *other != route.0) {
+                routes.push(route);
+            }
+        }
+
+        let mut dials = JoinSet::new();
+        for (address, origin) in routes {
+            let (node, name) = (self.clone(), name.to_owned());
+            dials.spawn(async move {
+                // A node that responds at its own address should be found there.
+                if origin == Origin::Seen {
+                    sleep(HEAD_START).await;
+                }
+                let identified = node.identify_at(&name, &address, origin).await;
+                let (claim, first_key) = identified
+                    .inspect_err(|error| log::debug!(name, address, %error, "node not found"))
+                    .ok()?;
+                Some(Responder { address, claim, first_key })
+            });
+        }
+        while let Some(dialed) = dials.join_next().await {
+            if let Some(wanted) = dialed.ok().flatten().filter(&is_wanted) {
+                return Some(wanted);
+            }
+        }
+        None
+    }
+
+    /// Introduces this node to whichever member is at an address of a join token. A voter that
+    /// knows this node dials back, even if this node has never heard of that voter.
+    pub(crate) async fn call_on(&self, address: &str) {
+        let Introducer { tls, hints, .. } = &self.shared.introducer;
+        let Ok(call) = JoinCall::dial(Arc::clone(&tls.current().join_client), address).await else {
+            return;
+        };
+        let name = call.identity().name().to_owned();
+        drop(call);
+
+        // Only a node of the same cluster accepts this one, or says that it was removed.
+        if let Ok((Claim { state: ClaimedState::Member { .. }, .. }, _))
+        | Err(IntroductionError::Refused(HelloRefusal::Removed)) =
+            self.identify(&name, address).await
+        {
+            hints.set_in_token(&name, address);
+        }
+    }
+
+    async fn identify_at(
+        &self,
+        name: &str,
+        address: &str,
+        origin: Origin,
+    ) -> Result<(Claim, Option<Pin>), IntroductionError> {
         let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
         let hello = Hello {
             class: LinkClass::Bootstrap,
@@ -92,9 +174,10 @@ impl Node {
             to_name: name.to_owned(),
             to_node: None,
             claim: peer_auth.claim(),
+            overlap: None,
         };
 
-        let identified = identify(&tls.current(), address, &hello).await;
+        let identified = identify(&tls.current(), address, origin, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }
@@ -151,12 +234,18 @@ impl Node {
         let status = self.status();
         let member = status.replica.members.iter().find(|member| member.name == name);
         let hints = &self.shared.introducer.hints;
-        let addresses = match member {
+        let mut addresses = match member {
             Some(member) if status.replica.leader.is_none() => {
                 hints.candidates(member.node, name, address.to_owned(), Search::Everywhere)
             }
             _ => vec![address.to_owned()],
         };
+
+        // A certificate must be renewed even without DNS. A request for the status should fail.
+        if !matches!(request, JoinRequest::Status) {
+            let linked = self.linked_ip(name).and_then(|ip| with_ip(address, ip));
+            addresses.extend(linked.filter(|linked| linked != address));
+        }
 
         let dial = |address| self.clone().call_member(name.to_owned(), address);
         dial_member(addresses, dial).await?.ask(request).await

@@ -9,7 +9,8 @@
 //! | tasks of `peer/`, on the same thread | connections | sockets | with the thread |
 //! | `writer` thread (`writer.rs`) | `raft.log` | writes, in order | after the replica thread |
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
-//! | address task (`addresses.rs`) | nothing | announcements | with the callers' runtime |
+//! | address tasks (`addresses.rs`) | `peer-ips` | announcements | with the callers' runtime |
+//! | tasks of `listed_addresses.rs`, `last_contact.rs` | one file | a timer | likewise |
 //! | `disk` thread (`disk.rs`) | nothing | a timer | after the replica thread |
 //! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
 //! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
@@ -34,6 +35,7 @@ mod disk;
 mod disk_wait;
 mod diverged_file;
 mod empty_voter;
+mod encounters;
 mod error;
 #[cfg(test)]
 mod failed_disk_test;
@@ -41,6 +43,9 @@ mod handle;
 mod heap;
 mod housekeeping;
 mod introduce;
+mod ip_file;
+mod last_contact;
+mod listed_addresses;
 mod mailbox;
 #[cfg(test)]
 mod node_test;
@@ -69,7 +74,9 @@ pub use error::{Ended, StartError};
 pub use handle::{Consistency, Node};
 pub use heap::Allocator;
 pub(crate) use housekeeping::sleep_at_most;
+pub(crate) use introduce::Responder;
 pub use introduce::{Introduced, IntroductionError};
+pub(crate) use ip_file::saved_ips;
 pub use start::Options;
 pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub use status::{NodeStatus, StorageStatus};

@@ -74,6 +74,7 @@ impl Node {
             to_name: name.clone(),
             to_node: Some(claim.node),
             claim,
+            overlap: None,
         };
         let response = introduce(&tls.current(), &address, &hello).await;
         matches!(response, Ok(HelloAnswer::Accepted { .. })).then_some(address)

@@ -191,8 +191,8 @@ impl Runner {
     fn handle_inbound(&mut self, inbound: Inbound, now: Now) {
         let event = match inbound {
             Inbound::Down { peer, .. } => Event::PeerDown { peer },
-            Inbound::Message { from, message: PeerMessage::Addresses { own, voters } } => {
-                return self.receive_addresses(from, &own, &voters);
+            Inbound::Message { from, message: PeerMessage::Addresses { own, voters, ips } } => {
+                return self.receive_addresses(from, &own, &voters, &ips);
             }
             Inbound::Message { from, message } => {
                 self.round_trips.received(from, &message, now.instant);
@@ -338,6 +338,7 @@ impl Runner {
     #[inline(never)]
     fn refresh_status(&mut self) {
         self.update_own_address();
+        self.relay_new_ips();
         let replica = self.replica.status();
         let age = STATUS_AGE_PER_MEMBER.times(replica.members.len() as u64).max(STATUS_AGE_MAX);
         let status = Arc::new(self.status(replica));

@@ -7,11 +7,16 @@ use std::sync::Mutex;
 
 use quorumd_base::{NodeId, limits};
 
+use super::ips::PeerIps;
 use super::links::{PEERS_MAX, lock};
 
-/// The addresses that this node knows besides those in the membership. Nothing here is saved.
+/// The addresses that this node knows besides those in the membership.
 #[derive(Debug, Default)]
-pub struct AddressHints(Mutex<Hints>);
+pub struct AddressHints {
+    stated: Mutex<Hints>,
+    /// Where members were seen, whatever their addresses say.
+    pub(crate) ips: PeerIps,
+}
 
 #[derive(Debug, Default)]
 struct Hints {
@@ -21,48 +26,61 @@ struct Hints {
     relayed: BTreeMap<NodeId, String>,
     /// `members` in the configuration file, including this node.
     configured: BTreeMap<String, String>,
+    /// The addresses of a join token, by the name that has responded there.
+    in_token: BTreeMap<String, String>,
 }
 
 /// Which addresses of a member are dialed. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Search {
-    /// The address in the membership.
-    Recorded,
-    /// The address that the member has announced. While there is a link, any further hint could
-    /// only lead to a copy of the member.
+    /// The address in the membership, and the one that the member has announced. While there is a
+    /// link, any further hint could only lead to a copy of the member.
     Announced,
-    /// All hints.
+    /// All addresses that a member or a file has stated.
     Everywhere,
 }
 
 impl AddressHints {
     /// Replaces the addresses from the configuration file.
     pub(crate) fn set_configured(&self, addresses: BTreeMap<String, String>) {
-        lock(&self.0).configured = addresses;
+        lock(&self.stated).configured = addresses;
+    }
+
+    pub(crate) fn all_configured(&self) -> BTreeMap<String, String> {
+        lock(&self.stated).configured.clone()
     }
 
     pub(crate) fn configured(&self, name: &str) -> Option<String> {
-        lock(&self.0).configured.get(name).cloned()
+        lock(&self.stated).configured.get(name).cloned()
+    }
+
+    /// Stores an address of a join token, at which the member `name` has responded.
+    pub(crate) fn set_in_token(&self, name: &str, address: &str) {
+        let in_token = &mut lock(&self.stated).in_token;
+        if in_token.len() >= PEERS_MAX {
+            in_token.clear();
+        }
+        in_token.insert(name.to_owned(), address.to_owned());
     }
 
     /// Stores the address that a peer has announced. Returns true if the address is new.
     pub(crate) fn set_announced(&self, node: NodeId, address: &str) -> bool {
-        insert(&mut lock(&self.0).announced, node, address)
+        insert(&mut lock(&self.stated).announced, node, address)
     }
 
     pub(crate) fn announced(&self, node: NodeId) -> Option<String> {
-        lock(&self.0).announced.get(&node).cloned()
+        lock(&self.stated).announced.get(&node).cloned()
     }
 
     /// Stores the address that a voter has relayed for `node`.
     pub(crate) fn set_relayed(&self, node: NodeId, address: &str) {
-        insert(&mut lock(&self.0).relayed, node, address);
+        insert(&mut lock(&self.stated).relayed, node, address);
     }
 
     /// Forgets former members when space runs out. Until then, an unknown node keeps its address,
     /// because this node may only have missed that it was added.
     pub(crate) fn make_room(&self, is_member: impl Fn(NodeId) -> bool) {
-        let Hints { announced, relayed, .. } = &mut *lock(&self.0);
+        let Hints { announced, relayed, .. } = &mut *lock(&self.stated);
         for addresses in [announced, relayed] {
             if addresses.len() >= PEERS_MAX {
                 addresses.retain(|node, _| is_member(*node));
@@ -78,12 +96,16 @@ impl AddressHints {
         recorded: String,
         search: Search,
     ) -> Vec<String> {
-        let Hints { announced, relayed, configured } = &*lock(&self.0);
+        let Hints { announced, relayed, configured, in_token } = &*lock(&self.stated);
         let hints = match search {
-            Search::Recorded => Vec::new(),
             Search::Announced => vec![announced.get(&node)],
             Search::Everywhere => {
-                vec![announced.get(&node), relayed.get(&node), configured.get(name)]
+                vec![
+                    announced.get(&node),
+                    relayed.get(&node),
+                    configured.get(name),
+                    in_token.get(name),
+                ]
             }
         };
 
@@ -130,7 +152,6 @@ mod tests {
         }
 
         let candidates = |search| hints.candidates(node, "n2", "log:1".to_owned(), search);
-        assert_eq!(candidates(Search::Recorded), ["log:1"]);
         assert_eq!(candidates(Search::Announced), ["log:1", "own:1"]);
         assert_eq!(candidates(Search::Everywhere), ["log:1", "own:1", "file:1"]);
     }

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::hello::{self, Accepted};
 use super::links::{LinkContext, Peer};
 use super::outbox::Outbox;
-use super::{PeerError, Search, link};
+use super::{PeerError, link};
 
 /// Wait after the connection failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
 }
 
 async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
-    let opened = hello::open_connection(shared, peer, Search::Announced).await?;
+    let opened = hello::open_connection(shared, peer, peer.ip()).await?;
     let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
     log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
     dialed.connection.carry(&peer.bulk, shared).await

@@ -70,7 +70,7 @@ impl PeerAuth for TestPeerAuth {
 
 pub(super) fn claim(node: NodeId) -> Claim {
     let state = crate::fixtures::member_state();
-    Claim { node, boot: Boot(1), format: FORMAT, state }
+    Claim::new(node, Boot(1), FORMAT, state)
 }
 
 pub(super) fn node(number: u64) -> NodeId {
@@ -177,6 +177,7 @@ pub(super) fn hello(name: &str, number: u64) -> Hello {
         to_name: "alpha".to_owned(),
         to_node: None,
         claim: claim(node(number)),
+        overlap: None,
     }
 }
 

@@ -24,7 +24,10 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use super::connection::Connection;
+use super::dialer::{Origin, Route};
+use super::handshakes::Slot;
 use super::incumbent::{Conflict, Remote};
+use super::ips::with_ip;
 use super::links::{LinkContext, Peer, lock};
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join, socket};
 use crate::pki::{
@@ -65,7 +68,7 @@ pub(super) enum Received {
 
 /// An outgoing TLS connection to a node that has proved its name. The hello has not been sent yet.
 pub(super) struct OpenedConnection {
-    address: String,
+    route: Route,
     verified: VerifiedChain,
     stream: TlsStream<TcpStream>,
 }
@@ -93,18 +96,20 @@ pub async fn introduce(
     address: &str,
     hello: &Hello,
 ) -> Result<HelloAnswer, PeerError> {
-    Ok(identify(tls, address, hello).await?.0)
+    Ok(identify(tls, address, Origin::Stated, hello).await?.0)
 }
 
 /// Like [`introduce`], but also returns the first key of the node's certificate.
 pub(crate) async fn identify(
     tls: &TlsConfigs,
     address: &str,
+    origin: Origin,
     hello: &Hello,
 ) -> Result<(HelloAnswer, Option<Pin>), PeerError> {
     let socket = socket::connect(address).await?;
     let handshake = async {
-        let mut stream = tls_handshake(tls, socket, &hello.cluster_name, &hello.to_name).await?;
+        let Hello { cluster_name, to_name, .. } = hello;
+        let mut stream = tls_handshake(tls, socket, origin, cluster_name, to_name).await?;
         let (response, _) = send_hello(&mut stream, hello).await?;
         Ok::<_, PeerError>((response, stream))
     };
@@ -115,35 +120,47 @@ pub(crate) async fn identify(
     Ok((response, chain(&stream).first().and_then(first_key)))
 }
 
-/// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
-/// no hello yet.
+/// Opens a further connection to a peer with which there is a link. `ip` is dialed after the
+/// peer's addresses.
 pub(super) async fn open_connection(
     shared: &LinkContext,
     peer: &Peer,
-    search: Search,
+    ip: Option<IpAddr>,
 ) -> Result<OpenedConnection, PeerError> {
-    let Options { cluster_name, hints, .. } = &shared.options;
     let recorded = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
-    let mut addresses = hints.candidates(peer.node, &peer.name, recorded, search);
-    let stale = lock(&peer.stale_address).clone();
-    addresses.sort_by_key(|address| Some(address) == stale.as_ref());
+    let stated =
+        shared.options.hints.candidates(peer.node, &peer.name, recorded, Search::Announced);
+    let seen = stated.last().and_then(|address| with_ip(address, ip?));
+    let seen = seen.filter(|address| !stated.contains(address));
 
-    let open =
-        |address| open_at(address, shared.tls.follow(), cluster_name.clone(), peer.name.clone());
-    socket::dial_member(addresses, open).await.inspect_err(|_| *lock(&peer.stale_address) = None)
+    let route = |origin| move |address| Route { address, origin };
+    let mut routes = Vec::from_iter(stated.into_iter().map(route(Origin::Stated)));
+    routes.extend(seen.map(route(Origin::Seen)));
+    let stale = lock(&peer.stale_address).clone();
+    routes.sort_by_key(|route| Some(&route.address) == stale.as_ref());
+
+    let opened = socket::dial_member(routes, |route| open_at(shared, peer, route)).await;
+    opened.inspect_err(|_| *lock(&peer.stale_address) = None)
 }
 
-async fn open_at(
-    address: String,
-    mut tls: TlsFollower,
-    cluster_name: String,
-    name: String,
-) -> Result<OpenedConnection, PeerError> {
-    let socket = socket::connect(&address).await?;
-    let current = tls.current();
-    let securing = tls_handshake(&current, socket, &cluster_name, &name);
-    let stream = timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
-    Ok(OpenedConnection { address, verified: VerifiedChain { chain: chain(&stream), tls }, stream })
+/// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
+/// no hello yet.
+pub(super) fn open_at(
+    shared: &LinkContext,
+    peer: &Peer,
+    route: Route,
+) -> impl Future<Output = Result<OpenedConnection, PeerError>> + use<> {
+    let mut tls = shared.tls.follow();
+    let (cluster_name, name) = (shared.options.cluster_name.clone(), peer.name.clone());
+    async move {
+        let socket = socket::connect(&route.address).await?;
+        let current = tls.current();
+        let securing = tls_handshake(&current, socket, route.origin, &cluster_name, &name);
+        let stream =
+            timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
+        let verified = VerifiedChain { chain: chain(&stream), tls };
+        Ok(OpenedConnection { route, verified, stream })
+    }
 }
 
 /// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
@@ -153,7 +170,7 @@ pub(super) async fn exchange_hello(
     opened: OpenedConnection,
     class: LinkClass,
 ) -> Result<Accepted, PeerError> {
-    let OpenedConnection { address, verified, mut stream } = opened;
+    let OpenedConnection { route, verified, mut stream } = opened;
     let ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let hello = Hello {
         class,
@@ -162,12 +179,18 @@ pub(super) async fn exchange_hello(
         to_name: peer.name.clone(),
         to_node: Some(peer.node),
         claim: shared.peer_auth.claim(),
+        overlap: None,
     };
     let response = timeout(HANDSHAKE_TIMEOUT, send_hello(&mut stream, &hello));
     let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
 
     if may_be_other_incarnation(&response, peer.node) {
-        *lock(&peer.stale_address) = Some(address);
+        *lock(&peer.stale_address) = Some(route.address);
+    }
+    if let HelloAnswer::Refused(refusal) = response
+        && !route.origin.believes(refusal)
+    {
+        return Err(PeerError::Refused(refusal));
     }
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
@@ -232,11 +255,14 @@ fn server_name(node_name: &str) -> String {
 async fn tls_handshake(
     tls: &TlsConfigs,
     socket: TcpStream,
+    origin: Origin,
     cluster_name: &str,
     to_name: &str,
 ) -> Result<TlsStream<TcpStream>, PeerError> {
-    // The name is not compared with the certificate (see `pki/tls.rs`).
-    let name = DnsName::try_from(server_name(to_name)).expect("hexadecimal digits are a label");
+    // The name is not compared with the certificate (see `pki/tls.rs`). The new owner of an IP
+    // address is not meant, even if it has the same name.
+    let meant = if origin == Origin::Seen { "" } else { to_name };
+    let name = DnsName::try_from(server_name(meant)).expect("hexadecimal digits are a label");
     let connector = TlsConnector::from(Arc::clone(&tls.client));
     let stream = connector.connect(ServerName::DnsName(name), socket).await?;
     let stream = TlsStream::from(stream);
@@ -269,10 +295,12 @@ async fn send_hello(
 pub(super) async fn receive(
     shared: &LinkContext,
     socket: TcpStream,
-    from: IpAddr,
+    slot: &Slot,
 ) -> Result<Option<Received>, Rejected> {
+    let from = slot.ip();
     socket::prepare(&socket)?;
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    slot.set_spoken();
 
     // A dialer that offers both protocols wants a link, and must present a certificate.
     let joins = {
@@ -339,6 +367,9 @@ async fn receive_hello(
         }));
     }
 
+    if names.is_ok() && conflict.is_none() && may_be_member(&response) {
+        shared.options.hints.ips.set_caller(&hello.name, from);
+    }
     stream.write_all(&encoded).await?;
     stream.shutdown().await?;
     match response {
@@ -352,6 +383,14 @@ async fn receive_hello(
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
+}
+
+/// Returns true if a dialer that got no link is worth dialing back: it may be a member that knows
+/// only this node's predecessor, or a node that waits to be added.
+fn may_be_member(response: &HelloAnswer) -> bool {
+    use HelloRefusal::{ClusterIdentity, Format, RolledBack};
+
+    !matches!(response, HelloAnswer::Refused(ClusterIdentity | Format | RolledBack))
 }
 
 /// Compares the names, before the membership is looked at.

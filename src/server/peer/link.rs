@@ -8,17 +8,18 @@ use std::time::{Duration, Instant};
 
 use quorumd_base::{Rng, log};
 use quorumd_engine::wire::{HelloRefusal, LinkClass};
-use quorumd_support::os::Backoff;
 use quorumd_support::when_woken::when_woken;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::connection::Connection;
+use super::dialer::{Dialer, Origin, PAUSES};
 use super::hello::{self, Accepted, OpenedConnection};
+use super::incumbent::Remote;
 use super::jitter::upper_half;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::Renewal;
-use super::{Inbound, PeerError, Search, bulk};
+use super::{Inbound, PeerError, bulk};
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
 /// waiting.
@@ -30,8 +31,6 @@ const CROSSING_TIMEOUT: Duration = Duration::from_millis(500);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for writing and reading the rest on a connection that was replaced.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest waits between failed attempts to dial.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Keeps a link with `peer` until its outbox is closed. `accepted` receives the connections that
 /// the peer has dialed. The first attempt to dial waits for `delay`.
@@ -42,67 +41,75 @@ pub(super) async fn run(
     mut delay: Duration,
 ) {
     let mut rng = Rng::new(shared.options.seed ^ peer.node.get());
-    // `None` if the next attempt is the first one, which does not wait.
-    let mut pauses: Option<Backoff> = None;
+    let mut pauses = PAUSES;
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
 
     while !shared.forget_unneeded(&peer, &accepted) {
-        let pause = pauses.as_mut().map_or(Duration::ZERO, Backoff::pause);
-        let pause = std::mem::take(&mut delay) + upper_half(&mut rng, pause);
-        pauses.get_or_insert(PAUSES);
-
-        // An election may wait for the report that the peer is down. A silent hint would delay it.
-        let search = if lost { Search::Recorded } else { Search::Everywhere };
-        let connected = tokio::select! {
-            biased;
-            () = peer.outbox.closed() => return,
-            Some(newest) = accepted.recv() => Ok(newest),
-            opened = open_after(pause, &shared, &peer, search) => match opened {
-                Ok(opened) => exchange_hello(&shared, &peer, opened, &mut accepted).await,
-                Err(error) => Err(error),
-            },
+        let dialer = Dialer::new(&shared, &peer, delay, rng.fork());
+        let Some(first) = connect(&shared, &peer, dialer, &mut accepted, &mut lost).await else {
+            return;
         };
 
-        let error = match connected {
-            Ok(first) => {
-                let since = Instant::now();
-                peer.linked(since);
-                log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
-                report_up(&shared, &peer).await;
-                let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
-                peer.unlinked();
-                if since.elapsed() >= HEALTHY_AFTER {
-                    pauses = None;
-                    shared.refusals.forget(&peer.name);
-                }
-                let Err(error) = ended else { return };
-                lost = true;
-                error
-            }
-            Err(error) => {
-                if std::mem::take(&mut lost) {
-                    log::info!(peer = %peer.name, node = %peer.node, "a peer is down");
-                    let down = Inbound::Down { peer: peer.node, name: peer.name.clone() };
-                    // A closed channel means that the node has stopped, and shutdown follows.
-                    let _ = shared.inbound.send(down).await;
-                }
-                error
-            }
-        };
+        let since = Instant::now();
+        peer.linked(since);
+        set_remote(&shared, &peer, first.remote);
+        log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
+        report_up(&shared, &peer).await;
+        let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
+        peer.unlinked();
 
+        if since.elapsed() >= HEALTHY_AFTER {
+            (delay, pauses) = (Duration::ZERO, PAUSES);
+            shared.refusals.forget(&peer.name);
+        } else {
+            delay = upper_half(&mut rng, pauses.pause());
+        }
+        let Err(error) = ended else { return };
+        lost = true;
         record_failure(&shared, &peer, error);
     }
 }
 
-async fn open_after(
-    delay: Duration,
+/// Returns the first connection that either node has dialed, or `None` if the outbox is closed.
+async fn connect(
     shared: &LinkContext,
     peer: &Peer,
-    search: Search,
-) -> Result<OpenedConnection, PeerError> {
-    sleep(delay).await;
-    hello::open_connection(shared, peer, search).await
+    mut dialer: Dialer<'_>,
+    accepted: &mut mpsc::Receiver<Accepted>,
+    lost: &mut bool,
+) -> Option<Accepted> {
+    loop {
+        let (route, opened) = tokio::select! {
+            biased;
+            () = peer.outbox.closed() => return None,
+            Some(newest) = accepted.recv() => return Some(newest),
+            ended = dialer.next() => ended,
+        };
+        let reason = match opened {
+            Ok(opened) => match exchange_hello(shared, peer, opened, accepted).await {
+                Ok(first) => return Some(first),
+                Err(error) => dialer.hello_failed(&route, error),
+            },
+            Err(error) => dialer.dial_failed(&route, error),
+        };
+
+        // An election may wait for the report that the peer is down, so no hint is waited for.
+        if route.origin == Origin::Recorded && std::mem::take(lost) {
+            log::info!(peer = %peer.name, node = %peer.node, "a peer is down");
+            let down = Inbound::Down { peer: peer.node, name: peer.name.clone() };
+            // A closed channel means that the node has stopped, and shutdown follows.
+            let _ = shared.inbound.send(down).await;
+        }
+        if let Some(reason) = reason {
+            record_failure(shared, peer, reason);
+        }
+    }
+}
+
+fn set_remote(shared: &LinkContext, peer: &Peer, remote: Remote) {
+    peer.set_incumbent(remote);
+    shared.options.hints.ips.set_linked(&peer.name, remote.ip);
 }
 
 /// Exchanges the hello on a connection that this node has dialed.
@@ -147,7 +154,6 @@ async fn carry_frames(
     tokio::pin!(sending_bulk);
     loop {
         let Accepted { mut connection, verified, remote } = newest;
-        peer.set_incumbent(remote);
         let mut renewal = Renewal::new(shared, peer, verified, rng);
 
         newest = loop {
@@ -190,6 +196,7 @@ async fn carry_frames(
         };
 
         log::debug!(peer = %peer.name, "a new connection replaces the old one");
+        set_remote(shared, peer, newest.remote);
         connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
     }

@@ -152,8 +152,6 @@ pub(super) struct LinkContext {
     pub(super) refusals: RefusalLog,
     /// The last host that has dialed this node as its peer, but has another CA, and when.
     pub(super) foreign_dialer: Mutex<Option<(IpAddr, std::time::Instant)>>,
-    /// The addresses of all unfinished handshakes.
-    pub(super) handshakes: Mutex<Vec<IpAddr>>,
     pub(super) join_queue: JoinSender,
     /// Limits how many requests for certificates are handled at once.
     pub(super) joins: Semaphore,
@@ -173,8 +171,8 @@ pub(super) struct Peer {
     pub(super) link_ended: Notify,
     /// Holds a permit if this node should renew the link, after refusing the peer's attempt.
     pub(super) callback_due: Notify,
-    /// The address that is dialed last, because a former daemon with the peer's name may run there.
-    /// Its certificate is valid, so it would otherwise win every dial.
+    /// The address that is dialed last for a further connection, because another daemon with the
+    /// peer's name may run there. Its certificate is valid, so it would otherwise win every dial.
     pub(super) stale_address: Mutex<Option<String>>,
     accepted: mpsc::Sender<Accepted>,
     state: Mutex<PeerState>,
@@ -226,7 +224,6 @@ impl Links {
             inbound,
             refusals: RefusalLog::default(),
             foreign_dialer: Mutex::default(),
-            handshakes: Mutex::default(),
             join_queue,
             joins: Semaphore::new(join::AT_ONCE_MAX),
             peers: Mutex::default(),
@@ -295,6 +292,11 @@ impl Links {
             let state = lock(&peer.state);
             state.connected.is_some() && outbox.push(message)
         })
+    }
+
+    /// Returns the IP address at the other end of the link with `node`, if there is a link.
+    pub(crate) fn ip_of(&self, node: NodeId) -> Option<IpAddr> {
+        lock(&self.shared.peers).get(&node)?.ip()
     }
 
     /// Returns the state of all links.
@@ -425,6 +427,11 @@ impl Peer {
     /// Returns the daemon at the other end of the link, if there is a link.
     pub(super) fn incumbent(&self) -> Option<Incumbent> {
         lock(&self.state).incumbent
+    }
+
+    /// Returns the IP address at the other end of the link, if there is a link.
+    pub(super) fn ip(&self) -> Option<IpAddr> {
+        self.incumbent().map(|incumbent| incumbent.remote.ip)
     }
 
     /// Records the other end of the connection that the link uses from now on.

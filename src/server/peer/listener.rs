@@ -1,36 +1,29 @@
-//! Accepts connections, limits how many are in their handshake, and logs those that are refused.
+//! Accepts connections, and logs those that are refused.
 //!
-//! `hello.rs` checks who the peer is. `link.rs` uses the accepted connections.
+//! `handshakes.rs` limits how many are in their handshake, and `hello.rs` checks who the peer is.
+//! `link.rs` uses the accepted connections.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorumd_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
 use quorumd_base::log;
 use quorumd_support::accept::next_connection;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
+use super::handshakes::{Handshakes, Slot};
 use super::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
-use super::links::{LinkContext, lock};
+use super::links::LinkContext;
 use super::{PeerError, PeerFault, bulk, join};
 
 /// Accepts connections until it is aborted. Owns the tasks of all connections, which end with it.
 pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
     let mut connections = JoinSet::new();
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let mut handshakes = Handshakes::new();
     loop {
-        // While all slots are in use, no connection is accepted. New connections wait in the
-        // kernel's backlog, at most for the duration of one handshake.
-        let permit = Arc::clone(&handshakes)
-            .acquire_owned()
-            .await
-            .expect("the semaphore is local and never closed");
-
         let warn = |error: &io::Error| {
             let reason = PeerError::Unreachable(error.kind());
             if shared.refusals.record(reason, "accept", Instant::now()) {
@@ -43,7 +36,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
         while connections.try_join_next().is_some() {}
 
         let from = canonical(from);
-        match ConnectionSlot::take(&shared, from.ip(), permit) {
+        match handshakes.admit(from.ip()).await {
             Some(slot) => drop(connections.spawn(serve(Arc::clone(&shared), socket, from, slot))),
             None => refuse(&shared, from, PeerFault::TooManyConnections),
         }
@@ -57,32 +50,31 @@ fn canonical(from: SocketAddr) -> SocketAddr {
 }
 
 /// Serves one connection from its first byte to its end.
-async fn serve(
-    shared: Arc<LinkContext>,
-    socket: TcpStream,
-    from: SocketAddr,
-    place: ConnectionSlot,
-) {
-    let received = timeout(HANDSHAKE_TIMEOUT, hello::receive(&shared, socket, from.ip())).await;
-    drop(place);
+async fn serve(shared: Arc<LinkContext>, socket: TcpStream, from: SocketAddr, slot: Slot) {
+    let received = tokio::select! {
+        biased;
+        received = hello::receive(&shared, socket, &slot) => received,
+        () = slot.evicted() => Err(PeerError::TimedOut.into()),
+        () = sleep(HANDSHAKE_TIMEOUT) => Err(PeerError::TimedOut.into()),
+    };
+    drop(slot);
 
     match received {
-        Ok(Ok(Some(Received::Bulk { node, name, accepted }))) => {
+        Ok(Some(Received::Bulk { node, name, accepted })) => {
             if let Some(peer) = shared.peer(node, &name) {
                 bulk::receive(&shared, &peer, accepted).await;
             }
         }
-        Ok(Ok(Some(Received::Link { node, name, accepted }))) => {
+        Ok(Some(Received::Link { node, name, accepted })) => {
             shared.accept(node, name, accepted);
         }
-        Ok(Ok(Some(Received::Request(received_request)))) => {
+        Ok(Some(Received::Request(received_request))) => {
             if let Err(error) = join::respond(&shared, *received_request).await {
                 reject(&shared, from, &Rejected::from(error));
             }
         }
-        Ok(Ok(None)) => {}
-        Ok(Err(rejected)) => reject(&shared, from, &rejected),
-        Err(_) => reject(&shared, from, &Rejected::from(PeerError::TimedOut)),
+        Ok(None) => {}
+        Err(rejected) => reject(&shared, from, &rejected),
     }
 }
 
@@ -107,37 +99,4 @@ fn reject(shared: &LinkContext, from: SocketAddr, rejected: &Rejected) {
 
 fn refuse(shared: &LinkContext, from: SocketAddr, fault: PeerFault) {
     reject(shared, from, &Rejected::from(PeerError::from(fault)));
-}
-
-/// The slot of one unfinished handshake. Dropping it frees the slot.
-struct ConnectionSlot {
-    shared: Arc<LinkContext>,
-    address: IpAddr,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl ConnectionSlot {
-    /// Returns `None` if the address has too many unfinished handshakes.
-    fn take(
-        shared: &Arc<LinkContext>,
-        address: IpAddr,
-        permit: OwnedSemaphorePermit,
-    ) -> Option<Self> {
-        let mut handshakes = lock(&shared.handshakes);
-        let count = handshakes.iter().filter(|other| **other == address).count();
-        if count >= HANDSHAKES_PER_ADDRESS_MAX {
-            return None;
-        }
-        handshakes.push(address);
-        Some(Self { shared: Arc::clone(shared), address, _permit: permit })
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        let mut handshakes = lock(&self.shared.handshakes);
-        if let Some(position) = handshakes.iter().position(|other| *other == self.address) {
-            handshakes.swap_remove(position);
-        }
-    }
 }

@@ -9,7 +9,8 @@
 //!   So 100 hosts with 3 voters have about 300 connections.
 //! - A node dials each of these peers while it has no link with the peer. So a node that starts is
 //!   connected at once, and it is enough if one of the two nodes can reach the other.
-//! - If the peer is not at its recorded address, the node also dials hints (`addresses.rs`).
+//! - If the peer is not at its recorded address, the node also dials hints (`addresses.rs`), and
+//!   the IP addresses at which the peer was seen (`ips.rs`). None delays another (`dialer.rs`).
 //! - If both nodes dial at the same time, the connection of the node with the smaller id is used.
 //! - A node also accepts links with members that it does not know yet: they may have been added
 //!   while it was away.
@@ -112,10 +113,13 @@
 mod addresses;
 mod bulk;
 mod connection;
+mod dialer;
 mod error;
 mod framer;
+mod handshakes;
 mod hello;
 mod incumbent;
+mod ips;
 mod jitter;
 mod join;
 mod join_queue;
@@ -133,6 +137,8 @@ mod socket;
 mod window;
 
 #[cfg(test)]
+mod dialer_test;
+#[cfg(test)]
 mod harness;
 #[cfg(test)]
 mod links_test;
@@ -141,9 +147,11 @@ mod refused_test;
 
 pub use addresses::AddressHints;
 pub(crate) use addresses::{Search, is_member_address};
+pub(crate) use dialer::Origin;
 pub use error::{PeerError, PeerFault};
 pub(crate) use hello::identify;
 pub use hello::introduce;
+pub(crate) use ips::with_ip;
 pub use join::JoinCall;
 pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};

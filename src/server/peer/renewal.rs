@@ -10,10 +10,10 @@ use quorumd_engine::wire::HelloRefusal;
 use quorumd_support::os::Backoff;
 use tokio::time::sleep_until;
 
+use super::PeerError;
 use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::jitter::{between, upper_half};
 use super::links::{LinkContext, Peer};
-use super::{PeerError, Search};
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
@@ -55,9 +55,11 @@ impl<'a> Renewal<'a> {
     pub(super) async fn open_connection(&mut self) -> Result<OpenedConnection, PeerError> {
         loop {
             let next = self.distrusted.map_or(self.due, |(end, _)| self.due.min(end));
+            let mut ip = self.peer.ip();
             tokio::select! {
                 () = sleep_until(next.into()) => {}
-                () = self.peer.callback_due.notified() => self.due = Instant::now(),
+                // A callback must find the daemon at the member's address, not the incumbent.
+                () = self.peer.callback_due.notified() => (self.due, ip) = (Instant::now(), None),
                 () = self.verified.tls.changed() => {
                     self.due = Instant::now() + between(self.rng, Duration::ZERO, SPREAD_MAX);
                 }
@@ -74,7 +76,7 @@ impl<'a> Renewal<'a> {
             if now < self.due {
                 continue;
             }
-            match hello::open_connection(self.shared, self.peer, Search::Announced).await {
+            match hello::open_connection(self.shared, self.peer, ip).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => self.failed(error),
             }

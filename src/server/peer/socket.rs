@@ -23,7 +23,7 @@ const KEEPALIVE_COUNT: u32 = 3;
 const USER_TIMEOUT_MILLIS: u32 = 5_000;
 
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
-const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+pub(super) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 /// Timeout for opening a connection to one address.
@@ -83,9 +83,9 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, PeerErr
 
 /// Dials a member at each of its possible addresses. `dial` must check the certificate, because an
 /// address may now belong to another member. Fails with the error of the first address.
-pub(crate) async fn dial_member<T, F>(
-    addresses: Vec<String>,
-    dial: impl Fn(String) -> F,
+pub(crate) async fn dial_member<A, T, F>(
+    addresses: Vec<A>,
+    dial: impl Fn(A) -> F,
 ) -> Result<T, PeerError>
 where
     T: Send + 'static,

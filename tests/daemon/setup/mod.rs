@@ -5,6 +5,7 @@ pub mod data_dir;
 pub mod declared;
 pub mod dev;
 pub mod join;
+pub mod moves;
 pub mod peer_port;
 pub mod run;
 pub mod surroundings;
