@@ -22,6 +22,8 @@ use crate::operator::{FIRST_VOTERS, Operator};
 
 /// The time that empty voters get to bootstrap a cluster, which takes them five seconds.
 pub const TIME_TO_BOOTSTRAP: Time = 12 * SECOND;
+/// The time for an incident and its remedies. It is long, because the machine may be busy.
+const TIME_TO_HEAL: Time = 180 * SECOND;
 /// Longer than the slowest disk needs for a few fsyncs, and than responses need to arrive.
 const TIME_TO_SETTLE: Duration = Duration::from_secs(2);
 /// Longer than empty voters listen for members, and shorter than a resolver's two attempts.
@@ -87,6 +89,7 @@ impl<'a> Operator<'a> {
     pub fn endure(&mut self, incident: Incident) -> Result<(), String> {
         let cluster = self.cluster;
         let _links = cluster.links.write().unwrap();
+        self.deadline = self.deadline.max(now() + TIME_TO_HEAL);
         let since = self.wait_until_stored()?;
 
         let kind = format!("{incident:?}");

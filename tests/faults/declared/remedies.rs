@@ -159,7 +159,7 @@ impl Operator<'_> {
 
         let mut remedies = Vec::new();
         for (index, report) in reports.iter().enumerate() {
-            let is_voter = index < FIRST_VOTERS;
+            let (name, is_voter) = (&cluster.hosts[index].name, index < FIRST_VOTERS);
             if has_lost_history(report.as_ref()) {
                 // An operator may look at any host.
                 let names_it = |it: &Report| it.doctor.contains(HistoryLost.kind().reason);
@@ -167,7 +167,7 @@ impl Operator<'_> {
                 remedies.extend(all_name_it.then_some(Remedy::Empty(index)));
             } else if is_hit(index) && OUTDATED_VOLUME.iter().any(|words| says(index, words)) {
                 remedies.push(Remedy::Empty(index));
-            } else if is_voter && says(index, "quorumctl members add") {
+            } else if is_voter && says(index, &format!("members add {name}=")) {
                 remedies.push(Remedy::AddVoter(index));
             } else if !is_voter && says(index, "join token") {
                 remedies.push(Remedy::CreateToken);
