@@ -62,7 +62,7 @@ pub struct Replica {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
     pub(super) cluster: ClusterId,
-    /// True if the cluster has bootstrapped itself from a list of `voters`, and this node has one.
+    /// True if the cluster has bootstrapped itself from a list of `voters`.
     pub(super) is_declared: bool,
     pub(super) options: Options,
 

@@ -109,7 +109,7 @@ impl Replica {
             node,
             boot,
             cluster: genesis.cluster,
-            is_declared: options.has_voter_list && genesis.revision.is_some(),
+            is_declared: options.is_declared && genesis.revision.is_some(),
             raft,
             view: Arc::new(RwLock::new(view)),
             known_peers: Arc::new(Mutex::new(known_peers)),

@@ -28,8 +28,8 @@ mod config_test;
 
 pub use access::empty_access;
 pub use check::{load, parse};
-pub use declared::{Bootstrap, Declared};
 pub(crate) use declared::has_data;
+pub use declared::{Bootstrap, Declared};
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 pub(crate) use own_address::is_local;

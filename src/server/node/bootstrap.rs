@@ -58,7 +58,7 @@ pub enum Past {
 
 impl Past {
     /// Returns true if the node has a list of `voters`.
-    pub(super) fn is_declared(&self) -> bool {
+    pub(super) fn has_voter_list(&self) -> bool {
         matches!(self, Self::Declared | Self::DeclaredOnce)
     }
 }

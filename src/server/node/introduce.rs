@@ -42,6 +42,21 @@ pub(super) struct Introducer {
     pub(super) member_timeout: Span,
 }
 
+impl Introducer {
+    /// Returns a hello that only asks who the node `to_name` is.
+    pub(super) fn hello(&self, to_name: &str) -> Hello {
+        Hello {
+            class: LinkClass::Bootstrap,
+            cluster_name: self.cluster_name.clone(),
+            name: self.name.clone(),
+            to_name: to_name.to_owned(),
+            to_node: None,
+            claim: self.peer_auth.claim(),
+            overlap: None,
+        }
+    }
+}
+
 impl fmt::Debug for Introducer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Introducer").field("name", &self.name).finish_non_exhaustive()
@@ -166,18 +181,9 @@ impl Node {
         address: &str,
         origin: Origin,
     ) -> Result<(Claim, Option<Pin>), IntroductionError> {
-        let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
-        let hello = Hello {
-            class: LinkClass::Bootstrap,
-            cluster_name: cluster_name.clone(),
-            name: own.clone(),
-            to_name: name.to_owned(),
-            to_node: None,
-            claim: peer_auth.claim(),
-            overlap: None,
-        };
-
-        let identified = identify(&tls.current(), address, origin, &hello).await;
+        let introducer = &self.shared.introducer;
+        let hello = introducer.hello(name);
+        let identified = identify(&introducer.tls.current(), address, origin, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }

@@ -1,4 +1,4 @@
-//! The file `last_contact`, in which a voter with a list of `voters` records when it last had a
+//! The file `last_contact`, in which a voter of a declared cluster records when it last had a
 //! leader. An idle cluster writes nothing else, so no other file tells how long a voter was down.
 //!
 //! `replica/history/epoch.rs` decides what a long absence means. Without the file there is none.

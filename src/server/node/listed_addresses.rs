@@ -3,86 +3,128 @@
 //! Links stay with the hosts that they have reached, but names and IP addresses can move to new
 //! hosts. An empty node there bootstraps no second cluster while a member dials it
 //! (`empty_voter.rs`). If it has done so already, both clusters learn of that (`enroll/split.rs`).
+//!
+//! Lookups and dials do not wait for each other, so a slow name server leaves no gap in the dials.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
+use quorumd_base::limits;
 use quorumd_engine::replica::Role;
-use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, LinkClass, Overlap};
+use quorumd_engine::wire::{HelloAnswer, HelloRefusal, Overlap};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use super::introduce::Introducer;
 use super::{Node, sleep_at_most};
-use crate::peer::{PeerAuth, introduce, resolve};
+use crate::peer::{introduce, resolve};
 
 /// Half of the time for which an empty node listens before a bootstrap.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Bounds the dials to addresses that do not respond, together with the interval.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// So many IP addresses of one name are dialed.
 const IPS_MAX: usize = 4;
+
+/// The lookups and dials under way, each of which ends within seconds, and their last results.
+struct ListedAddresses {
+    node: Node,
+    lookups: JoinSet<(String, Vec<SocketAddr>)>,
+    dials: JoinSet<(String, bool)>,
+    resolved: BTreeMap<String, Vec<SocketAddr>>,
+    /// The names under which another cluster has responded.
+    taken: BTreeSet<String>,
+}
 
 impl Node {
     /// Dials while this node leads, or has no leader that would. Never returns.
     pub(super) async fn dial_listed_addresses(self) {
-        let mut dials = JoinSet::new();
-        // The names under which another cluster has responded in the last round.
-        let mut taken = BTreeMap::<String, bool>::new();
+        let mut listed = ListedAddresses {
+            node: self,
+            lookups: JoinSet::new(),
+            dials: JoinSet::new(),
+            resolved: BTreeMap::new(),
+            taken: BTreeSet::new(),
+        };
         loop {
-            while let Some(dialed) = dials.try_join_next() {
-                taken.extend(dialed.ok());
-            }
-            let listed = self.shared.introducer.hints.all_configured();
-            taken.retain(|name, is_taken| *is_taken && listed.contains_key(name));
-
-            let status = self.status();
-            let replica = &status.replica;
-            if replica.role == Role::Leader || replica.leader.is_none() && replica.removed.is_none()
-            {
-                let overlap = self.overlap(taken.keys().cloned().collect());
-                for (name, address) in listed {
-                    let (node, overlap) = (self.clone(), overlap.clone());
-                    dials.spawn(async move {
-                        let dial = node.is_other_cluster(&name, &address, overlap);
-                        let is_taken = timeout(DIAL_TIMEOUT, dial).await.unwrap_or(false);
-                        (name, is_taken)
-                    });
+            listed.begin_round();
+            let mut round_end = pin!(sleep_at_most(INTERVAL));
+            loop {
+                tokio::select! {
+                    () = &mut round_end => break,
+                    Some(Ok((name, ips))) = listed.lookups.join_next() => listed.found(name, ips),
+                    Some(Ok((name, is_taken))) = listed.dials.join_next() => {
+                        listed.dialed(name, is_taken);
+                    }
                 }
             }
-            sleep_at_most(INTERVAL).await;
         }
     }
 
-    fn overlap(&self, names: BTreeSet<String>) -> Option<Overlap> {
-        let names = Vec::from_iter(names.into_iter().take(quorumd_base::limits::VOTERS_MAX));
-        (!names.is_empty())
-            .then(|| Overlap { first_epoch: self.first_epoch().unwrap_or_default(), names })
-    }
-
-    /// Sends a hello to each IP of `address`. Returns true if another cluster responds at one.
-    async fn is_other_cluster(&self, name: &str, address: &str, overlap: Option<Overlap>) -> bool {
-        let Introducer { tls, cluster_name, name: own, peer_auth, .. } = &self.shared.introducer;
+    /// Sends a hello to each of `ips`. Returns true if another cluster responds at one.
+    async fn is_other_cluster(
+        &self,
+        name: &str,
+        ips: Vec<SocketAddr>,
+        overlap: Option<Overlap>,
+    ) -> bool {
+        let introducer = &self.shared.introducer;
         let mut dials = JoinSet::new();
-        for target in resolve(address).await.unwrap_or_default().into_iter().take(IPS_MAX) {
-            let tls = tls.current();
-            let hello = Hello {
-                class: LinkClass::Bootstrap,
-                cluster_name: cluster_name.clone(),
-                name: own.clone(),
-                to_name: name.to_owned(),
-                to_node: None,
-                claim: peer_auth.claim(),
-                overlap: overlap.clone(),
-            };
-            dials.spawn(async move { introduce(&tls, &target.to_string(), &hello).await });
+        for ip in ips {
+            let tls = introducer.tls.current();
+            let mut hello = introducer.hello(name);
+            hello.overlap.clone_from(&overlap);
+            dials.spawn(async move { introduce(&tls, &ip.to_string(), &hello).await });
         }
+        dials.join_all().await.contains(&Ok(HelloAnswer::Refused(HelloRefusal::ClusterIdentity)))
+    }
+}
 
-        let stranger = Ok(HelloAnswer::Refused(HelloRefusal::ClusterIdentity));
-        let is_other = dials.join_all().await.contains(&stranger);
-        if is_other {
-            peer_auth.encounters().stranger.set(name.to_owned());
+impl ListedAddresses {
+    fn begin_round(&mut self) {
+        let replica = &self.node.status().replica;
+        let mut listed = self.node.shared.introducer.hints.all_configured();
+        if replica.removed.is_some() || (replica.leader.is_some() && replica.role != Role::Leader) {
+            listed.clear();
         }
-        is_other
+        self.resolved.retain(|name, _| listed.contains_key(name));
+        self.taken.retain(|name| listed.contains_key(name));
+
+        for (name, address) in listed {
+            self.dial(name.clone());
+            self.lookups.spawn(async move { (name, resolve(&address).await.unwrap_or_default()) });
+        }
+    }
+
+    /// Keeps the last IP addresses of a name if the lookup has failed. New ones are dialed at once.
+    fn found(&mut self, name: String, mut ips: Vec<SocketAddr>) {
+        ips.sort_unstable();
+        ips.truncate(IPS_MAX);
+        if !ips.is_empty() && self.resolved.insert(name.clone(), ips.clone()) != Some(ips) {
+            self.dial(name);
+        }
+    }
+
+    fn dial(&mut self, name: String) {
+        let Some(ips) = self.resolved.get(&name).cloned() else { return };
+        let node = self.node.clone();
+        let names = Vec::from_iter(self.taken.iter().take(limits::VOTERS_MAX).cloned());
+        // A cluster without a dated first epoch counts as older than any that has one.
+        let overlap = (!names.is_empty())
+            .then(|| Overlap { first_epoch: node.first_epoch().unwrap_or_default(), names });
+        self.dials.spawn(async move {
+            let is_taken = node.is_other_cluster(&name, ips, overlap).await;
+            (name, is_taken)
+        });
+    }
+
+    fn dialed(&mut self, name: String, is_taken: bool) {
+        if !is_taken {
+            self.taken.remove(&name);
+            return;
+        }
+        self.node.shared.introducer.peer_auth.encounters().stranger.set(name.clone());
+        // The other cluster may be granting locks, so it learns of each further name at once.
+        if self.taken.insert(name.clone()) {
+            self.dial(name);
+        }
     }
 }

@@ -163,20 +163,16 @@ impl NodePeerAuth {
     ///
     /// `ClusterIdentity` ends the process for good, and therefore also needs two voters: one voter
     /// against this node does not show which of them has the wrong directory. The two then exchange
-    /// nothing, and connect again when the wrong one is repaired. It ends no node that has had a
-    /// link or has a list of `voters`: more likely, its peers' names have moved to other hosts.
-    fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known: &BTreeSet<String>) {
+    /// nothing, and connect again when the wrong one is repaired.
+    fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known_peers: &KnownPeers) {
+        let known = known_peers.voters();
         let mut refusals = lock(&self.refusals);
         let is_certain = match refusal {
             HelloRefusal::RolledBack => {
                 let is_voter = known.contains(by) || self.voters_before.contains(by);
                 is_voter && refusals.insert(by.to_owned(), refusal) == Some(refusal)
             }
-            HelloRefusal::ClusterIdentity
-                if self.past.is_declared() || self.was_accepted.load(Ordering::Relaxed) =>
-            {
-                false
-            }
+            HelloRefusal::ClusterIdentity if self.outlasts_strangers(known_peers) => false,
             HelloRefusal::ClusterIdentity | HelloRefusal::Removed => {
                 refusals.insert(by.to_owned(), refusal);
                 let saying = known.iter().filter(|name| refusals.get(*name) == Some(&refusal));
@@ -197,6 +193,12 @@ impl NodePeerAuth {
         };
         // The receiver lives as long as the process.
         let _ = self.reports.send(reports);
+    }
+
+    /// Returns true if this node has had a link, or belongs to a declared cluster. Then a stranger
+    /// more likely has the name or the IP address of a peer, than this node the wrong directory.
+    fn outlasts_strangers(&self, known_peers: &KnownPeers) -> bool {
+        self.was_accepted.load(Ordering::Relaxed) || known_peers.first_epoch().is_some()
     }
 
     /// Forgets the peer's last rejection, because the two nodes have accepted each other.
@@ -232,7 +234,7 @@ impl PeerAuth for NodePeerAuth {
         }
         match &response {
             HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
-                if self.past.is_declared() {
+                if self.past.has_voter_list() {
                     self.encounters().expecting_successor.set(hello.name.clone());
                 }
             }
@@ -273,7 +275,7 @@ impl PeerAuth for NodePeerAuth {
                 if *refusal == HelloRefusal::ClusterIdentity {
                     self.encounters().stranger.set(peer_name.to_owned());
                 }
-                self.notice_refusal(peer_name, *refusal, &known_peers.voters());
+                self.notice_refusal(peer_name, *refusal, &known_peers);
             }
             _ => {}
         }
@@ -355,6 +357,26 @@ mod tests {
         let refusal = HelloRefusal::ClusterIdentity;
         assert_eq!(peer_auth.accept_answer("n2", &HelloAnswer::Refused(refusal)), Err(refusal));
         assert!(reports.try_recv().is_err());
+    }
+
+    #[test]
+    fn strangers_end_no_node_that_has_had_a_link_or_is_of_a_declared_cluster() {
+        let (linked, reports_of_linked) = peer_auth(3);
+        linked.accept_answer("n2", &HelloAnswer::Accepted { claim: claim(2) }).unwrap();
+
+        let membership = crate::fixtures::voters(3);
+        let mut genesis = crate::fixtures::genesis(membership.clone());
+        genesis.revision = Some(quorumd_base::Revision(9));
+        let known_peers = KnownPeers::member(claim(1), genesis, (Index(5), membership), Vec::new());
+        let declared = NodePeerAuth::new(known_peers, [].into(), &Past::New);
+
+        for (peer_auth, mut reports) in [(linked, reports_of_linked), declared] {
+            let refused = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
+            for by in ["n2", "n3"] {
+                assert!(peer_auth.accept_answer(by, &refused).is_err());
+            }
+            assert!(reports.try_recv().is_err());
+        }
     }
 
     #[test]

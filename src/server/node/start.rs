@@ -24,7 +24,7 @@ use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
-use super::{Clock, Node, Past, StartPhase, Starting, addresses, empty_voter};
+use super::{Clock, Node, Past, StartPhase, Starting, addresses, empty_voter, last_contact};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
 
@@ -56,7 +56,7 @@ impl Node {
     /// cluster already runs, it waits until this node is added. `starting` shows what the node
     /// waits for.
     pub async fn start(
-        options: Options,
+        mut options: Options,
         listener: TcpListener,
         tls: LiveTls,
         joins: JoinSender,
@@ -64,6 +64,7 @@ impl Node {
     ) -> Result<Node, StartError> {
         make_directory(&options.data_dir)?;
         refuse_diverged(&options.data_dir)?;
+        options.replica.last_contact = last_contact::read(&options.data_dir);
 
         let fresh = || Identity {
             node: NodeId(random_u64() | 1),
@@ -131,9 +132,16 @@ impl Node {
             address_announced: Notify::new(),
             member_timeout: options.replica.raft.member_timeout(),
         };
+        let is_declared = options.replica.is_declared;
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
         spawn_tasks(&node, reports);
+        if starting.past.has_voter_list() {
+            tokio::spawn(node.clone().dial_listed_addresses());
+        }
+        if is_declared {
+            tokio::spawn(node.clone().record_contact());
+        }
         Ok(node)
     }
 }
@@ -204,12 +212,7 @@ fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> Know
         _ => Bootstrap::members_digest(&options.seeds),
     };
 
-    let claim = |state| Claim {
-        node: log.identity.node,
-        boot: log.boot,
-        format: options.replica.format,
-        state,
-    };
+    let claim = |state| Claim::new(log.identity.node, log.boot, options.replica.format, state);
 
     match &log.genesis {
         None => KnownPeers::blank(claim(ClaimedState::Blank { members_digest })),

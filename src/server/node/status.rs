@@ -2,8 +2,9 @@
 
 use quorumd_base::{Epoch, Revision, Span};
 use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
+use quorumd_engine::wire::HelloRefusal;
 
-use crate::peer::PeerStatus;
+use crate::peer::{PeerError, PeerStatus};
 use crate::pki::Expiry;
 
 /// A copy of a node's most important values.
@@ -58,6 +59,15 @@ impl NodeStatus {
         let others = self.replica.members.iter().filter(|member| member.node != self.replica.node);
         others.filter_map(|member| {
             Some((member, member.progress.filter(|it| !it.recent_active)?.silent_for))
+        })
+    }
+
+    /// Returns the voters at whose address another incarnation of their name responds.
+    pub(crate) fn other_incarnations(&self) -> impl Iterator<Item = &PeerStatus> {
+        self.links.iter().filter(|link| {
+            self.replica.membership.is_voter(link.node)
+                && link.connected.is_none()
+                && link.last_error == Some(PeerError::Refused(HelloRefusal::WrongNode))
         })
     }
 

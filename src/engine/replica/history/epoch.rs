@@ -66,6 +66,14 @@ impl Replica {
         }
     }
 
+    /// Forgets a jump that this node has planned as leader. Each leader decides for itself, and a
+    /// request that reached another one hours later would outdate all tokens for nothing.
+    pub(crate) fn abandon_new_epoch(&mut self) {
+        if std::mem::take(&mut self.new_epoch) != NewEpoch::Settled {
+            self.requests.cancel_own(|it| matches!(it, Operation::StartEpoch { .. }));
+        }
+    }
+
     /// Takes the next step towards a new epoch.
     pub(crate) fn advance_new_epoch(&mut self, now: Now) {
         match self.new_epoch {
@@ -98,10 +106,14 @@ impl Replica {
     }
 
     fn needed_epoch(&self, wall: WallMillis) -> Option<EpochStart> {
-        let epoch = self.view().machine.epoch();
-        // A later epoch than a member's has already left that member's numbers behind.
+        let view = self.view();
+        let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
+        drop(view);
+
+        // An earlier jump may have left a member's numbers behind already.
         let lost = self.lost_history.confirmed().map(|(_, it)| (it.epoch, it.revision));
-        let lost = lost.filter(|(other, _)| *other >= epoch).max();
+        let lost = lost.filter(|(other, revision)| *other >= epoch || *revision > first_revision);
+        let lost = lost.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
         let outage_end = self.end_of_long_outage(wall);
         if lost.is_none() && outage_end.is_none() {
             return None;

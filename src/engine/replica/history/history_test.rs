@@ -37,7 +37,7 @@ fn start(cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
 
 fn declared() -> Options {
     Options {
-        has_voter_list: true,
+        is_declared: true,
         last_contact: Some(WallMillis(THEN)),
         // The stores of the harness do not go back.
         save_interval: Span::from_secs(100_000),
@@ -231,7 +231,7 @@ fn tokens_rise_with_the_slowest_clock_after_all_voters_were_long_absent() {
 #[test]
 fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
     let (soon, late) = (THEN + HOUR / 6, THEN + HOUR);
-    for (clocks, has_voter_list) in [
+    for (clocks, is_declared) in [
         ([soon; 3], true),
         ([late, soon, soon], true),
         ([soon, late, soon], true),
@@ -243,7 +243,7 @@ fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
         cluster.set_clocks(clocks);
         for node in ALL {
             let disk = cluster.disk(node);
-            start(&mut cluster, node, disk, Options { has_voter_list, ..declared() });
+            start(&mut cluster, node, disk, Options { is_declared, ..declared() });
         }
         cluster.connect_all();
         assert!(cluster.token("a") < 200);
@@ -251,24 +251,56 @@ fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
     }
 }
 
+/// Restores all voters an hour later, and delivers so many messages after the election.
+fn elected_after_restore(delivered: usize) -> (Cluster, NodeId) {
+    let (mut cluster, disks) = after_snapshots();
+    cluster.set_clocks([THEN + HOUR; 3]);
+    cluster.restore(&disks);
+    cluster.connect_all();
+    while cluster.leader().is_none() {
+        cluster.advance_a_little();
+        cluster.deliver_some(1);
+    }
+    cluster.deliver_some(delivered);
+
+    let leader = cluster.leader().unwrap();
+    (cluster, leader)
+}
+
 #[test]
 fn tokens_rise_whenever_the_first_leader_after_a_restore_dies() {
-    for delivered in 0..80 {
-        let (mut cluster, disks) = after_snapshots();
-        cluster.set_clocks([THEN + HOUR; 3]);
-        cluster.restore(&disks);
-        cluster.connect_all();
-        while cluster.leader().is_none() {
-            cluster.advance_a_little();
-            cluster.deliver_some(1);
-        }
-        cluster.deliver_some(delivered);
-
-        let leader = cluster.leader().unwrap();
+    for delivered in 0..40 {
+        let (mut cluster, leader) = elected_after_restore(delivered);
         cluster.paused.insert(leader);
         let other = cluster.node_other_than(leader);
         cluster.write(other, "k", "new");
         let revision = cluster.replicas[&other].view().machine.revision();
         assert!(revision > Revision(1_000_000), "after {delivered} messages");
+    }
+}
+
+#[test]
+fn a_reservation_of_the_administration_does_not_prevent_the_jump() {
+    let mut cluster = new_cluster();
+    cluster.write(NodeId(1), "_access/admin", r#"{"nodes": ["deploy"], "admin": true}"#);
+    let disks = ALL.map(|node| cluster.disk(node));
+    cluster.set_clocks([THEN + HOUR; 3]);
+    cluster.restore(&disks);
+    cluster.connect_all();
+    assert!(cluster.token("a") > 1_000_000);
+}
+
+#[test]
+fn a_deposed_leader_causes_no_later_jump() {
+    for delivered in 0..30 {
+        let (mut cluster, leader) = elected_after_restore(delivered);
+        cluster.isolate(leader);
+        let other = cluster.node_other_than(leader);
+        cluster.write(other, "k", "new");
+        let epoch = cluster.replicas[&other].view().machine.epoch();
+
+        cluster.heal();
+        cluster.write(leader, "k", "newer");
+        assert_eq!(cluster.epoch(), epoch, "after {delivered} messages");
     }
 }

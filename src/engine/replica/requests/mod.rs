@@ -188,6 +188,15 @@ impl PendingRequests {
         Some(decode_command(&pending.command).ok()?.operation)
     }
 
+    /// Stops sending the node's own requests for such operations. They may still be applied.
+    pub(super) fn cancel_own(&mut self, is_meant: impl Fn(&Operation) -> bool) {
+        let sequences = self.pending.keys().copied();
+        let meant = sequences.filter(|&it| self.own_operation(it).is_some_and(|it| is_meant(&it)));
+        for sequence in Vec::from_iter(meant) {
+            self.finish(sequence);
+        }
+    }
+
     /// Returns the id that the next request will get.
     pub(super) fn next_id(&self) -> RequestId {
         RequestId { node: self.node, boot: self.boot, sequence: self.next }

@@ -191,7 +191,13 @@ fn needed_permissions(
         }
         Operation::Claim(claim) => vec![queue(&claim.queue)],
         // A leader does this on its own.
-        Operation::Compact { .. } | Operation::RaiseFormat { .. } if origin.leads => Vec::new(),
+        Operation::Compact { .. }
+        | Operation::RaiseFormat { .. }
+        | Operation::StartEpoch { .. }
+            if origin.leads =>
+        {
+            Vec::new()
+        }
         Operation::AbortRestore { .. }
         | Operation::BeginRestore { .. }
         | Operation::BeginRestoreAt { .. }

@@ -77,7 +77,7 @@ impl Replica {
         self.published.status = true;
 
         self.compare_histories();
-        self.new_epoch = NewEpoch::Settled;
+        self.abandon_new_epoch();
         self.consider_new_epoch();
 
         self.resend_all(now);

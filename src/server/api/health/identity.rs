@@ -2,10 +2,8 @@
 
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
-use quorumd_engine::wire::HelloRefusal;
 
 use crate::node::{Node, NodeStatus, PeerStatus};
-use crate::peer::PeerError;
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let encounters = node.encounters();
@@ -31,9 +29,10 @@ fn lost_history(status: &NodeStatus) -> Option<String> {
         count => format!(" (like {} more)", count - 1),
     };
     Some(format!(
-        "most voters went back to older data, and {name}{others} has writes that they lost, so it \
-         serves nothing; to keep those writes, stop all daemons and run `quorumd recover` there; \
-         to keep the writes since instead, empty its data directory and restart it; see \"Volumes \
+        "the cluster has two histories, as after volumes were restored from snapshots: \
+         {name}{others} has writes that a leader lacks, and serves nothing; to keep those writes, \
+         stop all daemons and run `quorumd recover` there; to give them up, empty its data \
+         directory and restart it, but only while the other hosts have a leader; see \"Volumes \
          went back in time\" in docs/operations/recovery.md"
     ))
 }
@@ -49,12 +48,7 @@ fn second_cluster(name: &str) -> String {
 /// Says so if this node has no leader, and it or most of its voters are earlier incarnations.
 fn replaced(status: &NodeStatus, expecting_successor: Option<&String>) -> Option<String> {
     let replica = &status.replica;
-    let is_other = |link: &&PeerStatus| {
-        replica.membership.is_voter(link.node)
-            && link.connected.is_none()
-            && link.last_error == Some(PeerError::Refused(HelloRefusal::WrongNode))
-    };
-    let others: Vec<&PeerStatus> = status.links.iter().filter(is_other).collect();
+    let others: Vec<&PeerStatus> = status.other_incarnations().collect();
     let is_possible = replica.membership.is_quorum(|node| others.iter().all(|it| it.node != node));
 
     let cause = match expecting_successor {

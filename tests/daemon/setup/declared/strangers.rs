@@ -15,7 +15,7 @@ impl Fleet {
         twin
     }
 
-    /// Lets the list lead to other addresses, as if DNS had changed. The voters stay where they are.
+    /// Lets the list lead to other addresses, as if DNS had changed. No voter moves.
     fn move_names(&mut self, list: &str) {
         for voter in 0..self.voters.len() {
             self.voters[voter].stop();

@@ -102,7 +102,7 @@ fn a_learner_with_lost_writes_serves_nothing_until_it_is_emptied() {
 
     fleet.roll_back(&[0, 1, 2]);
     fleet.run_all();
-    until_problem(&learner, "history_lost", "app has writes that they lost");
+    until_problem(&learner, "history_lost", "app has writes that a leader lacks");
     for node in fleet.voters.iter().chain([&learner]) {
         until_doctor_says(node, "quorumd recover");
     }
@@ -115,7 +115,7 @@ fn a_learner_with_lost_writes_serves_nothing_until_it_is_emptied() {
     // A restart finds the loss again, and the data is still whole.
     learner.stop();
     fleet.run_learner(&mut learner, "--ephemeral=1h");
-    until_problem(&learner, "history_lost", "app has writes that they lost");
+    until_problem(&learner, "history_lost", "app has writes that a leader lacks");
     assert_eq!(learner.get("/v1/kv/k?consistency=local").text(), "lost");
 
     lose_volume(&mut learner);
@@ -137,7 +137,7 @@ fn a_recovery_keeps_the_writes_that_only_the_third_voter_has() {
     (0..2).for_each(|voter| fleet.run(voter));
     fleet.voters[0].until_ready();
     fleet.run(2);
-    until_problem(&fleet.voters[2], "history_lost", "q3 has writes that they lost");
+    until_problem(&fleet.voters[2], "history_lost", "q3 has writes that a leader lacks");
     fleet.voters[2].get("/v1/kv/k").expect(503);
 
     fleet.voters[..2].iter_mut().for_each(lose_volume);
