@@ -395,7 +395,7 @@ impl Cluster {
         let mut options = Options { format: self.readable_format(), ..self.options.clone() };
         options.raft.is_witness = node == 0 && self.plan.seed.is_multiple_of(4);
         // Half of the clusters with dated revisions take each start for the end of a long outage.
-        options.is_declared = self.plan.seed % 8 == 3;
+        options.has_voter_list = self.plan.seed % 8 == 3;
         options.last_contact = Some(quorumd_base::WallMillis(0));
         let now = self.now;
         let host = &mut self.nodes[node];

@@ -62,8 +62,6 @@ pub struct Replica {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
     pub(super) cluster: ClusterId,
-    /// True if the cluster has bootstrapped itself from a list of `voters`.
-    pub(super) is_declared: bool,
     pub(super) options: Options,
 
     // Consensus, and the state that it replicates.

@@ -44,8 +44,8 @@ pub struct Options {
     pub digest_every: u64,
     /// Time after which a request without an outcome is sent again.
     pub resend_interval: Span,
-    /// True if the node has `voters` or a `token_file`: see `history/epoch.rs`.
-    pub is_declared: bool,
+    /// True if the node has a list of `voters`: see `history/epoch.rs`.
+    pub has_voter_list: bool,
     /// When this voter last had a leader, as its data directory says at the start.
     pub last_contact: Option<WallMillis>,
 }
@@ -69,7 +69,7 @@ impl Default for Options {
             snapshot_bytes_per_second: limits::SNAPSHOT_BYTES_PER_SECOND_DEFAULT,
             digest_every: limits::DIGEST_INTERVAL_ENTRIES,
             resend_interval: Span::from_millis(500),
-            is_declared: false,
+            has_voter_list: false,
             last_contact: None,
         }
     }

@@ -109,7 +109,6 @@ impl Replica {
             node,
             boot,
             cluster: genesis.cluster,
-            is_declared: options.is_declared && genesis.revision.is_some(),
             raft,
             view: Arc::new(RwLock::new(view)),
             known_peers: Arc::new(Mutex::new(known_peers)),

@@ -71,14 +71,16 @@ pub struct Claim {
     pub state: ClaimedState,
     /// The last entry that the node has applied. Format 6.
     pub position: Option<Position>,
-    /// Set by a voter of a declared cluster that has not caught up since its start. Format 6.
+    /// Set by a voter that has not caught up since its start. Format 6.
     pub absence: Option<Absence>,
+    /// True if the node has a list of `voters`. Format 6.
+    pub has_voter_list: bool,
 }
 
 impl Claim {
     /// Returns the claim of a node that has not loaded its state.
     pub fn new(node: NodeId, boot: Boot, format: u32, state: ClaimedState) -> Self {
-        Self { node, boot, format, state, position: None, absence: None }
+        Self { node, boot, format, state, position: None, absence: None, has_voter_list: false }
     }
 }
 
@@ -273,7 +275,15 @@ message! {
         7 overlap,
     }
     Overlap { 1 first_epoch, 2 names: (1..=limits::VOTERS_MAX, 1..=limits::NODE_NAME_BYTES_MAX) }
-    Claim, checked by check_claim { 1 node, 2 boot, 3 format, .. state, 6 position, 7 absence }
+    Claim, checked by check_claim {
+        1 node,
+        2 boot,
+        3 format,
+        .. state,
+        6 position,
+        7 absence,
+        8 has_voter_list,
+    }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }
 }

@@ -333,6 +333,7 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     hello.claim.position =
         Some(super::Position { index, term, checksum: Some(0), epoch, revision });
     hello.claim.absence = Some(super::Absence { since: WallMillis(3), until: WallMillis(4) });
+    hello.claim.has_voter_list = true;
     hello.overlap = Some(super::Overlap { first_epoch: epoch, names: vec!["a".to_owned()] });
     line("hello", &encode_hello(&hello));
     line("frame", &encode_frame(&PeerMessage::HistoryLost { index }));

@@ -212,7 +212,7 @@ impl Config {
             save_after_bytes: defaults.save_after_bytes.min(self.retained_bytes.div_ceil(2)),
             cut_entries_min: defaults.cut_entries_min.min(self.retained_entries.div_ceil(8)),
             snapshot_bytes_per_second: self.snapshot_rate,
-            is_declared: self.declared.is_some(),
+            has_voter_list: self.secret_file().is_some(),
             ..defaults
         }
     }

@@ -16,10 +16,12 @@ use crate::node::Node;
 /// waits for it.
 pub(crate) fn has_left(node: &Node, member: NodeId) -> bool {
     let Some(learner) = ephemeral::learner(node, member) else { return false };
+    let status = node.status();
     let report = find::<NodeRecord>(node, &format!("{NODES}{}", learner.name));
     report.is_some_and(|it| it.record.stopped && it.record.node == Some(member.get()))
         && ephemeral::removed_after(node, member).is_some()
-        && node.status().replica.format >= FORMAT
+        && !status.has_link(member)
+        && status.replica.format >= FORMAT
         && find::<RotationRecord>(node, ROTATION).is_none()
 }
 

@@ -110,8 +110,8 @@ pub(super) fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
 /// Returns true if the member is an ephemeral learner, and silent as far as this voter knows.
 pub(super) fn is_replaceable(node: &Node, member: NodeId) -> bool {
     let status = node.status();
-    let has_link = status.links.iter().any(|it| it.node == member && it.connected.is_some());
-    let is_silent = !has_link || status.silences().any(|(silent, _)| silent.node == member);
+    let is_silent =
+        !status.has_link(member) || status.silences().any(|(silent, _)| silent.node == member);
     is_silent && learner(node, member).is_some()
 }
 
@@ -178,6 +178,10 @@ async fn remove_silent(
 
     for (id, Stored { record, revision }) in present {
         let Some(&progress) = progress.get(&id) else { continue };
+        // This leader ignores such a learner, which may have the only copy of lost writes.
+        if replica.peers_with_lost_entries.contains(&id) && status.has_link(id) {
+            continue;
+        }
         let limit = Span::from_millis(record.ephemeral_ms);
         let measured = silence::measure(record.silence, replica.term, progress);
         let expired = !progress.recent_active

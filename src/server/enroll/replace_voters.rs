@@ -25,6 +25,8 @@ use crate::node::{Member, Node, NodeStatus, Responder, WantedMembers, sleep_at_m
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A replacement that is silent for this long is given up.
 const GIVE_UP_AFTER: Span = Span::from_secs(5);
+/// A node at an unlisted address replaces only a voter that is silent for this long.
+const GONE_AFTER: Span = Span::from_secs(10);
 
 /// Never returns.
 pub(super) async fn run(node: Node, options: LiveOptions) {
@@ -44,7 +46,7 @@ pub(super) async fn run(node: Node, options: LiveOptions) {
         let mut checks = JoinSet::new();
         let voters = membership::unchanged(&status).voters;
         for (old, recorded) in voters {
-            if is_silent(&status, old) {
+            if silence(&status, old).is_some() {
                 let listed = options.listed.get(&recorded.name).map(|it| it.address.clone());
                 let given_up = replacements.get(&old).copied();
                 checks.spawn(replace(node.clone(), Vacancy { old, recorded, listed, given_up }));
@@ -83,16 +85,25 @@ async fn replace(node: Node, vacancy: Vacancy) {
     let addresses = [listed.as_str(), address];
     let Some(found) = node.search(name, &addresses, |it| vacancy.is_for(it)).await else { return };
 
+    // A node that has only dialed a voter may have meant another cluster with the same secret. So
+    // it takes no vote from a voter that merely restarts, or still responds.
+    let is_stated = addresses.contains(&found.address.as_str());
+    if !is_stated {
+        let is_gone = silence(&node.status(), *old).is_some_and(|time| time >= GONE_AFTER);
+        if !is_gone || node.search(name, &addresses, |it| it.claim.node == *old).await.is_some() {
+            return;
+        }
+    }
+
     // Dialing can take seconds, in which the voter may have returned or been removed.
     let status = node.status();
     let mut wanted = membership::unchanged(&status);
-    if wanted.voters.remove(old).as_ref() != Some(recorded) || !is_silent(&status, *old) {
+    if wanted.voters.remove(old).as_ref() != Some(recorded) || silence(&status, *old).is_none() {
         return;
     }
 
     // A host name stays, because DNS will catch up.
     let is_host_name = listed.parse::<SocketAddr>().is_err();
-    let is_stated = addresses.contains(&found.address.as_str());
     let address = if is_host_name && !is_stated { listed.clone() } else { found.address };
     wanted.voters.insert(found.claim.node, Member { name: name.clone(), address });
     if request(&node, &status, wanted).await {
@@ -113,8 +124,7 @@ fn pending(status: &NodeStatus) -> impl Iterator<Item = (&MemberStatus, &MemberS
 
 /// Returns the members without the replacements that are dead or were cancelled, if there are any.
 fn without_failed_replacements(status: &NodeStatus) -> Option<WantedMembers> {
-    let is_dead =
-        |node| status.silences().any(|(it, time)| it.node == node && time >= GIVE_UP_AFTER);
+    let is_dead = |node| silence(status, node).is_some_and(|time| time >= GIVE_UP_AFTER);
     let before = membership::unchanged(status);
     let mut wanted = before.clone();
 
@@ -139,6 +149,6 @@ async fn request(node: &Node, status: &NodeStatus, mut wanted: WantedMembers) ->
     membership::request(node, wanted, "replace a voter").await
 }
 
-fn is_silent(status: &NodeStatus, voter: NodeId) -> bool {
-    status.silences().any(|(member, _)| member.node == voter)
+fn silence(status: &NodeStatus, node: NodeId) -> Option<Span> {
+    status.silences().find(|(member, _)| member.node == node).map(|(_, time)| time)
 }

@@ -80,11 +80,7 @@ impl Node {
 
 impl ListedAddresses {
     fn begin_round(&mut self) {
-        let replica = &self.node.status().replica;
-        let mut listed = self.node.shared.introducer.hints.all_configured();
-        if replica.removed.is_some() || (replica.leader.is_some() && replica.role != Role::Leader) {
-            listed.clear();
-        }
+        let listed = self.node.shared.introducer.hints.all_configured();
         self.resolved.retain(|name, _| listed.contains_key(name));
         self.taken.retain(|name| listed.contains_key(name));
 
@@ -103,7 +99,13 @@ impl ListedAddresses {
         }
     }
 
+    /// Followers only look the names up, so that they can dial as soon as they lose their leader.
     fn dial(&mut self, name: String) {
+        let replica = &self.node.status().replica;
+        if replica.removed.is_some() || (replica.leader.is_some() && replica.role != Role::Leader) {
+            self.taken.clear();
+            return;
+        }
         let Some(ips) = self.resolved.get(&name).cloned() else { return };
         let node = self.node.clone();
         let names = Vec::from_iter(self.taken.iter().take(limits::VOTERS_MAX).cloned());

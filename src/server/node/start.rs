@@ -97,11 +97,9 @@ impl Node {
                 starting,
             };
             let rng = Rng::new(random_u64());
-            let genesis = match starting.past {
-                Past::Declared | Past::DeclaredOnce => {
-                    Ok(empty_voter::run(&newcomer, &links, rng).await)
-                }
-                _ => bootstrap::run(&newcomer, rng).await,
+            let genesis = match starting.past.has_voter_list() {
+                true => Ok(empty_voter::run(&newcomer, &links, rng).await),
+                false => bootstrap::run(&newcomer, rng).await,
             };
             if genesis.is_err() {
                 // Closes the peer port, so that another start can use it.
@@ -132,16 +130,9 @@ impl Node {
             address_announced: Notify::new(),
             member_timeout: options.replica.raft.member_timeout(),
         };
-        let is_declared = options.replica.is_declared;
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
-        spawn_tasks(&node, reports);
-        if starting.past.has_voter_list() {
-            tokio::spawn(node.clone().dial_listed_addresses());
-        }
-        if is_declared {
-            tokio::spawn(node.clone().record_contact());
-        }
+        spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }
 }
@@ -152,8 +143,8 @@ fn link_options(options: &Options) -> peer::Options {
     links
 }
 
-/// Starts the tasks that act on what peers say.
-fn spawn_tasks(node: &Node, mut reports: UnboundedReceiver<PeerReport>) {
+/// Starts the tasks that act on what peers say, and that watch over the cluster's identity.
+fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerReport>) {
     let shared = Arc::clone(&node.shared);
     tokio::spawn(async move {
         while let Some(report) = reports.recv().await {
@@ -162,6 +153,12 @@ fn spawn_tasks(node: &Node, mut reports: UnboundedReceiver<PeerReport>) {
     });
     tokio::spawn(node.clone().end_if_copy());
     tokio::spawn(node.clone().record_addresses());
+    if past.has_voter_list() {
+        tokio::spawn(node.clone().dial_listed_addresses());
+    }
+    if node.first_epoch().is_some() {
+        tokio::spawn(node.clone().record_contact());
+    }
 }
 
 fn peer_port(source: std::io::Error) -> StartError {

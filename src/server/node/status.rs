@@ -1,6 +1,6 @@
 //! The status of a node: a copy that is refreshed regularly.
 
-use quorumd_base::{Epoch, Revision, Span};
+use quorumd_base::{Epoch, NodeId, Revision, Span};
 use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
 use quorumd_engine::wire::HelloRefusal;
 
@@ -62,6 +62,11 @@ impl NodeStatus {
         })
     }
 
+    /// Returns true if this node has a link with `node`.
+    pub(crate) fn has_link(&self, node: NodeId) -> bool {
+        self.links.iter().any(|link| link.node == node && link.connected.is_some())
+    }
+
     /// Returns the voters at whose address another incarnation of their name responds.
     pub(crate) fn other_incarnations(&self) -> impl Iterator<Item = &PeerStatus> {
         self.links.iter().filter(|link| {
@@ -85,7 +90,7 @@ impl NodeStatus {
     /// so that none of its requests can complete.
     pub(crate) fn is_isolated(&self) -> bool {
         let replica = &self.replica;
-        let has_link = |node| self.links.iter().any(|it| it.node == node && it.connected.is_some());
+        let has_link = |node| self.has_link(node);
         !replica.leader.is_some_and(has_link)
             && !replica.membership.is_quorum(|node| node == replica.node || has_link(node))
     }

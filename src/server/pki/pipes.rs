@@ -28,7 +28,7 @@ pub(super) fn read_once(
 
     let is_pipe = is_pipe(path);
     let content = read()?;
-    if is_pipe {
+    if is_pipe && !content.is_empty() {
         contents().insert(path.to_owned(), content.clone());
     }
     Ok(content)

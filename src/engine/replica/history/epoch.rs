@@ -47,9 +47,10 @@ fn is_long(Absence { since, until }: Absence) -> bool {
 impl Replica {
     /// Makes hellos say since when this voter has been without a leader. Called at the start.
     pub(crate) fn claim_absence(&mut self) {
-        let is_claimed = self.is_declared && Feature::HistoryChecks.is_in(self.format.current);
-        let since = self.options.last_contact.filter(|_| is_claimed);
-        self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
+        if Feature::HistoryChecks.is_in(self.format.current) {
+            let since = self.options.last_contact;
+            self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
+        }
     }
 
     /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
@@ -59,8 +60,8 @@ impl Replica {
             self.known_peers().claim().absence.is_some() || self.lost_history.is_suspected();
         if self.new_epoch == NewEpoch::Settled
             && self.leadership.leads
-            && self.is_declared
             && has_reason
+            && self.known_peers().is_declared()
         {
             self.new_epoch = NewEpoch::Undecided;
         }
@@ -76,26 +77,26 @@ impl Replica {
 
     /// Takes the next step towards a new epoch.
     pub(crate) fn advance_new_epoch(&mut self, now: Now) {
-        match self.new_epoch {
-            NewEpoch::Undecided if self.has_applied_own_term() => {
-                self.new_epoch = NewEpoch::Settled;
-                if let Some(start) = self.needed_epoch(now.wall) {
-                    log::warn!(
-                        "the voters may have been restored from snapshots, so revisions and \
-                         fencing tokens jump ahead"
-                    );
-                    self.new_epoch = NewEpoch::Submitted;
-                    let operation = Operation::StartEpoch { start: Some(start) };
-                    self.requests.submit_own(operation, now.instant);
-                }
-            }
-            NewEpoch::Appended(index) if self.raft.commit() >= index => {
-                self.new_epoch = NewEpoch::Settled;
-            }
-            NewEpoch::Settled
-            | NewEpoch::Undecided
-            | NewEpoch::Submitted
-            | NewEpoch::Appended(_) => {}
+        if let NewEpoch::Appended(index) = self.new_epoch
+            && self.view().machine.applied_index() >= index
+        {
+            self.new_epoch = NewEpoch::Settled;
+            self.known_peers().set_absence(None);
+            // A member with higher numbers may have connected meanwhile.
+            self.consider_new_epoch();
+        }
+        if self.new_epoch != NewEpoch::Undecided || !self.has_applied_own_term() {
+            return;
+        }
+
+        self.new_epoch = NewEpoch::Settled;
+        if let Some(start) = self.needed_epoch(now.wall) {
+            log::warn!(
+                "the voters may have been restored from snapshots, so revisions and fencing \
+                 tokens jump ahead"
+            );
+            self.new_epoch = NewEpoch::Submitted;
+            self.requests.submit_own(Operation::StartEpoch { start: Some(start) }, now.instant);
         }
     }
 

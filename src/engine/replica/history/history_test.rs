@@ -37,7 +37,7 @@ fn start(cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
 
 fn declared() -> Options {
     Options {
-        is_declared: true,
+        has_voter_list: true,
         last_contact: Some(WallMillis(THEN)),
         // The stores of the harness do not go back.
         save_interval: Span::from_secs(100_000),
@@ -231,7 +231,7 @@ fn tokens_rise_with_the_slowest_clock_after_all_voters_were_long_absent() {
 #[test]
 fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
     let (soon, late) = (THEN + HOUR / 6, THEN + HOUR);
-    for (clocks, is_declared) in [
+    for (clocks, has_voter_list) in [
         ([soon; 3], true),
         ([late, soon, soon], true),
         ([soon, late, soon], true),
@@ -243,7 +243,7 @@ fn short_outages_single_clocks_and_clusters_from_init_keep_the_numbers() {
         cluster.set_clocks(clocks);
         for node in ALL {
             let disk = cluster.disk(node);
-            start(&mut cluster, node, disk, Options { is_declared, ..declared() });
+            start(&mut cluster, node, disk, Options { has_voter_list, ..declared() });
         }
         cluster.connect_all();
         assert!(cluster.token("a") < 200);
@@ -302,5 +302,38 @@ fn a_deposed_leader_causes_no_later_jump() {
         cluster.heal();
         cluster.write(leader, "k", "newer");
         assert_eq!(cluster.epoch(), epoch, "after {delivered} messages");
+    }
+}
+
+#[test]
+fn one_voter_with_a_list_makes_the_cluster_declared() {
+    for listed in ALL {
+        let (mut cluster, disks) = after_snapshots();
+        cluster.set_clocks([THEN + HOUR; 3]);
+        for (node, disk) in ALL.into_iter().zip(disks) {
+            start(
+                &mut cluster,
+                node,
+                disk,
+                Options { has_voter_list: node == listed, ..declared() },
+            );
+        }
+        cluster.connect_all();
+        assert!(cluster.token("a") > 1_000_000);
+    }
+}
+
+#[test]
+fn a_member_that_connects_during_a_jump_has_its_numbers_exceeded_too() {
+    let far_ahead = Revision(1 << 50);
+    for delivered in 0..30 {
+        let (mut cluster, leader) = elected_after_restore(delivered);
+        let mut claim = cluster.replicas[&leader].known_peers().claim();
+        claim.node = NodeId(9);
+        let position = claim.position.as_mut().unwrap();
+        (position.index, position.revision) = (Index(1_000), far_ahead);
+        cluster.replicas[&leader].known_peers().mark_claim(&claim);
+        cluster.event(leader, Event::PeerUp { peer: claim.node });
+        assert!(cluster.token("a") > far_ahead.get(), "after {delivered} messages");
     }
 }

@@ -293,6 +293,18 @@ impl KnownPeers {
         self.claim.position = Some(position);
     }
 
+    /// Makes this node claim a list of `voters`.
+    pub(crate) fn set_voter_list(&mut self) {
+        self.claim.has_voter_list = true;
+    }
+
+    /// Returns true if the cluster has bootstrapped itself from a list of `voters`. One that
+    /// `quorumd init` has made has dated numbers too, once it has lost all data.
+    pub(crate) fn is_declared(&self) -> bool {
+        let mut claims = self.claims.values().chain([&self.claim]);
+        claims.any(|claim| claim.has_voter_list) && self.first_epoch().is_some()
+    }
+
     /// Begins or ends the absence that this node claims.
     pub(crate) fn set_absence(&mut self, absence: Option<Absence>) {
         self.claim.absence = absence;

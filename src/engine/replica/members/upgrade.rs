@@ -7,7 +7,7 @@
 //! read, and the leader raises the format when all members can read the next one. So nothing new is
 //! written before, and until then every upgrade can be undone.
 
-use quorumd_base::{Index, Instant, is_reserved, limits, log};
+use quorumd_base::{Feature, Index, Instant, is_reserved, limits, log};
 
 use crate::raft::Progress;
 use crate::replica::{Action, Replica};
@@ -66,6 +66,9 @@ impl Replica {
         }
         self.format.current = current;
         self.known_peers().set_format(current);
+        if self.options.has_voter_list && Feature::HistoryChecks.is_in(current) {
+            self.known_peers().set_voter_list();
+        }
         self.published.status = true;
         let known = self.options.format;
         if current > known {

@@ -278,9 +278,9 @@ impl Replica {
             return;
         }
         let is_held_back = match self.new_epoch {
-            NewEpoch::Undecided => true,
+            NewEpoch::Undecided | NewEpoch::Appended(_) => true,
             NewEpoch::Submitted => !self.admission.put_new_epoch_first(),
-            NewEpoch::Appended(_) | NewEpoch::Settled => false,
+            NewEpoch::Settled => false,
         };
         if is_held_back {
             return;

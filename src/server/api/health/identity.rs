@@ -30,10 +30,10 @@ fn lost_history(status: &NodeStatus) -> Option<String> {
     };
     Some(format!(
         "the cluster has two histories, as after volumes were restored from snapshots: \
-         {name}{others} has writes that a leader lacks, and serves nothing; to keep those writes, \
-         stop all daemons and run `quorumd recover` there; to give them up, empty its data \
-         directory and restart it, but only while the other hosts have a leader; see \"Volumes \
-         went back in time\" in docs/operations/recovery.md"
+         {name}{others} has writes that a leader lacks, and serves nothing; if the other hosts have \
+         a leader and those writes may go, empty its data directory and restart it; otherwise stop \
+         all daemons, and run `quorumd recover` on the host whose writes matter most, as \
+         \"Volumes went back in time\" in docs/operations/recovery.md describes"
     ))
 }
 
