@@ -250,7 +250,7 @@ impl Replica {
         // Everything below is routed by the leadership that these steps find.
         self.notice_leadership(at);
         self.notice_members(at);
-        self.notice_lost_history();
+        self.notice_lost_history(at);
         self.advance_new_epoch(now);
 
         // A leader responds to its own keepalives in the first step, and the second completes them.

@@ -99,6 +99,7 @@ impl Replica {
             if let Err(applied) = self.reads.confirmed(read.context, read.index) {
                 self.leave_history(applied);
             }
+            self.leadership_confirmed(read.context);
             self.probe_confirmed(read.context, read.index, now);
             self.keepalives_confirmed(read.context, read.index);
         }

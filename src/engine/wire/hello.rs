@@ -251,7 +251,8 @@ pub enum HelloRefusal {
         "the refused node's data directory is older than what the node acknowledged before: it was \
          restored from a copy; restore the newest directory, or start the node with an empty \
          directory and run `quorumctl members replace NAME` on a voter; but if it is a clone and \
-         the original still exists, only keep the clone stopped"
+         the original still exists, only keep the clone stopped; and if most voters were \
+         restored, run `quorumctl doctor` on the refusing node"
     )]
     RolledBack,
     /// One of the two nodes has no cluster identity yet, or another daemon is still connected

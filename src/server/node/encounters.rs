@@ -3,6 +3,7 @@
 //! Only certificates of this node's CA get this far. `enroll/split.rs` and the health problems
 //! decide what follows.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorumd_base::Epoch;
@@ -22,6 +23,9 @@ pub(crate) struct Encounters {
     pub(crate) overlap: Recent<Overlap>,
     /// The name of a member that has dialed this node as a later incarnation of its name.
     pub(crate) expecting_successor: Recent<String>,
+    /// The voters that this node has refused as rolled back, and not accepted since. They exit, so
+    /// the observation is not repeated.
+    pub(crate) rolled_back: BTreeSet<String>,
 }
 
 /// A value that is forgotten unless it is set again.

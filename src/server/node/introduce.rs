@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -247,10 +248,13 @@ impl Node {
             _ => vec![address.to_owned()],
         };
 
-        // A certificate must be renewed even without DNS. A request for the status should fail.
-        if !matches!(request, JoinRequest::Status) {
-            let linked = self.linked_ip(name).and_then(|ip| with_ip(address, ip));
-            addresses.extend(linked.filter(|linked| linked != address));
+        // A host name may lead to a stranger, or nowhere. An outdated IP address is for the
+        // operator to correct, so a request for the status fails there.
+        let linked = self.linked_ip(name).and_then(|ip| with_ip(address, ip));
+        match linked.filter(|linked| linked != address) {
+            Some(linked) if address.parse::<SocketAddr>().is_err() => addresses.insert(0, linked),
+            Some(linked) if !matches!(request, JoinRequest::Status) => addresses.push(linked),
+            Some(_) | None => {}
         }
 
         let dial = |address| self.clone().call_member(name.to_owned(), address);

@@ -118,6 +118,13 @@ impl NodePeerAuth {
         }
     }
 
+    /// Notes that this node refuses a peer whose data is older than before.
+    fn refuses_as_rolled_back(&self, name: &str, known_peers: &KnownPeers) {
+        if known_peers.voters().contains(name) {
+            self.encounters().rolled_back.insert(name.to_owned());
+        }
+    }
+
     /// Returns the response of this node while it is blank, and notes who sent the hello.
     fn respond_as_blank(&self, hello: &Hello, response: HelloAnswer) -> HelloAnswer {
         let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
@@ -204,6 +211,7 @@ impl NodePeerAuth {
     /// Forgets the peer's last rejection, because the two nodes have accepted each other.
     fn forget_refusal(&self, by: &str) {
         self.was_accepted.store(true, Ordering::Relaxed);
+        self.encounters().rolled_back.remove(by);
         let refusal = lock(&self.refusals).remove(by);
         if refusal.is_some() {
             // The receiver lives as long as the process.
@@ -249,6 +257,11 @@ impl PeerAuth for NodePeerAuth {
                 }
             }
             HelloAnswer::Refused(HelloRefusal::ClusterIdentity) => self.dialed_by_stranger(hello),
+            HelloAnswer::Refused(HelloRefusal::RolledBack)
+                if hello.class == LinkClass::Consensus =>
+            {
+                self.refuses_as_rolled_back(&hello.name, &known_peers);
+            }
             HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
             HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
         }
@@ -267,6 +280,9 @@ impl PeerAuth for NodePeerAuth {
             HelloAnswer::Accepted { claim, .. } if accepted.is_ok() => {
                 self.forget_refusal(peer_name);
                 known_peers.mark_claim(claim);
+            }
+            HelloAnswer::Accepted { .. } if accepted == Err(HelloRefusal::RolledBack) => {
+                self.refuses_as_rolled_back(peer_name, &known_peers);
             }
             HelloAnswer::Refused(refusal) => {
                 if matches!(refusal, HelloRefusal::NotReady | HelloRefusal::RolledBack) {

@@ -176,6 +176,11 @@ fn members_restart_while_dns_hangs_even_with_a_damaged_file_or_a_new_ip() {
     lan.hosts.iter_mut().for_each(Node::until_ready);
     lan.until_linked(1);
     lan.until_members_have(0, "10.77.0.14:7400");
+
+    // `doctor` reaches the members where the links do.
+    let cluster = lan.hosts[1].get("/v1/cluster").json();
+    let members = cluster["members"].as_array().unwrap();
+    assert!(members.iter().all(|member| member["status"].is_object()), "{cluster}");
 }
 
 #[test]

@@ -85,7 +85,10 @@ impl Replica {
             // A member with higher numbers may have connected meanwhile.
             self.consider_new_epoch();
         }
-        if self.new_epoch != NewEpoch::Undecided || !self.has_applied_own_term() {
+        if self.new_epoch != NewEpoch::Undecided
+            || !self.has_applied_own_term()
+            || self.lost_history.is_in_doubt()
+        {
             return;
         }
 

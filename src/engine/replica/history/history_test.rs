@@ -337,3 +337,37 @@ fn a_member_that_connects_during_a_jump_has_its_numbers_exceeded_too() {
         assert!(cluster.token("a") > far_ahead.get(), "after {delivered} messages");
     }
 }
+
+#[test]
+fn a_voter_of_later_terms_does_not_depose_the_restored_majority() {
+    let (mut cluster, disks) = after_snapshots();
+    for _ in 0..3 {
+        let now = ALL.map(|node| cluster.disk(node));
+        cluster.restore_majority(&now);
+        cluster.paused.clear();
+        cluster.write(NodeId(1), "k", "lost");
+    }
+    let before = cluster.token("a");
+
+    cluster.restore_majority(&disks);
+    let term = cluster.replicas[&NodeId(1)].raft().term();
+    assert!(cluster.replicas[&NodeId(3)].raft().term() > term);
+    cluster.paused.clear();
+    cluster.connect_all();
+    assert!(cluster.token("b") > before);
+    cluster.assert_third_voter_has_left();
+    assert_eq!(cluster.replicas[&NodeId(1)].raft().term(), term);
+}
+
+#[test]
+fn a_deposed_leader_takes_no_entry_of_its_successor_for_lost() {
+    let mut cluster = new_cluster();
+    let old = cluster.leader().unwrap();
+    cluster.paused.insert(old);
+    cluster.write(cluster.node_other_than(old), "k", "new");
+
+    cluster.paused.clear();
+    cluster.connect_all();
+    cluster.write(old, "k", "newer");
+    assert!(cluster.replicas.values().all(|replica| replica.status().ready));
+}

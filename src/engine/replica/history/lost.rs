@@ -3,7 +3,8 @@
 //! Every leader has all committed entries. So each of these observations proves a loss:
 //!
 //! - The leader's log lacks the entry that a member's hello names as applied. The leader then
-//!   exchanges no message with that member, so that its data stays fit for `quorumd recover`.
+//!   exchanges no message with that member, so that its data stays fit for `quorumd recover`. If
+//!   the entry could come from a later leader, a quorum must first confirm that there is none.
 //! - An append contradicts a committed entry (`raft/follower.rs`).
 //! - A read index is below what this node had applied when it requested that index.
 //!
@@ -15,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Index, NodeId, log};
+use quorumd_base::{Feature, Index, Instant, NodeId, ReadContext, log};
 
 use crate::raft::{Entry, Payload};
 use crate::replica::core::NEVER;
@@ -39,8 +40,16 @@ pub(crate) struct LostHistory {
 #[derive(Debug)]
 struct LostPeer {
     position: Position,
-    /// True once the loss is certain, and the peer was told of it on the current link.
-    is_confirmed: bool,
+    proof: Proof,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    Missing,
+    /// A quorum was asked under this context whether this node still leads.
+    Requested(ReadContext),
+    /// The loss is certain, and the peer was told of it on the current link.
+    Complete,
 }
 
 impl LostHistory {
@@ -51,7 +60,13 @@ impl LostHistory {
 
     /// Returns the peers that certainly have entries which this leader lacks.
     pub(crate) fn confirmed(&self) -> impl Iterator<Item = (NodeId, Position)> {
-        self.peers.iter().filter(|(_, it)| it.is_confirmed).map(|(node, it)| (*node, it.position))
+        let proven = self.peers.iter().filter(|(_, it)| it.proof == Proof::Complete);
+        proven.map(|(node, it)| (*node, it.position))
+    }
+
+    /// Returns true if it is not known yet whether a peer has such entries.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.peers.values().any(|peer| peer.proof != Proof::Complete)
     }
 
     /// Returns true if a peer may have such entries.
@@ -103,15 +118,11 @@ impl Replica {
         let position = self.known_peers().claims().get(&peer).and_then(|claim| claim.position);
         self.published.status |= self.lost_history.peers.remove(&peer).is_some();
         if let Some(position) = position.filter(|it| self.leadership.leads && self.lacks(it)) {
-            self.lost_history.peers.insert(peer, LostPeer { position, is_confirmed: false });
+            self.lost_history.peers.insert(peer, LostPeer { position, proof: Proof::Missing });
         }
     }
 
     fn lacks(&self, position: &Position) -> bool {
-        // The peer will depose this leader, and the next one compares again.
-        if position.term > self.raft.term() {
-            return false;
-        }
         // Nothing is known about an entry before the start of the log.
         let Some(term) = self.raft.term_at(position.index) else {
             return position.index > self.raft.last_index();
@@ -120,26 +131,48 @@ impl Replica {
         term != position.term || checksums.is_some_and(|(own, other)| own != other)
     }
 
-    /// Acts on the proofs of a loss that Raft or this leader has found.
-    pub(crate) fn notice_lost_history(&mut self) {
+    /// Acts on a loss that Raft has found, and seeks proofs for those that this leader suspects.
+    pub(crate) fn notice_lost_history(&mut self, now: Instant) {
         if let Some(index) = self.raft.contradicted() {
             self.leave_history(index);
         }
-        if !self.lost_history.is_suspected() {
-            return;
-        }
 
-        let (term, applied_term) = (self.raft.term(), self.view().machine.applied_term());
-        for (&to, LostPeer { position, is_confirmed }) in &mut self.lost_history.peers {
-            // A deposed leader may lack an older entry that its successor has committed (figure 8
-            // of the paper), but not once an entry of a later term is committed in its own log.
-            if !*is_confirmed && (position.term == term || position.term < applied_term) {
-                *is_confirmed = true;
-                let index = position.index;
-                self.actions.push(Action::Send { to, message: PeerMessage::HistoryLost { index } });
-                self.published.status = true;
+        let unproven = self.lost_history.peers.iter().filter(|(_, it)| it.proof == Proof::Missing);
+        for (peer, position) in Vec::from_iter(unproven.map(|(node, it)| (*node, it.position))) {
+            if self.no_later_leader_has(&position) {
+                self.confirm_loss(peer);
+                continue;
+            }
+            let context = self.next_context();
+            if self.raft.read(now, context).is_ok() {
+                let proof = Proof::Requested(context);
+                self.lost_history.peers.insert(peer, LostPeer { position, proof });
             }
         }
+    }
+
+    /// Returns true if an entry that this log lacks cannot come from a successor of this leader,
+    /// which has all that is committed here. Such a proof needs no quorum, which may need the peer.
+    fn no_later_leader_has(&self, position: &Position) -> bool {
+        position.index <= self.raft.commit()
+            || position.term == self.raft.term()
+            || position.term < self.view().machine.applied_term()
+    }
+
+    /// Handles a quorum's confirmation that this node has led since it requested `context`.
+    pub(crate) fn leadership_confirmed(&mut self, context: ReadContext) {
+        let mut peers = self.lost_history.peers.iter();
+        if let Some((&peer, _)) = peers.find(|(_, it)| it.proof == Proof::Requested(context)) {
+            self.confirm_loss(peer);
+        }
+    }
+
+    fn confirm_loss(&mut self, to: NodeId) {
+        let Some(peer) = self.lost_history.peers.get_mut(&to) else { return };
+        peer.proof = Proof::Complete;
+        let message = PeerMessage::HistoryLost { index: peer.position.index };
+        self.actions.push(Action::Send { to, message });
+        self.published.status = true;
     }
 
     /// Handles a leader's report that its log lacks the entry `index`.

@@ -222,6 +222,15 @@ impl KnownPeers {
         }
 
         match self.marks.get(&claim.node) {
+            // A learner without an acknowledgement has no promise to protect. If the voters went
+            // back, their leader must get a link to find that out (`history/lost.rs`).
+            Some(mark)
+                if mark.last_index == Index(0)
+                    && claim.position.is_some()
+                    && !self.committed.is_voter(self.claim.node) =>
+            {
+                Ok(())
+            }
             Some(mark) => {
                 // What a peer acknowledged in a term stays in its log during that term. Only the
                 // leader of a later term may replace it, and then the log may be shorter for a

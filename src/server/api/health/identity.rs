@@ -1,14 +1,19 @@
 //! Describes the problems that arise when volumes go back in time, or names move to other hosts.
 
+use std::collections::BTreeSet;
+
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 
 use crate::node::{Node, NodeStatus, PeerStatus};
 
+const GUIDE: &str = "see \"Volumes went back in time\" in docs/operations/recovery.md";
+
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let encounters = node.encounters();
+    let lost = lost_history(status).or_else(|| rolled_back(status, &encounters.rolled_back));
     let notes = [
-        (HealthCode::HistoryLost, lost_history(status)),
+        (HealthCode::HistoryLost, lost),
         (HealthCode::SecondCluster, encounters.stranger.get().map(|name| second_cluster(name))),
         (HealthCode::VoterReplaced, replaced(status, encounters.expecting_successor.get())),
     ];
@@ -30,10 +35,27 @@ fn lost_history(status: &NodeStatus) -> Option<String> {
     };
     Some(format!(
         "the cluster has two histories, as after volumes were restored from snapshots: \
-         {name}{others} has writes that a leader lacks, and serves nothing; if the other hosts have \
-         a leader and those writes may go, empty its data directory and restart it; otherwise stop \
-         all daemons, and run `quorumd recover` on the host whose writes matter most, as \
-         \"Volumes went back in time\" in docs/operations/recovery.md describes"
+         {name}{others} has writes that a leader lacks, and serves nothing; to keep the writes \
+         from before the restore, stop all daemons and run `quorumd recover --force-new-cluster` \
+         on a host that was not restored; or, if the other hosts have a leader, empty the data \
+         directory of {name} and replace that member; {GUIDE}"
+    ))
+}
+
+/// Says so if this node has no leader, because it refuses most voters for their old data.
+fn rolled_back(status: &NodeStatus, refused: &BTreeSet<String>) -> Option<String> {
+    let membership = &status.replica.membership;
+    let is_accepted =
+        |node| membership.members().get(&node).is_some_and(|it| !refused.contains(&it.name));
+    if status.replica.leader.is_some() || refused.is_empty() || membership.is_quorum(is_accepted) {
+        return None;
+    }
+    let names = Vec::from_iter(refused.iter().map(String::as_str)).join(" and ");
+    Some(format!(
+        "the volumes of {names} went back to older data, which {own} refuses; start them on their \
+         newest volumes, or stop all daemons and run `quorumd recover --force-new-cluster` on \
+         {own}; {GUIDE}",
+        own = status.name
     ))
 }
 

@@ -194,3 +194,42 @@ fn voters_that_return_with_replaced_volumes_say_so() {
         until_doctor_says(node, "start them on their newest volumes");
     }
 }
+
+/// Restarts all voters twice, so that their boots and terms exceed those of a snapshot.
+fn restart_twice(fleet: &mut Fleet, after_each: impl Fn()) {
+    for _ in 0..2 {
+        fleet.voters.iter_mut().for_each(Node::kill);
+        fleet.run_all();
+        after_each();
+    }
+}
+
+#[test]
+fn a_learner_that_joined_after_the_snapshots_and_saw_later_terms_is_found() {
+    let mut fleet = Fleet::start(3);
+    fleet.snapshot(&[0, 1, 2]);
+    let learner = fleet.learner("app", "--ttl=1h");
+    restart_twice(&mut fleet, || learner.until_readable());
+    let lost = token(&learner, "x");
+
+    fleet.roll_back(&[0, 1, 2]);
+    fleet.run_all();
+    until_problem(&learner, "history_lost", "app has writes that a leader lacks");
+    until_doctor_says(&fleet.voters[0], "app has writes that a leader lacks");
+    assert!(token(&fleet.voters[0], "x") > lost);
+}
+
+#[test]
+fn a_voter_that_refuses_the_restored_majority_says_so() {
+    let mut fleet = Fleet::start(3);
+    fleet.snapshot(&[0, 1]);
+    restart_twice(&mut fleet, || ());
+    wait_until("q3 has links with both", || {
+        let status = fleet.voters[2].status()?;
+        status["links"].as_array()?.iter().all(|link| link["connected"] == true).then_some(())
+    });
+
+    fleet.roll_back(&[0, 1]);
+    (0..2).for_each(|voter| fleet.run(voter));
+    until_problem(&fleet.voters[2], "history_lost", "q1 and q2 went back to older data");
+}
