@@ -3,6 +3,7 @@
 import contextlib
 import json
 import queue
+import re
 import socket
 import time
 import unittest
@@ -24,17 +25,52 @@ def document(**fields: object) -> bytes:
     return b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(body) + body
 
 
+def refusal(status: int, code: str) -> bytes:
+    answer = document(status=status, code=code, title="", detail="")
+    return answer.replace(b"200 OK", b"%d No" % status)
+
+
+GRANT = document(name="a", token=7, until_ms=5000, revision=7)
+
+
 class Scripted(unittest.TestCase):
-    def client(self, *answers: bytes) -> quorumd.Client:
+    def client(self, *answers: bytes, retry_for: float = 0) -> quorumd.Client:
         """Returns a client whose connections get these responses in turn, and later ones none."""
         script = iter(answers)
+        self.requests: list[bytes] = []
 
         def answer(connection: socket.socket) -> None:
             with connection, contextlib.suppress(OSError):
-                connection.recv(65536)
+                self.requests.append(connection.recv(65536))
                 connection.sendall(next(script, b""))
 
-        return quorumd.Client(serve(self, answer))
+        return quorumd.Client(serve(self, answer), retry_for=retry_for)
+
+    def test_a_waiter_whose_entry_has_ended_queues_again_with_a_new_key(self) -> None:
+        gone = refusal(404, "lock_not_held")
+        for wait in 0, PATIENCE:
+            client = self.client(gone, gone, b"", gone, GRANT, retry_for=PATIENCE)
+            self.assertEqual(client.lock_for("a", 5, wait=wait).token, 7)
+            keys = re.findall(rb"idempotency-key: (\w+)", b"".join(self.requests))
+            self.assertEqual([keys.index(key) for key in keys], [0, 1, 2, 2, 4])
+
+    def test_a_daemon_that_refuses_the_pid_grants_without_it(self) -> None:
+        invalid = refusal(400, "invalid_request")
+        client = self.client(*[invalid, GRANT] * 3, invalid, invalid).with_pid()
+        self.assertFalse(some(client.candidate("a").step(5)).watches_pid)
+        lock = client.lock_for("a", 5)
+        lock.extend(5)
+        self.assertFalse(lock.watches_pid)
+        self.assertRaises(quorumd.Problem, lock.extend, 0)
+        self.assertEqual([b"pid=" in request for request in self.requests], [True, False] * 4)
+
+    def test_a_standby_that_is_woken_requests_its_step_without_a_pause(self) -> None:
+        held = refusal(409, "lock_held")
+        candidate = self.client(held, held, GRANT).candidate("a")
+        clock = mock.patch("quorumd._candidate.now", return_value=1)
+        with clock, mock.patch("quorumd._candidate.sleep_until") as sleep_until:
+            self.assertTrue(candidate.step(5, wait=None))
+        self.assertEqual([call.args[0] > 1 for call in sleep_until.mock_calls], [False, True])
 
     def test_a_step_counts_from_before_the_granted_request_and_retries_pause(self) -> None:
         arrivals = []

@@ -5,7 +5,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import quorumd
-from harness import ODD_NAMES, PATIENCE, Case, until
+from harness import ODD_NAMES, PATIENCE, Case, some, until
 
 
 class TimedLocks(Case):
@@ -76,6 +76,38 @@ class TimedLocks(Case):
         """)
         self.assertEqual((self.said(program), program.wait(PATIENCE)), ("0.0", 0))
         self.assertTrue(self.holders())
+
+    def test_only_grants_with_a_pid_end_with_their_forked_worker(self) -> None:
+        program = self.program("""
+            watched = client.with_pid()
+            candidate = watched.candidate(name)
+            if os.fork() == 0:
+                kept = client.lock_for(name + "/kept", 3600)
+                lock, step = watched.lock_for(name, 3600), candidate.step(3600, wait=None)
+                lock.extend(7200)
+                print(kept.watches_pid, lock.watches_pid, step.watches_pid)
+                os.kill(os.getpid(), signal.SIGKILL)
+            signal.pause()
+        """)
+        self.assertEqual(self.said(program), "False True True")
+
+        async def take_over() -> None:
+            client = quorumd.AsyncClient(self.other.socket, retry_for=PATIENCE).with_pid()
+            async with client, client.candidate(self.name) as candidate:
+                self.assertTrue(some(await candidate.step(PATIENCE, wait=PATIENCE)).watches_pid)
+                async with client.lock_for(self.name, PATIENCE, wait=PATIENCE) as lock:
+                    self.assertTrue(lock.watches_pid)
+
+        asyncio.run(take_over())
+        self.assertTrue(self.other.lock_view(self.name + "/kept").holders)
+
+    def test_others_see_when_it_ends(self) -> None:
+        with self.client.lock_for(self.name, 3600):
+            with self.assertRaises(quorumd.LockHeld) as raised:
+                self.other.lock_for(self.name, 1)
+            [holder] = raised.exception.problem.holders
+            self.assertGreater(some(some(holder.timed).ends_at_ms), some(holder.since_ms))
+            self.assertEqual(self.other.lease(holder.lease).timed, holder.timed)
 
     def test_a_cancelled_task_leaves_the_queue(self) -> None:
         client = quorumd.AsyncClient(self.node.socket, retry_for=PATIENCE)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import os
 from collections.abc import Callable, Coroutine
@@ -163,6 +164,11 @@ class TimedLock:
     def __repr__(self) -> str:
         return repr(self._twin)
 
+    @property
+    def watches_pid(self) -> bool:
+        """True if the latest grant or extension ends when this process exits: see `with_pid`."""
+        return self._twin.watches_pid
+
     def remaining(self) -> float:
         """Returns the seconds until the deadline, or 0 after `release` and in a forked child."""
         return self._twin.remaining()
@@ -233,6 +239,16 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def with_pid(self) -> Self:
+        """Returns a client whose steps and timed locks also end when the calling process exits.
+
+        Use it only for fenced or idempotent work within one process: a dead process's last write
+        can still arrive, and its children keep running. Both clients share their connections.
+        """
+        client = copy.copy(self)
+        client._twin = self._twin.with_pid()
+        return client
 
     def candidate(self, name: Data, value: Data | None = None) -> Candidate:
         """Returns a candidate that leads one step at a time. Its first `step` joins the queue."""

@@ -73,6 +73,7 @@ class Daemon:
         self.pool = Pool(path)
         self.timeout = seconds(timeout)
         self.retry_for = seconds(retry_for)
+        self.sends_pid = False
 
     def call(self, method: str, path: str, name: Data = "", /, **query: Data | int | None) -> Call:
         return Call(self, method, path + quote(to_bytes(name), safe=""), query)
@@ -144,6 +145,19 @@ class Call:
 
     async def answer(self, kind: type[T]) -> T:
         return decode(kind, parse(await self.fetch()))
+
+    async def grant(self, kind: type[T]) -> T:
+        """Requests a step or a timed lock, with `pid` if the client sends it."""
+        if self._daemon.sends_pid:
+            self._query["pid"] = os.getpid()
+            try:
+                return await self.answer(kind)
+            except Error as error:
+                # An older daemon refuses the parameter. Any other invalid request fails again.
+                if error.code != "invalid_request":
+                    raise
+            del self._query["pid"]
+        return await self.answer(kind)
 
     async def with_validity(self, kind: type[T], deadline: float = NEVER) -> T:
         """Adds `valid_until`, counted from before the request, because the response may be old."""

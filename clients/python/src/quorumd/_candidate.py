@@ -15,7 +15,7 @@ from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
 from ._errors import Connect, Error, LockHeld
 from ._own_lease import LEAVE_WITHIN
-from ._wait import now, sleep_until
+from ._wait import NEVER, now, sleep_until
 from .messages import LeadAnswer
 
 if TYPE_CHECKING:
@@ -49,9 +49,11 @@ class _Candidacy:
 class Step:
     """A time during which nobody else leads, unless an operator forces a takeover."""
 
-    def __init__(self, token: int, valid_until: float, candidacy: _Candidacy) -> None:
-        self.token = token
+    def __init__(self, granted: LeadAnswer, valid_until: float, candidacy: _Candidacy) -> None:
+        self.token = granted.token
         """The fencing token, which stays the same for as long as the candidate leads."""
+        self.watches_pid = granted.watches_pid
+        """True if the step ends when this process exits: see `with_pid`."""
         self._valid_until = valid_until
         self._candidacy = candidacy
 
@@ -92,19 +94,22 @@ class AsyncCandidate:
         if candidacy is None or not candidacy.is_active():
             candidacy = self._candidacy = _Candidacy(random_key(), os.getpid())
 
+        sent = -NEVER
         while candidacy.is_active():
-            sent = now()
-            granted = await self._request(candidacy, length, give_up - sent)
+            sent_before, sent = sent, now()
+            outcome = await self._request(candidacy, length, give_up - sent)
             if not candidacy.is_active():
                 # A concurrent `leave` may have overtaken the request, which then joined again.
                 await self._leave_quietly(candidacy)
                 break
-            if granted:
-                candidacy.token = granted.token
-                return Step(granted.token, sent + length, candidacy)
+            if isinstance(outcome, LeadAnswer):
+                candidacy.token = outcome.token
+                return Step(outcome, sent + length, candidacy)
             if now() >= give_up:
                 break
-            await sleep_until(min(sent + _REPEAT_AFTER, give_up))
+            # An early refusal means that it is this candidate's turn, so only a second one pauses.
+            paced_from = sent_before if isinstance(outcome, LockHeld) else sent
+            await sleep_until(min(paced_from + _REPEAT_AFTER, give_up))
         return None
 
     async def leave(self) -> None:
@@ -138,21 +143,21 @@ class AsyncCandidate:
 
     async def _request(
         self, candidacy: _Candidacy, length: float, wait: float
-    ) -> LeadAnswer | None:
+    ) -> LeadAnswer | Error:
         query = {"for": duration_text(length), "id": candidacy.id, "value": self._value}
         call = self._daemon.call("POST", "/v1/lead/", self._name, **query)
         if wait > 0:
             call.waiting(min(wait, _REQUEST_WAIT_MAX))
 
         try:
-            return await call.answer(LeadAnswer)
+            return await call.grant(LeadAnswer)
         except Error as error:
             # A wrong socket path must not look like a healthy standby.
             if isinstance(error, Connect) and not self._has_warned:
                 self._has_warned = True
                 _log.warning("no step is granted until the daemon can be reached: %s", error)
             if error.is_transient or isinstance(error, LockHeld):
-                return None
+                return error
             raise
 
     async def _leave_quietly(self, candidacy: _Candidacy | None) -> None:

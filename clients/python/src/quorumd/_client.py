@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,17 @@ class AsyncClient(KeyRequests, CoordinationRequests, AdminRequests):
 
     def __repr__(self) -> str:
         return f"AsyncClient({self.socket!r})"
+
+    def with_pid(self) -> Self:
+        """Returns a client whose steps and timed locks also end when the calling process exits.
+
+        Use it only for fenced or idempotent work within one process: a dead process's last write
+        can still arrive, and its children keep running. Both clients share their connections.
+        """
+        client = copy.copy(self)
+        client._daemon = copy.copy(self._daemon)
+        client._daemon.sends_pid = True
+        return client
 
     async def close(self) -> None:
         """Closes the idle connections. Holds and streams continue, and the client stays usable."""

@@ -58,15 +58,20 @@ async def acquire_timed(
             call.waiting(wait_until - sent)
 
         try:
-            granted = await call.json(**fields).answer(TimedLockAnswer)
-            return AsyncTimedLock(daemon, name, granted.token, sent + granted.until_ms / 1000)
+            granted = await call.json(**fields).grant(TimedLockAnswer)
+            return AsyncTimedLock(daemon, name, granted, sent)
         except Error as error:
-            if is_repeated and error.code == _NOT_HELD:
-                # The queue entry of the earlier attempt has ended.
-                key, is_repeated = random_key(), False
-            else:
+            if error.code != _NOT_HELD:
                 await retries.pause_or_raise(error)
                 is_repeated = True
+                continue
+
+            # The queue entry of this key has ended before the caller learned of a grant. That
+            # counts as a failure only if neither a wait nor an earlier attempt explains it.
+            if not is_repeated and sent >= wait_until:
+                error.is_transient = True
+                await retries.pause_or_raise(error)
+            key, is_repeated = random_key(), False
 
 
 class AsyncTimedLock:
@@ -75,12 +80,14 @@ class AsyncTimedLock:
     Nothing cancels a block that overruns the deadline.
     """
 
-    def __init__(self, daemon: Daemon, name: Data, token: int, valid_until: float) -> None:
-        self.token = token
+    def __init__(self, daemon: Daemon, name: Data, granted: TimedLockAnswer, sent: float) -> None:
+        self.token = granted.token
         """The fencing token."""
+        self.watches_pid = granted.watches_pid
+        """True if the latest grant or extension ends when this process exits: see `with_pid`."""
         self._daemon = daemon
         self._name = to_bytes(name)
-        self._valid_until = valid_until
+        self._valid_until = sent + granted.until_ms / 1000
         self._pid = os.getpid()
         self._is_released = False
 
@@ -104,7 +111,8 @@ class AsyncTimedLock:
         while True:
             sent = now()
             try:
-                granted = await call.answer(TimedLockAnswer)
+                granted = await call.grant(TimedLockAnswer)
+                self.watches_pid = granted.watches_pid
                 self._valid_until = max(self._valid_until, sent + granted.until_ms / 1000)
                 return
             except Error as error:

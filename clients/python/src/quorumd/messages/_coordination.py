@@ -23,6 +23,17 @@ class HoldState:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Timed:
+    """When a timed lock ends, and when at the latest if its daemon fails, in ms since 1970.
+
+    Both are None for a waiter, and before format 6.
+    """
+
+    ends_at_ms: int | None = None
+    expires_at_ms: int | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Place:
     """A holder or waiter. Only the candidates of an election have a `value`."""
 
@@ -35,6 +46,7 @@ class Place:
     mode: str | None = None
     value: bytes = b""
     since_ms: int | None = None
+    timed: Timed | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -124,6 +136,8 @@ class LeadAnswer:
     name: str
     token: int
     revision: int
+    watches_pid: bool = False
+    pid_ignored: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -134,6 +148,8 @@ class TimedLockAnswer:
     token: int
     until_ms: int
     revision: int
+    watches_pid: bool = False
+    pid_ignored: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -239,6 +255,7 @@ class LeaseView:
     uid: int
     info: str = ""
     keys: list[KeyName] = field(default_factory=list)
+    timed: Timed | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
