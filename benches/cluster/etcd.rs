@@ -19,7 +19,7 @@ use crate::messages::{
 };
 use crate::quorumd::Quorumd;
 use crate::servers::{Servers, free_ports};
-use crate::service::{Cluster, Session, node_directory, node_name};
+use crate::service::{Address, Cluster, Session, node_directory, node_name};
 
 /// A cluster of three etcd processes.
 pub struct Etcd {
@@ -42,8 +42,11 @@ impl Cluster for Etcd {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let channel = Channel::connect(self.ports[node]).await?;
-        Ok(Client { channel, keepalives: None, events: None })
+        Client::connect(self.ports[node]).await
+    }
+
+    fn address(&self, node: usize) -> Result<Address> {
+        Ok(Address::Etcd(self.ports[node]))
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -121,8 +124,7 @@ impl Cluster for EtcdPorts {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let channel = Channel::connect(self.0.etcd_port(node)?).await?;
-        Ok(Client { channel, keepalives: None, events: None })
+        Client::connect(self.0.etcd_port(node)?).await
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -163,10 +165,7 @@ impl Session for Client {
     }
 
     async fn grant(&mut self, ttl: Duration) -> Result<String> {
-        let request = GrantRequest { ttl: i64::try_from(ttl.as_secs())?, id: 0 };
-        let answer: GrantResponse =
-            self.channel.unary("/etcdserverpb.Lease/LeaseGrant", &request).await?;
-        Ok(answer.id.to_string())
+        Ok(self.grant_at_least(ttl).await?.0)
     }
 
     /// Sends all keepalives over one stream, as etcd's own client does.
@@ -221,6 +220,19 @@ impl Session for Client {
 }
 
 impl Client {
+    /// Connects to a loopback port.
+    pub async fn connect(port: u16) -> Result<Self> {
+        Ok(Self { channel: Channel::connect(port).await?, keepalives: None, events: None })
+    }
+
+    /// Creates a lease, and returns it with the time to live that the server has chosen.
+    pub async fn grant_at_least(&mut self, ttl: Duration) -> Result<(String, Duration)> {
+        let request = GrantRequest { ttl: i64::try_from(ttl.as_secs())?, id: 0 };
+        let answer: GrantResponse =
+            self.channel.unary("/etcdserverpb.Lease/LeaseGrant", &request).await?;
+        Ok((answer.id.to_string(), Duration::from_secs(answer.ttl.try_into()?)))
+    }
+
     /// Reads the keys from `key` up to `range_end`, or only `key` if that is empty.
     async fn range(&mut self, key: &str, range_end: Vec<u8>) -> Result<()> {
         let request = RangeRequest { key: key.into(), range_end };

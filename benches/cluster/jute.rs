@@ -50,6 +50,7 @@ pub struct Connection {
     /// Requests that have not been sent yet.
     output: Vec<u8>,
     pub session_id: u64,
+    pub timeout: Duration,
 }
 
 impl Connection {
@@ -57,7 +58,8 @@ impl Connection {
     pub async fn open(port: u16, timeout: Duration) -> Result<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port)).await?;
         socket.set_nodelay(true)?;
-        let mut this = Self { socket: BufReader::new(socket), output: Vec::new(), session_id: 0 };
+        let mut this =
+            Self { socket: BufReader::new(socket), output: Vec::new(), session_id: 0, timeout };
         let mut hello = Vec::new();
         hello.put_i32(0); // The version of the protocol.
         hello.put_i64(0); // The last transaction that this client has seen.
@@ -67,7 +69,8 @@ impl Connection {
         hello.put_u8(0); // A read-only server is not acceptable.
         put_string(&mut this.output, &hello);
         let mut response = this.frame().await?;
-        let (_version, _timeout) = (response.try_get_i32()?, response.try_get_i32()?);
+        let _version = response.try_get_i32()?;
+        this.timeout = Duration::from_millis(response.try_get_u32()?.into());
         this.session_id = response.try_get_u64()?;
         Ok(this)
     }

@@ -10,6 +10,7 @@
     reason = "the lints are for the pure folders; this program measures time and runs processes"
 )]
 
+mod death;
 mod etcd;
 mod footprint;
 mod grpc;
@@ -63,7 +64,8 @@ struct Arguments {
     /// Measures the locks of this redis-server program too
     #[arg(long, value_name = "PATH")]
     redis: Option<PathBuf>,
-    /// Measures this other build of quorumd too. It must be optimized like the one just built
+    /// Measures this other build of quorumd too. It must be optimized like the one just built, and
+    /// needs timed locks for the rows about locks. It never gets `pid`
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     /// Measures this daemon instead of the one just built
@@ -110,10 +112,11 @@ struct Arguments {
 }
 
 fn main() -> Result<()> {
-    if let [_, role, directory] = &std::env::args().collect::<Vec<_>>()[..] {
+    if let [_, role, argument] = &std::env::args().collect::<Vec<_>>()[..] {
         match role.as_str() {
-            limit::LEADER => return limit::lead(Path::new(directory)),
-            limit::FOLLOWER => return limit::follow(Path::new(directory)),
+            death::HOLDER => return death::hold(argument),
+            limit::LEADER => return limit::lead(Path::new(argument)),
+            limit::FOLLOWER => return limit::follow(Path::new(argument)),
             _ => {}
         }
     }

@@ -46,6 +46,8 @@ pub struct GrantRequest {
 pub struct GrantResponse {
     #[prost(int64, tag = "2")]
     pub id: i64,
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

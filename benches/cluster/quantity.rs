@@ -20,6 +20,8 @@ pub enum Quantity {
     P99,
     /// Operations per second.
     Rate,
+    /// The time of the slowest operation.
+    Worst,
     /// The median time of an operation that waits for one replicated write. The physical limit is
     /// shown beside it.
     WriteP50,
@@ -33,7 +35,7 @@ impl Quantity {
             Self::CpuPerOperation => "µs",
             Self::DiskPerOperation => "KB",
             Self::Memory => "MB",
-            Self::P50 | Self::P99 | Self::WriteP50 => "ms",
+            Self::P50 | Self::P99 | Self::Worst | Self::WriteP50 => "ms",
             Self::Rate => "/s",
         }
     }
@@ -51,6 +53,7 @@ impl Quantity {
             Self::P50 | Self::WriteP50 => quantile(50)?,
             Self::P99 => quantile(99)?,
             Self::Rate => count / seconds,
+            Self::Worst => *times.last()?,
         })
     }
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
+use crate::death::Grant;
 use crate::http1::Http;
 use crate::process::has_ended;
-use crate::service::{Cluster, Session, node_directory};
+use crate::service::{Address, Cluster, Session, node_directory};
 
 /// A cluster of quorumd processes that this program started.
 pub struct Quorumd {
@@ -40,6 +41,7 @@ struct Status {
 #[derive(Deserialize)]
 struct Held {
     token: u64,
+    pid_ignored: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +61,10 @@ impl Quorumd {
         let nodes = self.nodes()?;
         let (_, port) = nodes[node].etcd.rsplit_once(':').context("the URL has no port")?;
         Ok(port.parse()?)
+    }
+
+    fn socket(&self, node: usize) -> PathBuf {
+        node_directory(&self.directory, node).join("quorumd.sock")
     }
 
     fn nodes(&self) -> Result<Vec<Node>> {
@@ -87,8 +93,11 @@ impl Cluster for Quorumd {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let socket = node_directory(&self.directory, node).join("quorumd.sock");
-        Ok(Client { http: Http::connect(&socket).await?, revision: 0 })
+        Client::connect(&self.socket(node)).await
+    }
+
+    fn address(&self, node: usize) -> Result<Address> {
+        Ok(Address::Quorumd(self.socket(node)))
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -175,6 +184,29 @@ impl Session for Client {
         Ok(serde_json::from_slice::<Held>(body)?.token.to_string())
     }
 
+    async fn wait_for(&mut self, grant: Grant, name: &str, _lease: &str) -> Result<String> {
+        let (resource, seconds) = match grant {
+            Grant::Lock(seconds) => ("locks", seconds),
+            Grant::Step(seconds) => ("lead", seconds),
+        };
+        let pid = std::process::id();
+        let target = format!("/v1/{resource}/{name}?for={seconds}s&wait=1m&pid={pid}");
+        loop {
+            let (status, body) = self.http.call("POST", &target, b"").await?;
+            // A waiting candidate is told when it has to repeat its request.
+            if status == 409 {
+                continue;
+            }
+
+            expect(status, &[200], body)?;
+            let held: Held = serde_json::from_slice(body)?;
+            if let Some(reason) = held.pid_ignored {
+                bail!("the daemon has ignored `pid`: {reason}");
+            }
+            return Ok(held.token.to_string());
+        }
+    }
+
     async fn unlock(&mut self, name: &str, held: &str) -> Result<()> {
         let target = format!("/v1/locks/{name}?token={held}");
         let (status, body) = self.http.call("DELETE", &target, b"").await?;
@@ -204,6 +236,11 @@ impl Session for Client {
 }
 
 impl Client {
+    /// Connects to the socket of a node.
+    pub async fn connect(socket: &Path) -> Result<Self> {
+        Ok(Self { http: Http::connect(socket).await?, revision: 0 })
+    }
+
     /// Reads messages of the watch until one contains `mark`.
     async fn message(&mut self, mark: &[u8]) -> Result<()> {
         while !self.http.line().await?.windows(mark.len()).any(|window| window == mark) {}

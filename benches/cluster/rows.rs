@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use crate::death::Grant;
 use crate::footprint::Store;
 use crate::quantity::Quantity::{
-    CpuPerOperation, DiskPerOperation, KeepaliveCores, Memory, P50, P99, Rate, WriteP50,
+    CpuPerOperation, DiskPerOperation, KeepaliveCores, Memory, P50, P99, Rate, Worst, WriteP50,
 };
 use crate::quantity::{Quantity, StoreQuantity};
 use crate::report::number;
 use crate::scenario::Place::{Follower, Leader, Voters};
-use crate::scenario::Scenario::{self, Idle, Keepalives, LeaderKilled, Load, OneLock, Poll, Watch};
-use crate::scenario::Work::{Get, Lead, Lock, Put};
+use crate::scenario::Scenario::{
+    self, HolderKilled, Idle, Keepalives, LeaderKilled, Load, OneLock, Poll, Watch,
+};
+use crate::scenario::Work::{Get, Lead, Lock, LockWithPid, Put};
 
 /// A row of the table. Rows with the same scenario or store share one measurement.
 pub struct Row {
@@ -79,6 +82,16 @@ pub fn variants() -> Vec<Row> {
         row("put, 256 clients at the leader: rate", Load(Put, 256, Leader), Rate),
         row("put, 256 clients at a follower: rate", Load(Put, 256, Follower), Rate),
         row("get, 1 client at the leader: p50", Load(Get, 1, Leader), P50),
+        row("lock and release with pid, 1 client: p50", Load(LockWithPid, 1, Follower), P50),
+        row("lock and release with pid, 32 clients: rate", Load(LockWithPid, 32, Voters), Rate),
+        row("death of a holder, for=5s: p50", HolderKilled(Grant::Lock(5)), P50),
+        row("death of a holder, for=5s: worst", HolderKilled(Grant::Lock(5)), Worst),
+        row("death of a holder, for=1h: p50", HolderKilled(Grant::Lock(3_600)), P50),
+        row("death of a holder, for=1h: worst", HolderKilled(Grant::Lock(3_600)), Worst),
+        row("death of a leader, for=5s: p50", HolderKilled(Grant::Step(5)), P50),
+        row("death of a leader, for=5s: worst", HolderKilled(Grant::Step(5)), Worst),
+        row("death of a leader, for=1h: p50", HolderKilled(Grant::Step(3_600)), P50),
+        row("death of a leader, for=1h: worst", HolderKilled(Grant::Step(3_600)), Worst),
         etcd_row("etcd client, 1 put at the leader: p50", Load(Put, 1, Leader), P50),
         Row::new("a million lock names, first tenth: rate", Figure::NamesRate(0)),
         Row::new("a million lock names, last tenth: rate", Figure::NamesRate(9)),

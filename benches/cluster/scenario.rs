@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
+use crate::death::{self, Grant};
 use crate::machine::{Sample, least_disturbed, sample};
 use crate::process::{cpu_seconds, disk_bytes, kill, resident_mb};
 use crate::service::{Cluster, Session};
@@ -68,6 +69,8 @@ pub enum Scenario {
     Poll(usize),
     /// Clients renew 5,000 leases, with 1,500 keepalives per second.
     Keepalives,
+    /// Processes with this grant are killed, while a client of another node waits for it.
+    HolderKilled(Grant),
     /// No client is connected. At the end, the leader is killed.
     LeaderKilled,
 }
@@ -83,6 +86,8 @@ pub enum Work {
     Lead,
     /// Acquires and releases a lock that no other client uses.
     Lock,
+    /// The same, with a daemon that watches the client's process.
+    LockWithPid,
 }
 
 /// The nodes that clients connect to, in turn.
@@ -175,6 +180,13 @@ impl Scenario {
             // A cluster has only one leader to lose, so this measurement is not repeated.
             return sample(kill_leader(cluster, directory, leader)).await;
         }
+        if let Self::HolderKilled(grant) = self {
+            let next = async || sample(kill_holders(cluster, directory, grant)).await;
+            return tokio::select! {
+                measured = least_disturbed(window.attempts, next) => measured,
+                never = nudge(cluster) => match never {},
+            };
+        }
         let time = if self == Self::Idle { IDLE_TIME } else { window.time };
         let times = Times::default();
         let start = timeout(READY_MAX, self.start(cluster, leader, &times));
@@ -200,7 +212,7 @@ impl Scenario {
     ) -> Result<JoinSet<Result<()>>> {
         let mut clients = JoinSet::new();
         match self {
-            Self::Idle | Self::LeaderKilled => {}
+            Self::Idle | Self::HolderKilled(_) | Self::LeaderKilled => {}
             Self::Keepalives => {
                 for (session, leases) in grant_leases(cluster).await? {
                     clients.spawn_local(keep_alive(session, leases, times.clone()));
@@ -309,6 +321,12 @@ async fn kill_leader<C: Cluster>(cluster: &C, directory: &Path, leader: usize) -
     Ok(Measured { times: sorted_millis(vec![took]), ..idle })
 }
 
+/// Measures only the times, because the cluster mostly waits.
+async fn kill_holders<C: Cluster>(cluster: &C, directory: &Path, grant: Grant) -> Result<Measured> {
+    let idle = measure(cluster, directory, &Times::default(), Duration::ZERO).await?;
+    Ok(Measured { times: sorted_millis(death::measure(cluster, grant).await?), ..idle })
+}
+
 fn sorted_millis(mut times: Vec<Duration>) -> Vec<f64> {
     times.sort_unstable();
     times.iter().map(|time| time.as_secs_f64() * 1e3).collect()
@@ -362,6 +380,10 @@ async fn repeat<S: Session>(
             Work::Get => session.get(&own).await?,
             Work::Lead => session.request_step(&own).await?,
             Work::Lock => session.lock_and_release(&own, &lease).await?,
+            Work::LockWithPid => {
+                let held = session.wait_for(Grant::Lock(5), &own, &lease).await?;
+                session.unlock(&own, &held).await?;
+            }
             Work::Put => session.put(&key, &VALUE).await?,
         }
         times.borrow_mut().push(sent.elapsed());

@@ -6,6 +6,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::death::Grant;
+
+/// The socket or the loopback port of a node, with its protocol.
+#[derive(Deserialize, Serialize)]
+pub enum Address {
+    Etcd(u16),
+    Quorumd(PathBuf),
+    ZooKeeper(u16),
+}
 
 /// A running cluster of three nodes. All processes end when it is dropped.
 pub trait Cluster {
@@ -14,6 +25,10 @@ pub trait Cluster {
 
     /// Opens a new connection to a node.
     async fn session(&self, node: usize) -> Result<Self::Session>;
+    /// Returns what another process needs to connect to a node.
+    fn address(&self, _node: usize) -> Result<Address> {
+        bail!("this system has no clients in other processes")
+    }
     /// Returns the process ids of the nodes. Fails until all nodes are ready.
     fn pids(&self) -> Result<Vec<u32>>;
     /// Fails if a process of the cluster has ended.
@@ -46,6 +61,10 @@ pub trait Session {
     }
     /// Waits for a lock and returns what is needed to release it.
     async fn lock(&mut self, name: &str, lease: &str) -> Result<String>;
+    /// Like [`Self::lock`], for a grant that ends as soon after this process as the system allows.
+    async fn wait_for(&mut self, _grant: Grant, name: &str, lease: &str) -> Result<String> {
+        self.lock(name, lease).await
+    }
     /// Releases a lock.
     async fn unlock(&mut self, name: &str, held: &str) -> Result<()>;
     /// Acquires a free lock, and releases it.

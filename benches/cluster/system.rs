@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
+use crate::death::Grant;
 use crate::etcd::{Etcd, EtcdPorts};
 use crate::footprint::{Footprint, Store};
 use crate::machine::Sample;
@@ -74,12 +75,17 @@ impl System {
     /// Returns true if the system has such a figure.
     fn has(self, figure: Figure) -> bool {
         match figure {
-            // The baseline may be a release without the requests of these three arms.
-            Figure::Native(Scenario::Load(Work::Lock, ..) | Scenario::OneLock(_), _) => {
-                self != Self::Baseline
+            Figure::Native(Scenario::Load(Work::Lock, ..) | Scenario::OneLock(_), _) => true,
+            Figure::Native(Scenario::Load(Work::LockWithPid, ..), _) => {
+                matches!(self, Self::Baseline | Self::Quorumd)
             }
+            // The peers have no `for`, and their elections are locks.
+            Figure::Native(Scenario::HolderKilled(Grant::Lock(5)), _) => {
+                matches!(self, Self::Etcd | Self::ZooKeeper | Self::Quorumd)
+            }
+            // The baseline may be a release without the requests of these two arms.
             Figure::Native(Scenario::Poll(_), _) => matches!(self, Self::Etcd | Self::Quorumd),
-            Figure::Native(Scenario::Load(Work::Lead, ..), _)
+            Figure::Native(Scenario::Load(Work::Lead, ..) | Scenario::HolderKilled(_), _)
             | Figure::NamesRate(_)
             | Figure::NamesMemory(_) => self == Self::Quorumd,
             _ if self == Self::Redis => false,
@@ -190,7 +196,13 @@ impl Turn<'_> {
                 warm_up(&cluster, directory.path(), self.warm_up).await?;
             }
             eprintln!("  {scenario:?}");
-            let measured = scenario.run(&cluster, directory.path(), self.window).await?;
+            let supported = match (self.system, *scenario) {
+                (System::Baseline, Scenario::Load(Work::LockWithPid, clients, place)) => {
+                    Scenario::Load(Work::Lock, clients, place)
+                }
+                _ => *scenario,
+            };
+            let measured = supported.run(&cluster, directory.path(), self.window).await?;
             results.insert(*scenario, measured);
         }
         Ok(results)

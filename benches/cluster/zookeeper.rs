@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use crate::jute::{Connection, Mode, Request, Response, take_string, take_strings};
 use crate::scenario::LEASE_TTL;
 use crate::servers::{Servers, free_ports};
-use crate::service::{Cluster, Session, node_directory};
+use crate::service::{Address, Cluster, Session, node_directory};
 
 const MAIN_CLASS: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
@@ -70,8 +70,11 @@ impl Cluster for ZooKeeper {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        let port = self.ports[node];
-        Ok(Client { port, connection: Connection::open(port, LEASE_TTL).await?, watched: None })
+        Client::connect(self.ports[node], LEASE_TTL).await
+    }
+
+    fn address(&self, node: usize) -> Result<Address> {
+        Ok(Address::ZooKeeper(self.ports[node]))
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -160,6 +163,16 @@ impl Session for Client {
 }
 
 impl Client {
+    /// Connects to a loopback port, and requests a session with this timeout.
+    pub async fn connect(port: u16, timeout: Duration) -> Result<Self> {
+        Ok(Self { port, connection: Connection::open(port, timeout).await?, watched: None })
+    }
+
+    /// Returns the timeout that the server has chosen for the session.
+    pub fn timeout(&self) -> Duration {
+        self.connection.timeout
+    }
+
     /// Adds a znode to the queue of a lock, and returns its path. Creates the queue on first use.
     async fn enqueue(&mut self, queue: &str) -> Result<String> {
         let prefix = format!("{queue}/lock-");
