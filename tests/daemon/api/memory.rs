@@ -253,3 +253,26 @@ fn bytes_after_the_end_of_a_backup_are_not_collected() {
     ask(&daemon.node().socket, "PUT /v1/backup?timeout=25s", &[], &backup).expect(400);
     daemon.check();
 }
+
+/// On the port, all programs of a user have one share of 16 MiB.
+#[test]
+fn frozen_pollers_leave_room_for_a_healthy_one() {
+    let daemon = Capped::start();
+    let node = daemon.node();
+    // Each of these bytes takes six in JSON, so the response exceeds the buffers of the kernel.
+    node.put("large", &"\u{1}".repeat(MIB)).expect(201);
+    let address = daemon.http.address;
+    let poll = "GET /v1/kv?prefix=large&wait_after=0&timeout=10s";
+    let _frozen = [(); 12].map(|()| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.write_all(&tcp_request(address, poll, "")).unwrap();
+        let mut status = [0; 12];
+        socket.read_exact(&mut status).unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
+        socket
+    });
+
+    node.put("large2", "news").expect(201);
+    assert!(ask_tcp(address, poll, "").expect(200).text().contains("news"));
+    daemon.check();
+}

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use bytes::Bytes;
 use quorumd_base::log;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant, timeout};
@@ -41,17 +42,55 @@ pub enum Room {
     /// A part of a connection's allowance.
     OfConnection { _permit: OwnedSemaphorePermit },
     /// A part of a lane, and of the program's share in it.
-    InLane { _of_lane: SemaphorePermit<'static>, _of_share: OwnedSemaphorePermit },
+    InLane {
+        lane: &'static Lane,
+        of_lane: SemaphorePermit<'static>,
+        of_share: OwnedSemaphorePermit,
+    },
+    /// The same for content that other responses may have too.
+    Shared { _content: Arc<Content>, _of_share: Option<OwnedSemaphorePermit> },
+}
+
+/// The only copy of what several unread responses or messages contain.
+pub struct Content {
+    bytes: Bytes,
+    _of_lane: SemaphorePermit<'static>,
+    /// The processes of a user that cannot be told apart have one share, which pays only once.
+    of_users: Mutex<BTreeMap<u32, OwnedSemaphorePermit>>,
+}
+
+impl Room {
+    /// Replaces `bytes` by an equal copy that has room already, and frees this room in the lane.
+    /// One change wakes many readers, and those that are frozen must not fill the lane.
+    pub(super) fn deduplicate(self, consumer: Consumer, bytes: Bytes) -> (Self, Bytes) {
+        let (content, of_share) = match self {
+            Self::InLane { lane, of_lane, of_share } if bytes.len() >= LARGE_BYTES => {
+                (lane.content(bytes, of_lane), of_share)
+            }
+            other => return (other, bytes),
+        };
+
+        let _of_share = if let Consumer::Process { uid, pid: None } = consumer {
+            let mut of_users = content.of_users.lock().unwrap_or_else(PoisonError::into_inner);
+            of_users.entry(uid).or_insert(of_share);
+            None
+        } else {
+            Some(of_share)
+        };
+        let bytes = content.bytes.clone();
+        (Self::Shared { _content: content, _of_share }, bytes)
+    }
 }
 
 /// The memory for one purpose. A permit is one KiB.
-pub(super) struct Lane {
+pub struct Lane {
     kib: u32,
     share_kib: u32,
     free: Semaphore,
     /// The shares of the programs that hold room or wait for it.
     shares: Mutex<BTreeMap<Consumer, Weak<Semaphore>>>,
     unsent: Mutex<Vec<Weak<Unsent>>>,
+    contents: Mutex<Vec<Weak<Content>>>,
     /// True if the last wait has timed out.
     is_jammed: AtomicBool,
 }
@@ -74,6 +113,7 @@ impl Lane {
             free: Semaphore::const_new(kib as usize),
             shares: Mutex::new(BTreeMap::new()),
             unsent: Mutex::new(Vec::new()),
+            contents: Mutex::new(Vec::new()),
             is_jammed: AtomicBool::new(false),
         }
     }
@@ -85,9 +125,9 @@ impl Lane {
     pub(super) fn try_take(&'static self, consumer: Consumer, bytes: usize) -> Option<Room> {
         let kib = self.cost(bytes);
         let share = self.share(consumer);
-        let _of_share = share.try_acquire_many_owned(kib.min(self.share_kib)).ok()?;
-        let _of_lane = self.free.try_acquire_many(kib).ok()?;
-        Some(Room::InLane { _of_lane, _of_share })
+        let of_share = share.try_acquire_many_owned(kib.min(self.share_kib)).ok()?;
+        let of_lane = self.free.try_acquire_many(kib).ok()?;
+        Some(Room::InLane { lane: self, of_lane, of_share })
     }
 
     pub(super) async fn take(&'static self, consumer: Consumer, bytes: usize) -> Room {
@@ -99,9 +139,23 @@ impl Lane {
 
         self.is_jammed.store(false, Ordering::Relaxed);
         Room::InLane {
-            _of_lane: of_lane.expect("a lane is never closed"),
-            _of_share: of_share.expect("a share is never closed"),
+            lane: self,
+            of_lane: of_lane.expect("a lane is never closed"),
+            of_share: of_share.expect("a share is never closed"),
         }
+    }
+
+    /// Finds the content with these bytes, or creates it with this permit.
+    fn content(&self, bytes: Bytes, _of_lane: SemaphorePermit<'static>) -> Arc<Content> {
+        let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        contents.retain(|content| content.strong_count() > 0);
+        let is_equal = |other: &[u8]| std::ptr::eq(other, &*bytes) || *other == *bytes;
+        let equal = contents.iter().rev().filter_map(Weak::upgrade).find(|it| is_equal(&it.bytes));
+        equal.unwrap_or_else(|| {
+            let content = Arc::new(Content { bytes, _of_lane, of_users: Mutex::default() });
+            contents.push(Arc::downgrade(&content));
+            content
+        })
     }
 
     /// Records a message of a stream, until the result is dropped.
@@ -178,7 +232,7 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Waker};
 
-    use super::Consumer::Connection;
+    use super::Consumer::{Connection, Process};
     use super::{Activity, Lane, STALL_TIMEOUT};
 
     const MIB: usize = 1 << 20;
@@ -209,6 +263,27 @@ mod tests {
 
         drop(first);
         assert!(second.poll(&mut context).is_ready());
+    }
+
+    #[test]
+    fn equal_responses_need_their_room_once_until_the_last_one_is_read() {
+        static LANE: Lane = Lane::with_large_shares(4);
+        let respond = |pid, byte| {
+            let consumer = Process { uid: 1, pid };
+            LANE.try_take(consumer, MIB).unwrap().deduplicate(consumer, vec![byte; MIB].into())
+        };
+        let free_mib = || LANE.free.available_permits() / 1024;
+        let pids = (1..9).map(Some).chain([None; 8]);
+        let mut unread: Vec<_> = pids.map(|pid| respond(pid, 0)).collect();
+        assert!(unread.iter().all(|(_, bytes)| bytes.as_ptr() == unread[0].1.as_ptr()));
+        let other = respond(None, 1);
+        assert_eq!((other.1[0], free_mib()), (1, 2));
+
+        let last = unread.pop();
+        drop((unread, other));
+        assert_eq!(free_mib(), 3);
+        drop(last);
+        assert_eq!(free_mib(), 4);
     }
 
     #[test]

@@ -277,12 +277,14 @@ impl Account {
     /// Keeps the room for as long as the bytes exist. A body could not do that, because hyper drops
     /// it once its bytes are queued. If others may need the room, the client must keep reading.
     pub fn occupy(&self, room: Room, bytes: Bytes) -> Bytes {
+        let (room, bytes) = room.deduplicate(self.consumer, bytes);
         Occupant::wrap(bytes, room, || UnreadResponse::on(self.connection.clone()))
     }
 
     /// The same for a message of a stream, whose client may pause until others need the room.
     pub fn occupy_message(&self, room: Room, bytes: Bytes) -> Bytes {
         let lane = &self.pool.stream_messages;
+        let (room, bytes) = room.deduplicate(self.consumer, bytes);
         Occupant::wrap(bytes, room, || lane.track(self.consumer, self.connection.clone()))
     }
 
@@ -347,7 +349,7 @@ impl<T: Send + 'static> Occupant<T> {
         let _tracker = match room {
             Room::Uncounted => return bytes,
             Room::OfConnection { .. } => None,
-            Room::InLane { .. } => Some(track()),
+            Room::InLane { .. } | Room::Shared { .. } => Some(track()),
         };
         Bytes::from_owner(Self { bytes, _room: room, _tracker })
     }
