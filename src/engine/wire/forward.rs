@@ -4,7 +4,7 @@
 //! `replica/` decides when to send them, and what to do when one is lost.
 
 use bytes::Bytes;
-use quorumd_base::{Index, LeaseId, Priority, Sequence, Span, limits};
+use quorumd_base::{Index, LeaseId, Priority, Sequence, Span, Term, limits};
 
 use super::codec::{codes, message};
 use super::{DigestReport, LearnerChange, MembersAnswer, MembersRequest, SnapshotMessage};
@@ -22,6 +22,10 @@ pub enum PeerMessage {
         /// Members with "ip:port" at which the sender, a voter, has just seen them. Format 6.
         ips: Vec<Member>,
     },
+    /// The response to `AgesRequest`. Format 6.
+    AgesPage(AgesPage),
+    /// Requests further ages of leases, between a leader and a voter. Format 6.
+    AgesRequest(AgesRequest),
     /// The digest of the sender's state, which the receiver compares with its own.
     Digest(DigestReport),
     /// Requests from the sender's clients, for the leader to append.
@@ -161,6 +165,28 @@ pub struct LeaseAge {
     pub parent: Option<LeaseId>,
 }
 
+/// A request for the next ages of leases, in the order of their ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AgesRequest {
+    /// The sender's term.
+    pub term: Term,
+    /// The number of the keepalive whose response the pages continue, or 0 for a vote.
+    pub context: u64,
+    /// The last lease of the previous page.
+    pub after: Option<LeaseId>,
+}
+
+/// The response to an [`AgesRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AgesPage {
+    /// The request.
+    pub request: AgesRequest,
+    /// The index of the sender's newest configuration, if that is committed.
+    pub members: Option<Index>,
+    /// The ages. The last page has none.
+    pub ages: Vec<LeaseAge>,
+}
+
 /// A forwarded request, with its command as encoded by `encode_command`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedCommand {
@@ -247,6 +273,8 @@ message! {
         5 ages: 0..=limits::LEASE_AGES_MAX,
     }
     LeaseAge { 1 lease, 2 generation, 3 age, 4 parent }
+    AgesRequest { 1 term, 2 context, 3 after }
+    AgesPage { 1 request, 2 members, 3 ages: 0..=limits::LEASE_AGES_PAGE_MAX }
 }
 
 codes! {

@@ -28,6 +28,7 @@ impl PeerMessage {
         matches!(
             self,
             Self::Forward { .. }
+                | Self::AgesPage(_)
                 | Self::WithChanges { .. }
                 | Self::Snapshot(SnapshotMessage::Chunk(_))
                 // A follower ignores a commit notice that arrives before its entry.

@@ -71,8 +71,8 @@ pub use entry::{
 };
 pub use error::WireError;
 pub use forward::{
-    ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest, LeaseAge, PeerMessage,
-    QuorumLatency, Unfitness,
+    AgesPage, AgesRequest, ForwardRefusal, ForwardedCommand, KeepaliveAnswer, KeepaliveRequest,
+    LeaseAge, PeerMessage, QuorumLatency, Unfitness,
 };
 pub use fragment::{
     FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,

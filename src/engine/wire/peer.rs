@@ -70,6 +70,8 @@ frames! {
     0x20 Snapshot(message),
     0x21 WithChanges { 1 message, 2 changes: 1..=LearnerChange::PER_APPEND_MAX },
     0x22 HistoryLost { 1 index },
+    0x23 AgesRequest(message),
+    0x24 AgesPage(message),
     0x30 Members(message),
     0x31 MembersAnswer(message),
 }

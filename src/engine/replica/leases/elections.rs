@@ -2,8 +2,11 @@
 //!
 //! `renewal_times.rs` explains why the result is never earlier than a confirmed renewal.
 
-use quorumd_base::{Feature, Index, Instant, Span, limits, mutant};
+use std::collections::BTreeSet;
 
+use quorumd_base::{Feature, Index, Instant, LeaseId, NodeId, Span, limits, mutant};
+
+use super::age_pages::Source;
 use super::expiry::ExpiryTable;
 use super::renewal_times::ReportedTimes;
 use crate::raft::{Body, Campaign, Message, Role};
@@ -28,7 +31,7 @@ impl Replica {
         mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
         // This node has applied every grant, so the leases that it has only heard of have ended.
         self.leases.times.follow_unapplied(&[], now);
-        let own = ReportedTimes::of(&self.leases.times.ages(now), now);
+        let own = self.leases.times.report();
 
         // The latest time among the granted votes is always safe. The last step lowers it if
         // another quorum knows more accurate times.
@@ -40,16 +43,23 @@ impl Replica {
         mutant!(RestartAssumesOutage, let leaderless = now.since(self.leases.leader_seen));
         self.expiry = Some(ExpiryTable::open(&self.leases.times, leaderless, now));
 
+        let named = self.leases.votes.values().flat_map(|vote| vote.times.leases()).collect();
         let own = Vote { is_granted: true, members: self.settled_members(), times: own };
         self.leases.votes.insert((term, self.node), own);
         // This leader has renewed nothing yet.
-        self.count_from_best_quorum(Instant::from_micros(u64::MAX));
+        self.count_from_best_quorum(&named, Instant::from_micros(u64::MAX));
     }
 
-    /// Counts each lease from the earliest time for which any quorum vouches. The voters that were
+    /// Returns the earliest time from which this leader counts a keepalive. The instant of the
+    /// election is excluded, because after a transfer it stands in for the unknown times.
+    pub(super) fn own_renewals_from(&self) -> Instant {
+        self.leases.role_since + Span::from_micros(1)
+    }
+
+    /// Counts `leases` from the earliest time for which any quorum vouches. The voters that were
     /// fastest, and this node itself, may have restarted or fallen behind, and know little.
     /// Times from `own_renewals` on stay, because this leader may have confirmed them.
-    fn count_from_best_quorum(&mut self, own_renewals: Instant) {
+    fn count_from_best_quorum(&mut self, leases: &BTreeSet<(LeaseId, u64)>, own_renewals: Instant) {
         // A voter with the same configuration has allowed for the changes that led to it.
         let term = self.raft.term();
         let members = self.settled_members();
@@ -63,15 +73,15 @@ impl Replica {
         let votes = votes.map(|(&(_, voter), vote)| (voter, &vote.times)).collect();
 
         mutant!(ElectionForgetsAges, return);
-        let best = ReportedTimes::of_best_quorum(&votes, self.raft.membership());
+        let best = ReportedTimes::of_best_quorum(leases, &votes, self.raft.membership());
         mutant!(TransferRestartsLease, let own_renewals = self.leases.role_since);
-        self.leases.times.lower(&best, own_renewals);
-        expiry.reschedule(&self.leases.times);
+        let lowered = self.leases.times.lower(&best, own_renewals);
+        expiry.reschedule(&self.leases.times, &lowered);
     }
 
     /// Returns the index of the newest configuration, if it is committed and the renewal times
     /// allow for it.
-    fn settled_members(&self) -> Option<Index> {
+    pub(super) fn settled_members(&self) -> Option<Index> {
         let noticed = self.leases.members_in_log;
         let all = [self.raft.committed_membership().0, self.raft.membership_index()];
         (all == [noticed; 2]).then_some(self.leases.membership)
@@ -171,13 +181,32 @@ impl Replica {
         let term = self.raft.term();
         if vote.term == term && matches!(self.raft.role(), Role::Candidate | Role::Leader) {
             let is_granted = matches!(vote.body, Body::VoteResponse { granted: true, .. });
-            self.leases.votes.retain(|&(of, _), _| of == term);
+            let named = times.leases();
+            if !self.leases.votes.contains_key(&(term, vote.from)) {
+                self.fetch_remaining_ages(vote.from, Source::Vote, named.len());
+            }
             self.leases
                 .votes
                 .entry((term, vote.from))
                 .or_insert(Vote { is_granted: false, members, times })
                 .is_granted |= is_granted;
-            self.count_from_best_quorum(self.leases.role_since);
+            self.count_from_best_quorum(&named, self.own_renewals_from());
+        }
+    }
+
+    /// Adds a page of times to a vote, unless the voter's configuration has changed since.
+    pub(super) fn extend_vote(
+        &mut self,
+        from: NodeId,
+        members: Option<Index>,
+        page: ReportedTimes,
+    ) {
+        if let Some(vote) = self.leases.votes.get_mut(&(self.raft.term(), from))
+            && vote.members == members
+        {
+            let named = page.leases();
+            vote.times.extend(page);
+            self.count_from_best_quorum(&named, self.own_renewals_from());
         }
     }
 }

@@ -62,10 +62,15 @@ impl ExpiryTable {
         self.due.insert((at, lease));
     }
 
-    /// Sets the timers again, because the renewal times have turned out to be earlier.
-    pub(crate) fn reschedule(&mut self, times: &RenewalTimes) {
-        for (lease, timed) in times.all() {
-            if let Some(&at) = self.timers.get(&lease) {
+    /// Sets the timers of these leases again, because their times have turned out to be earlier.
+    pub(crate) fn reschedule(&mut self, times: &RenewalTimes, leases: &[LeaseId]) {
+        for &lease in leases {
+            // A host lease may have been waiting for this child.
+            let host = times.get(lease).and_then(|timed| timed.parent);
+            for lease in host.into_iter().chain([lease]) {
+                let Some((&at, timed)) = self.timers.get(&lease).zip(times.get(lease)) else {
+                    continue;
+                };
                 self.schedule(lease, at.min(times.renewed(lease) + timed.ttl));
             }
         }

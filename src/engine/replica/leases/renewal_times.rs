@@ -12,6 +12,7 @@
 //! learns the new leases in this way, because that majority may need it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use quorumd_base::{Instant, LeaseId, NodeId, Span, limits, mutant};
 
@@ -60,10 +61,25 @@ impl ReportedTimes {
         Self(ages.iter().map(|it| ((it.lease, it.generation), now - it.age)).collect())
     }
 
-    /// Returns for each lease the earliest time for which a quorum of these voters vouches.
-    pub(crate) fn of_best_quorum(voters: &BTreeMap<NodeId, &Self>, members: &Membership) -> Self {
-        let leases: BTreeSet<_> = voters.values().flat_map(|it| it.0.keys().copied()).collect();
-        let best = leases.into_iter().filter_map(|lease| {
+    /// Returns the leases, each with its generation.
+    pub(crate) fn leases(&self) -> BTreeSet<(LeaseId, u64)> {
+        self.0.keys().copied().collect()
+    }
+
+    /// Adds times that the same node has reported later. An earlier report stays valid.
+    pub(crate) fn extend(&mut self, later: Self) {
+        for (lease, time) in later.0 {
+            self.0.entry(lease).or_insert(time);
+        }
+    }
+
+    /// Returns for each of `leases` the earliest time for which a quorum of these voters vouches.
+    pub(crate) fn of_best_quorum(
+        leases: &BTreeSet<(LeaseId, u64)>,
+        voters: &BTreeMap<NodeId, &Self>,
+        members: &Membership,
+    ) -> Self {
+        let best = leases.iter().filter_map(|&lease| {
             let time = |voter| voters.get(&voter)?.0.get(&lease).copied();
             let vouches =
                 |&at: &Instant| members.is_quorum(|it| time(it).is_some_and(|it| it <= at));
@@ -198,11 +214,37 @@ impl RenewalTimes {
     }
 
     /// Takes over earlier times for the leases that were last renewed `before` the given time.
-    pub(crate) fn lower(&mut self, better: &ReportedTimes, before: Instant) {
-        self.replace_all(|id, timed, own| match better.get(id, timed) {
-            Some(reported) if own < before => own.min(reported),
-            _ => own,
-        });
+    /// Returns those leases.
+    pub(crate) fn lower(&mut self, better: &ReportedTimes, before: Instant) -> Vec<LeaseId> {
+        if self.unseen_until.is_some() {
+            self.replace_all(|_, _, own| own);
+        }
+
+        let mut lowered = Vec::new();
+        for (&(id, generation), &reported) in &better.0 {
+            if self.get(id).is_some_and(|timed| timed.generation == generation)
+                && let own = self.renewed(id)
+                && own < before
+                && reported < own
+            {
+                self.set_back(id, reported);
+                lowered.push(id);
+            }
+        }
+        lowered
+    }
+
+    /// Gives one lease an earlier time. Its children and its host lease keep theirs.
+    fn set_back(&mut self, id: LeaseId, renewed: Instant) {
+        let children: Vec<_> = self.children(id).map(|it| (it, self.renewed(it))).collect();
+        for (lease, renewed) in children.into_iter().chain([(id, renewed)]) {
+            self.leases.entry(lease).and_modify(|timed| timed.renewed = renewed);
+        }
+        if let Some(host) = self.leases[&id].parent
+            && self.get(host).is_some_and(|host| renewed < host.renewed)
+        {
+            self.left_out.insert((host, id));
+        }
     }
 
     /// Takes over the times of the voters that have elected this node. No lease was renewed after
@@ -243,13 +285,23 @@ impl RenewalTimes {
             ends.select_nth_unstable(limits::LEASE_AGES_MAX);
             ends.truncate(limits::LEASE_AGES_MAX);
         }
-        let age = |(_, lease)| LeaseAge {
-            lease,
-            generation: self.leases[&lease].generation,
-            age: now.since(self.renewed(lease)),
-            parent: self.leases[&lease].parent,
-        };
-        ends.into_iter().map(age).collect()
+        ends.into_iter().map(|(_, lease)| self.age(lease, now)).collect()
+    }
+
+    /// Returns the ages of the next leases in the order of their ids, up to a limit.
+    pub(crate) fn page(&self, after: Option<LeaseId>, now: Instant) -> Vec<LeaseAge> {
+        let rest = self.leases.range((after.map_or(Unbounded, Excluded), Unbounded));
+        rest.take(limits::LEASE_AGES_PAGE_MAX).map(|(&lease, _)| self.age(lease, now)).collect()
+    }
+
+    fn age(&self, lease: LeaseId, now: Instant) -> LeaseAge {
+        let Timed { generation, parent, .. } = self.leases[&lease];
+        LeaseAge { lease, generation, age: now.since(self.renewed(lease)), parent }
+    }
+
+    /// Returns the times of all leases, as this node's own vote.
+    pub(crate) fn report(&self) -> ReportedTimes {
+        ReportedTimes(self.all().map(|(id, it)| ((id, it.generation), self.renewed(id))).collect())
     }
 
     /// Returns when an existing lease was last renewed, by a keepalive of its own or of its host.
@@ -378,6 +430,17 @@ mod tests {
         times.correct(&leader, at(6));
         assert_eq!((times.renewed(HOST), times.renewed(CHILD)), (at(8), at(0)));
         assert!(!times.is_estimate());
+    }
+
+    #[test]
+    fn a_host_lease_and_its_child_can_be_corrected_in_separate_pages() {
+        for age in begun_at(0).ages(at(7)) {
+            let mut times = begun_at(1);
+            times.renew(HOST, &[], at(5));
+            assert_eq!(times.lower(&ReportedTimes::of(&[age], at(7)), at(6)), [age.lease]);
+            let other = if age.lease == HOST { CHILD } else { HOST };
+            assert_eq!((times.renewed(age.lease), times.renewed(other)), (at(0), at(5)));
+        }
     }
 
     #[test]

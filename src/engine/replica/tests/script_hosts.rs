@@ -547,6 +547,8 @@ fn role(role: Role) -> &'static str {
 
 fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) -> String {
     match message {
+        PeerMessage::AgesPage(page) => format!("{} ages", page.ages.len()),
+        PeerMessage::AgesRequest(request) => format!("wants the ages after {:?}", request.after),
         PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")
