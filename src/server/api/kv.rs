@@ -3,20 +3,21 @@
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
-use quorumd_base::{Epoch, Revision, Span, is_reserved_prefix, limits};
+use quorumd_base::{Revision, Span, is_reserved_prefix};
 use quorumd_client::messages::{DeleteAnswer, PutAnswer};
 use quorumd_engine::state::{Condition, Operation, Outcome, Record, Selection};
-use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
+use quorumd_engine::watch::Filter;
 use tokio::time::Instant;
 
 use super::http::body;
-use super::http::params::{self, IfNoneMatch, accepts};
+use super::http::params::{self, Freshness, IfNoneMatch, accepts};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, etag, json, number, stamp};
 use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
+use super::shared::long_poll::{LongPoll, PollEnd};
 use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use super::shared::reservation;
 use super::shared::views::record_view;
@@ -43,27 +44,25 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = params.timeout()?;
 
     let permit = context.permit(&request.subject, vec![read_key(&key)])?;
-    let deadline = Instant::now() + timeout.as_duration();
     let freshness = params.consistency()?;
-    context.wait_until_fresh(freshness, timeout).await?;
-    let as_json = accepts(&request.parts.headers, "application/json");
-    let (mut record, mut store_version) = read(context, &key, at)?;
-
     if let Some(after) = wait_after {
-        // The cluster has not reached this revision, so the caller has it from an earlier cluster.
-        let is_foreign = after > store_version.revision && !freshness.local;
-        let current = record.as_ref();
-        let changed = is_foreign
-            || changed_after(context, &permit, &key, current, after, store_version, deadline).await;
+        // Boxing keeps the wait from enlarging every read.
+        let end = Box::pin(wait(context, &permit, &key, after, freshness, timeout)).await?;
 
         // The access rules may have changed during the wait.
         context.check(&permit)?;
-        (record, store_version) = read(context, &key, None)?;
-        if !changed {
-            return Ok(not_modified(record.as_ref(), store_version));
+        if let PollEnd::Unchanged(version) = end {
+            let (record, _) = read(context, &key, None)?;
+            if record.as_ref().is_none_or(|record| record.mod_revision <= after) {
+                return Ok(not_modified(record.as_ref(), version));
+            }
         }
+    } else {
+        context.wait_until_fresh(freshness, timeout).await?;
     }
 
+    let as_json = accepts(&request.parts.headers, "application/json");
+    let (record, store_version) = read(context, &key, at)?;
     let Some(record) = record else { return Err(ApiError::key_not_found(store_version)) };
     if none_match.holds(record.mod_revision) {
         return Ok(not_modified(Some(&record), store_version));
@@ -95,71 +94,35 @@ fn read(
     Ok((view.machine.get(key, at)?, store_version))
 }
 
-/// Waits until the key is changed or deleted after the revision `after`. Returns false at the
-/// deadline.
-async fn changed_after(
+/// Waits until the key is changed or deleted after the revision `after`.
+async fn wait(
     context: &Context,
     permit: &AccessPermit,
     key: &Bytes,
-    record: Option<&Record>,
     after: Revision,
-    store_version: StoreVersion,
-    deadline: Instant,
-) -> bool {
-    // If the key exists and is unchanged, no event up to `store_version` matters.
+    freshness: Freshness,
+    timeout: Span,
+) -> Result<PollEnd, ApiError> {
+    let poll = LongPoll::begin(context, permit, freshness, timeout).await?;
+    let (record, fresh) = read(context, key, None)?;
+    let changed = Ok(PollEnd::Changed(fresh));
+
+    // The cluster has not reached this revision, so the caller has it from an earlier cluster.
+    if after > fresh.revision && !freshness.local {
+        return changed;
+    }
+
+    // If the key exists and is unchanged, no event up to `fresh` matters.
     // If it does not exist, it may have been deleted at any revision after `after`.
     let is_of_earlier_epoch = after < context.node.view().machine.epoch_revision();
     let from = match record {
-        Some(record) if record.mod_revision > after => return true,
+        Some(record) if record.mod_revision > after => return changed,
         // The caller may have seen a later value, which a recovery has lost.
-        Some(record) if record.mod_revision < after && is_of_earlier_epoch => return true,
-        Some(_) => after.max(store_version.revision),
+        Some(record) if record.mod_revision < after && is_of_earlier_epoch => return changed,
+        Some(_) => after.max(fresh.revision),
         None => after,
     };
-
-    let filter = Filter::Key(key.clone());
-    until_changed(context, permit, filter, from, store_version.epoch, deadline).await.is_some()
-}
-
-/// Waits for a change after this revision of this epoch, or until that cannot be known. Returns
-/// the version of the store that includes the change. Returns `None` at the deadline, and when the
-/// request must end.
-pub(super) async fn until_changed(
-    context: &Context,
-    permit: &AccessPermit,
-    filter: Filter,
-    after: Revision,
-    epoch: Epoch,
-    deadline: Instant,
-) -> Option<StoreVersion> {
-    let request = WatchRequest {
-        filter,
-        from: Some(Revision(after.get().saturating_add(1))),
-        initial: false,
-        previous: false,
-        resume_after: None,
-        epoch: Some(epoch),
-    };
-    let current = || StoreVersion::of(&context.node.view());
-    // The history no longer reaches back so far. The caller gets the current value instead.
-    let Ok(mut watcher) = context.node.watch(request) else { return Some(current()) };
-
-    let change = async {
-        loop {
-            match watcher.next(limits::PAGE_BYTES_MAX).await {
-                Delivery::Changes { events, .. } => {
-                    return StoreVersion { revision: events.revision, epoch };
-                }
-                Delivery::Ended(_) => return current(),
-                _ => {}
-            }
-        }
-    };
-    tokio::select! {
-        version = change => Some(version),
-        () = tokio::time::sleep_until(deadline) => None,
-        () = context.must_end(permit) => None,
-    }
+    poll.until_changed(Filter::Key(key.clone()), from, fresh.epoch).await
 }
 
 fn not_modified(record: Option<&Record>, store_version: StoreVersion) -> Response<Body> {

@@ -6,15 +6,15 @@ use quorumd_base::{Epoch, Revision, limits};
 use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
 use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
 use quorumd_engine::watch::Filter;
-use tokio::time::Instant;
 
 use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, encode, encoded_json, json};
 use super::http::room::fit;
-use super::kv::{check_prefix, until_changed};
+use super::kv::check_prefix;
 use super::shared::context::Context;
+use super::shared::long_poll::{LongPoll, PollEnd};
 use super::shared::memory::{Account, MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
 use super::shared::permit::{AccessPermit, read_prefix};
@@ -83,17 +83,15 @@ async fn wait(
     let after = Revision(params.number("wait_after")?.unwrap_or_default());
     let epoch = params.number("epoch")?.map(Epoch);
     let freshness = params.consistency()?;
-    let timeout = params.timeout()?;
-    let deadline = Instant::now() + timeout.as_duration();
-    context.wait_until_fresh(freshness, timeout).await?;
+    let poll = LongPoll::begin(context, permit, freshness, params.timeout()?).await?;
 
     // A revision that this node lacks is from another cluster, unless the epoch says otherwise.
     let fresh = StoreVersion::of(&context.node.view());
     let may_lag = freshness.local && epoch.is_some();
-    let mut change = None;
+    let mut end = None;
     if after > Revision(0) && (after <= fresh.revision || may_lag) {
         let (filter, epoch) = (Filter::Prefix(prefix), epoch.unwrap_or(fresh.epoch));
-        change = until_changed(context, permit, filter, after, epoch, deadline).await;
+        end = Some(poll.until_changed(filter, after, epoch).await?);
     }
 
     // The access rules may have changed during the wait.
@@ -102,8 +100,16 @@ async fn wait(
     // Writes to other keys go on while many polls wake up, and must not outdate their response.
     let current = StoreVersion::of(&context.node.view());
     let is_during_wait =
-        |change: &StoreVersion| change.epoch == current.epoch && change.revision > fresh.revision;
-    Ok(change.filter(is_during_wait).unwrap_or(current))
+        |version: StoreVersion| version.epoch == current.epoch && version.revision > fresh.revision;
+    Ok(match end {
+        Some(PollEnd::Changed(version)) if is_during_wait(version) => version,
+        // Every version since the start of the wait has the same keys.
+        Some(PollEnd::Unchanged(version)) if is_during_wait(version) => {
+            let first = Revision(fresh.revision.get() + 1);
+            StoreVersion { revision: first.max(after), ..version }
+        }
+        _ => current,
+    })
 }
 
 /// Responds with all keys of the prefix. The polls that one change wakes share the body.

@@ -1,11 +1,14 @@
 //! Tests how a program follows a prefix: with a long poll, or with a stream that it resumes.
 
 use std::io::BufReader;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, Node, Options};
-use crate::support::http::{self, Stream, ask, read_answer};
+use crate::support::http::{self, Answer, Stream, ask, read_answer};
 
 fn single_node() -> Cluster {
     Cluster::with(&Options { size: Some(1), ..Options::default() })
@@ -85,6 +88,60 @@ fn long_polls_share_a_response_only_if_it_is_theirs_and_new_enough() {
     // The same change wakes this poll, but a later one was acknowledged before it began.
     node.put("app/a", "2");
     assert_eq!(values(&poll(node, &empty, || {})), ["2"]);
+}
+
+/// Starts polls of the prefix and of the key `app/a`.
+fn start_polls(node: &Node, last: &Value, timeout: &str) -> [UnixStream; 2] {
+    let of_key = format!("/v1/kv/app/a?wait_after={}&timeout={timeout}", last["revision"]);
+    [target(last, timeout), of_key].map(|target| {
+        http::send(&node.socket, &http::request(&format!("GET {target}"), &[], b"")).unwrap()
+    })
+}
+
+fn responses(polls: [UnixStream; 2]) -> [Answer; 2] {
+    polls.map(|poll| read_answer(&mut BufReader::new(poll), false).unwrap())
+}
+
+#[test]
+fn long_polls_outlast_an_election_but_not_the_loss_of_the_majority() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let [own, other] = cluster.others(leader);
+    cluster.nodes[own].put("app/a", "old");
+    let polls = start_polls(&cluster.nodes[own], &first(&cluster.nodes[own]), "10m");
+    cluster.nodes[leader].stop();
+    let node = &cluster.nodes[own];
+    node.put("app/a", "new");
+    for response in responses(polls) {
+        assert!(response.expect(200).text().contains("new"));
+    }
+
+    let last = first(node);
+    let earlier = start_polls(node, &last, "10m");
+    first(node);
+    cluster.nodes[other].signal(Signal::STOP);
+    let later = start_polls(node, &last, "10m");
+    let local = start_polls(node, &last, "4s&consistency=local");
+    let statuses = [earlier, later, local].map(|polls| responses(polls).map(|it| it.status));
+    assert_eq!(statuses, [[503, 503], [503, 503], [200, 304]]);
+}
+
+/// The timeout passes before the daemon can notice that it has no leader.
+#[test]
+fn a_long_poll_confirms_nothing_if_the_majority_is_lost_just_before_its_timeout() {
+    let cluster = Cluster::start();
+    let node = &cluster.nodes[0];
+    node.put("app/a", "old");
+    let last = first(node);
+    let timeout = Instant::now() + Duration::from_secs(1);
+    let polls = start_polls(node, &last, "1s");
+    first(node);
+    cluster.nodes[1..].iter().for_each(|other| other.signal(Signal::STOP));
+
+    let was_lost_in_time = Instant::now() < timeout;
+    for response in responses(polls) {
+        assert!(response.status >= 503 || !was_lost_in_time, "{}", response.status);
+    }
 }
 
 #[test]

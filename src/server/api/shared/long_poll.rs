@@ -1,0 +1,128 @@
+//! Waits for a change on behalf of a long poll, of one key or of a prefix.
+//!
+//! "Nothing has changed" is a read like any other. Unless the caller accepts local reads, the
+//! leader must confirm it at the end of the wait, because a node notices a partition only later.
+
+use quorumd_base::{Epoch, Revision, Span, limits};
+use quorumd_engine::replica::RequestError;
+use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
+use tokio::time::{Instant, sleep_until};
+
+use super::context::Context;
+use super::permit::AccessPermit;
+use crate::api::http::params::Freshness;
+use crate::api::http::problem::ApiError;
+use crate::api::http::response::StoreVersion;
+use crate::node::Consistency;
+
+/// By how much a poll may exceed its timeout, so that it outlasts an election at that moment.
+const CONFIRM_WITHIN: Span = Span::from_secs(4);
+
+/// One request with `wait_after`.
+pub struct LongPoll<'a> {
+    context: &'a Context,
+    permit: &'a AccessPermit,
+    freshness: Freshness,
+    deadline: Instant,
+}
+
+/// How a wait has ended.
+#[derive(Clone, Copy)]
+pub enum PollEnd {
+    /// This version includes a change, or the history cannot rule one out.
+    Changed(StoreVersion),
+    /// Nothing has changed up to this version.
+    Unchanged(StoreVersion),
+}
+
+impl<'a> LongPoll<'a> {
+    /// Waits until the view is as new as the request requires.
+    pub async fn begin(
+        context: &'a Context,
+        permit: &'a AccessPermit,
+        freshness: Freshness,
+        timeout: Span,
+    ) -> Result<Self, ApiError> {
+        let deadline = Instant::now() + timeout.as_duration();
+        let poll = Self { context, permit, freshness, deadline };
+        tokio::select! {
+            biased;
+            fresh = context.wait_until_fresh(freshness, timeout) => fresh?,
+            error = context.outdated(), if !freshness.local => return Err(error.into()),
+        }
+        Ok(poll)
+    }
+
+    /// Waits for a change after this revision of this epoch.
+    pub async fn until_changed(
+        &self,
+        filter: Filter,
+        after: Revision,
+        epoch: Epoch,
+    ) -> Result<PollEnd, ApiError> {
+        let request = WatchRequest {
+            filter,
+            from: Some(Revision(after.get().saturating_add(1))),
+            initial: false,
+            previous: false,
+            resume_after: None,
+            epoch: Some(epoch),
+        };
+        let current = || StoreVersion::of(&self.context.node.view());
+        // The history no longer reaches back so far. The caller gets the current value instead.
+        let Ok(mut watcher) = self.context.node.watch(request) else {
+            return Ok(PollEnd::Changed(current()));
+        };
+
+        let version_of_change = |delivery| match delivery {
+            Delivery::Changes { events, .. } => {
+                Some(StoreVersion { revision: events.revision, epoch })
+            }
+            Delivery::Ended(_) => Some(current()),
+            _ => None,
+        };
+        let change = async {
+            loop {
+                if let Some(found) = version_of_change(watcher.next(limits::PAGE_BYTES_MAX).await) {
+                    return found;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            version = change => return Ok(PollEnd::Changed(version)),
+            ended = self.until_end_is_confirmed() => ended?,
+            error = self.context.outdated(), if !self.freshness.local => return Err(error.into()),
+        }
+
+        // The view has a change before the watcher is woken. After a snapshot, the watcher may not
+        // even reach the view's version yet.
+        let version = current();
+        let mut last = std::iter::from_fn(|| watcher.try_next(limits::PAGE_BYTES_MAX));
+        if last.find_map(version_of_change).is_some()
+            || watcher.cursor().progress().is_some_and(|seen| seen < version.revision)
+        {
+            return Ok(PollEnd::Changed(current()));
+        }
+        Ok(PollEnd::Unchanged(version))
+    }
+
+    /// Waits until the poll must end, and then until this node has all changes up to that moment.
+    async fn until_end_is_confirmed(&self) -> Result<(), ApiError> {
+        tokio::select! {
+            () = sleep_until(self.deadline) => {}
+            () = self.context.must_end(self.permit) => self.context.check(self.permit)?,
+        }
+        if self.freshness.local {
+            return Ok(());
+        }
+
+        let confirmed = self.context.node.barrier(Consistency::Linearizable, CONFIRM_WITHIN).await;
+        confirmed.map_err(|error| match error {
+            RequestError::Timeout => ApiError::unavailable(
+                "the leader has not confirmed that nothing has changed: send the request again",
+            ),
+            error => error.into(),
+        })
+    }
+}
