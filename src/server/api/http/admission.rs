@@ -1,7 +1,9 @@
 //! Keeps the table of open connections, and decides which ones are served.
 //!
-//! Only a request shows whether its caller may use the reserve. A connection to the unix socket
-//! beyond the limits of applications is therefore kept *on trial* until its first request.
+//! Only a request shows whether its caller may use the reserve. A connection to the HTTP API
+//! beyond the limits of applications is therefore kept *on trial* until its first request. If that
+//! request keeps or releases a lock, it gets a *spare* connection, because the others may all be
+//! waiting for this lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +23,10 @@ const TRIALS_MAX: usize = 128;
 const TRIALS_WITHOUT_FILES_MAX: usize = 8;
 /// Largest number of reserved connections of one user who is no administrator.
 const RESERVED_PER_USER_MAX: usize = limits::CONNECTIONS_RESERVE / 4;
+/// Largest number of spare connections of one user. Each serves one request that does not wait.
+const SPARE_PER_USER_MAX: usize = 256;
+/// The same for all users together.
+const SPARE_MAX: usize = 4 * SPARE_PER_USER_MAX;
 
 /// A group of connections with a common limit, so that no group can use up all connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,8 +75,8 @@ pub struct Connections {
     count: Gauge,
 }
 
-/// Invariant: an open connection is in at most one of `ordinary`, `reserved` and `on_trial`. It is
-/// in none if its trial was ended.
+/// Invariant: an open connection is in at most one of `ordinary`, `reserved`, `spare` and
+/// `on_trial`. It is in none if its trial was ended.
 #[derive(Default)]
 struct Table {
     next: u64,
@@ -78,6 +84,7 @@ struct Table {
     /// The connections within the limits of applications.
     ordinary: Pool,
     reserved: Pool,
+    spare: Pool,
     on_trial: BTreeSet<u64>,
 }
 
@@ -326,6 +333,23 @@ impl ConnectionEntry {
         table.reserved.insert(group, self.number);
         Ok(())
     }
+
+    /// Makes this connection on trial a spare one. Returns false if none is left.
+    pub fn take_spare(&self) -> bool {
+        let total_max = match self.shortage {
+            Some(Shortage::OpenFiles) => TRIALS_WITHOUT_FILES_MAX,
+            Some(Shortage::Connections) | None => SPARE_MAX,
+        };
+        let mut table = self.connections.table();
+        let has_room = self.arrival.has_files_at(Priority::Supervisor)
+            && table.spare.total() < total_max
+            && table.spare.of(self.arrival.group) < SPARE_PER_USER_MAX;
+        if !has_room || !table.on_trial.remove(&self.number) {
+            return false;
+        }
+        table.spare.insert(self.arrival.group, self.number);
+        true
+    }
 }
 
 impl Drop for ConnectionEntry {
@@ -334,6 +358,7 @@ impl Drop for ConnectionEntry {
         table.open.remove(&self.number);
         table.ordinary.remove(self.arrival.group, self.number);
         table.reserved.remove(self.arrival.group, self.number);
+        table.spare.remove(self.arrival.group, self.number);
         table.on_trial.remove(&self.number);
         self.connections.count.dec();
         if table.open.is_empty() {
@@ -365,6 +390,20 @@ mod tests {
             assert_eq!(supervisor.admit(Priority::System), Ok(()));
             assert!(supervisor.admit(Priority::Application).is_err());
         }
+    }
+
+    #[test]
+    fn spare_connections_are_bounded_and_take_nothing_from_the_reserve() {
+        let connections = Arc::new(Connections::new(Gauge::default()));
+        let take_all = |uid| -> Vec<_> {
+            let entries = std::iter::repeat_with(|| on_trial(&connections, uid, uid));
+            entries.take_while(ConnectionEntry::take_spare).collect()
+        };
+        let users = [1, 2, 3, 4, 5].map(take_all);
+        assert_eq!(users.each_ref().map(Vec::len), [256, 256, 256, 256, 0]);
+        assert_eq!(on_trial(&connections, 1, 1).admit(Priority::Supervisor), Ok(()));
+        drop(users);
+        assert_eq!(take_all(1).len(), 256);
     }
 
     #[test]
