@@ -6,6 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::ctl::cli::{expect_failure, expect_success, run};
+use crate::support::clock;
 use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, signal};
 use crate::support::started::until;
 
@@ -200,8 +201,8 @@ fn a_host_whose_clock_is_a_year_ahead_runs_nothing() {
     let cluster = Cluster::start();
     let socket = cluster.socket(0);
     let line = ["once", "job", "--every=1d", "--", "echo", "ran"];
-    let mut ahead = Command::new("faketime");
-    ahead.args(["--exclude-monotonic", "-f", "+1y"]).arg(program("quorumctl")).args(line);
+    let mut ahead = Command::new(program("quorumctl"));
+    clock::shift(ahead.args(line), "+1y");
     let (status, out, error) = run(ahead.env("QUORUMD_SOCKET", socket));
     assert!(status == Some(1) && out.is_empty() && error.contains("clock"), "{out}{error}");
     assert_eq!(expect_success(socket, &line), "ran\n");

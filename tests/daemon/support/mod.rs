@@ -1,5 +1,6 @@
 //! What the tests share.
 //!
+//! - `clock.rs` shifts the clocks of programs.
 //! - `harness.rs` makes clusters and nodes.
 //! - `http.rs` sends HTTP requests to a node.
 //! - `machine.rs` lets a test run alone.
@@ -7,6 +8,7 @@
 //! - `workload.rs` writes continuously, and checks that no write was lost or applied twice.
 //! - `started.rs` starts single programs.
 
+pub mod clock;
 pub mod harness;
 pub mod http;
 pub mod machine;

@@ -3,24 +3,14 @@
 use std::process::Command;
 
 use super::{Fleet, command_for};
+use crate::support::clock;
 use crate::support::harness::{Node, has, wait_until};
-
-fn set_clock(node: &Node, offset: &str) {
-    quorumd::os::replace_file(&node.home.join("clock"), 0o644, format!("{offset}\n")).unwrap();
-}
 
 /// Returns the command of a node whose clock begins with this offset.
 fn shifted(node: &Node, offset: &str) -> Command {
-    set_clock(node, offset);
-    let preload =
-        Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
-
+    clock::set(node, offset);
     let mut command = command_for(node);
-    command.env("LD_PRELOAD", String::from_utf8(preload.unwrap().stdout).unwrap().trim());
-    command.env("FAKETIME_TIMESTAMP_FILE", node.home.join("clock"));
-    for name in ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {
-        command.env(name, "1");
-    }
+    clock::make_settable(&mut command, node);
     command
 }
 
@@ -42,7 +32,7 @@ fn empty_voters_form_a_cluster_once_their_clocks_are_set() {
     let mut fleet = Fleet::prepare(3);
     run_voters(&mut fleet, ["+0", "+8h", "-200d"]);
 
-    fleet.voters.iter().for_each(|node| set_clock(node, "+0"));
+    fleet.voters.iter().for_each(|node| clock::set(node, "+0"));
     fleet.voters.iter_mut().for_each(Node::until_ready);
 }
 

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use super::{Fleet, command_for, ctl, expect, lose_volume, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
+use crate::support::clock;
 use crate::support::harness::{Node, has, quorumd, wait_until};
 use crate::support::http::post;
 
@@ -42,12 +43,9 @@ impl Fleet {
 
     /// Starts all voters with clocks that are ahead by these offsets of libfaketime.
     fn run_later(&mut self, offsets: [&str; 3]) {
-        let mut faketime = Command::new("faketime");
-        let library = expect(0, faketime.args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
         for (voter, offset) in offsets.into_iter().enumerate() {
             let mut command = self.voter_command(voter);
-            command.env("LD_PRELOAD", library.trim()).env("FAKETIME", offset);
-            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
+            clock::shift(&mut command, offset);
             self.voters[voter].spawn(command);
         }
         self.voters.iter_mut().for_each(Node::until_ready);

@@ -1,11 +1,11 @@
 //! Tests that a cluster recovers once its clocks are right. libfaketime shifts each daemon's date.
 
-use std::process::Command;
 use std::time::SystemTime;
 
 use quorumd::server::pki::Credentials;
 
 use crate::setup::join::hosts::Hosts;
+use crate::support::clock;
 use crate::support::harness::{DAY, Node, has, quorumd, wait_until};
 
 /// Returns the signer, a second voter and a learner, whose certificates begin on day 0.
@@ -20,17 +20,9 @@ fn start() -> Hosts {
 
 /// Restarts the daemons, so that all their links need a new handshake, and waits for the cluster.
 fn restart(nodes: &mut [Node]) {
-    let preload =
-        Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
-    let library = String::from_utf8(preload.unwrap().stdout).unwrap();
-
     for node in nodes.iter_mut() {
         let mut command = quorumd();
-        command.env("LD_PRELOAD", library.trim());
-        command.env("FAKETIME_TIMESTAMP_FILE", node.home.join("day"));
-        for name in ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {
-            command.env(name, "1");
-        }
+        clock::make_settable(&mut command, node);
         node.kill();
         node.run_as(command);
     }
@@ -41,7 +33,7 @@ fn restart(nodes: &mut [Node]) {
 #[track_caller]
 fn set_day(nodes: &[Node], day: i32) {
     for node in nodes {
-        quorumd::os::replace_file(&node.home.join("day"), 0o644, format!("{day:+}d\n")).unwrap();
+        clock::set(node, &format!("{day:+}d"));
     }
 
     let shift = DAY * day.unsigned_abs();
