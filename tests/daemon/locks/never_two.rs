@@ -5,14 +5,13 @@
 //! last of them ends. `QUORUMD_FAULTS` says how often each fault happens.
 
 use std::fs::{self, File};
-use std::process::Stdio;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use crate::support::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
 use crate::support::http::Stream;
+use crate::support::machine;
 
 /// Runs `$1` processes. Every fiftieth has its own session, and the first ignores SIGTERM.
 const COMMAND: &str = r#"exec 9>alive; flock 9
@@ -20,9 +19,6 @@ const COMMAND: &str = r#"exec 9>alive; flock 9
         if [ $((i % 50)) = 0 ]; then setsid sleep 100 & else sleep 100 & fi
     done
     trap '' TERM; echo $$ $PPID >pids.new; mv pids.new pids; exec sleep 100"#;
-
-/// Only one large command runs at a time, because thousands of processes starve the other tests.
-static LARGE: Mutex<()> = Mutex::new(());
 
 #[derive(Clone, Copy, Debug)]
 enum Part {
@@ -32,16 +28,17 @@ enum Part {
 }
 
 fn repeat(part: Part, fault: Signal) {
-    let rounds = std::env::var("QUORUMD_FAULTS").map_or(2, |text| text.parse::<usize>().unwrap());
-    let mut cluster = Cluster::start();
-    for (turn, processes) in ["1", "500"].into_iter().enumerate() {
-        let verbs = ["lock", "elect"].into_iter().cycle().skip(turn).take(rounds.div_ceil(2));
-        let mut times: Vec<_> =
-            verbs.map(|verb| hand_over(&mut cluster, part, fault, verb, processes)).collect();
-        times.sort();
-        let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
-        println!("{part:?}, {fault:?}, {processes}: median {median:.1?}, at most {longest:.1?}");
-    }
+    repeat_on(&mut Cluster::start(), part, fault, ["lock", "elect"], "1");
+}
+
+fn repeat_on(cluster: &mut Cluster, part: Part, fault: Signal, verbs: [&str; 2], processes: &str) {
+    let rounds = std::env::var("QUORUMD_FAULTS").map_or(1, |text| text.parse::<usize>().unwrap());
+    let verbs = verbs.into_iter().cycle().take(rounds);
+    let mut times: Vec<_> =
+        verbs.map(|verb| hand_over(cluster, part, fault, verb, processes)).collect();
+    times.sort();
+    let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
+    println!("{part:?}, {fault:?}, {processes}: median {median:.1?}, at most {longest:.1?}");
 }
 
 /// Returns the time from the fault until the next caller holds.
@@ -52,7 +49,6 @@ fn hand_over(
     verb: &str,
     processes: &str,
 ) -> Duration {
-    let _turn = (processes != "1").then(|| LARGE.lock());
     let [here, there] = cluster.others(cluster.leader());
     let directory = test_directory();
     let ttl = match (part, fault) {
@@ -62,9 +58,15 @@ fn hand_over(
     };
     let mut command = quorumctl(cluster.socket(here));
     command.args([verb, "x", "--ttl", ttl, "--", "sh", "-c", COMMAND, "sh", processes]);
-    let mut holder = Process::spawn(command.current_dir(&directory).stderr(Stdio::null()));
+    let errors = directory.path().join("errors");
+    command.current_dir(&directory).stderr(File::create(&errors).unwrap());
+    let mut holder = Process::spawn(&mut command);
+    let details = || {
+        let said = fs::read_to_string(&errors).unwrap();
+        format!("{part:?}, {fault:?}, {verb}, {processes} processes:\n{said}")
+    };
     let pids: Vec<u32> = wait_until("the command runs", || {
-        assert_eq!(holder.0.try_wait().unwrap(), None, "quorumctl has ended before the fault");
+        assert_eq!(holder.0.try_wait().unwrap(), None, "quorumctl has ended early: {}", details());
         let text = fs::read_to_string(directory.path().join("pids")).ok()?;
         Some(text.split_whitespace().map(|pid| pid.parse().unwrap()).collect())
     });
@@ -75,7 +77,7 @@ fn hand_over(
     let next = Stream::open(cluster.socket(there), request, &[], b"{}");
     next.until("state", "waiting");
     let alive = File::open(directory.path().join("alive")).unwrap();
-    assert!(alive.try_lock().is_err(), "the command must have locked its file");
+    assert!(alive.try_lock().is_err(), "the command has ended before the fault: {}", details());
 
     let begun = Instant::now();
     match (part, fault) {
@@ -94,7 +96,7 @@ fn hand_over(
     let (held_at, _) = next.until("state", holds);
     if alive.try_lock().is_err() {
         wait_until("the command ends", || alive.try_lock().ok());
-        panic!("{verb}, {processes} processes: overlap of {:?}", held_at.elapsed());
+        panic!("overlap of {:?}: {}", held_at.elapsed(), details());
     }
 
     match (part, fault) {
@@ -137,4 +139,18 @@ fn killed_daemon() {
 #[test]
 fn stopped_daemon() {
     repeat(Part::Daemon, Signal::STOP);
+}
+
+#[test]
+#[ignore = "long: needs the whole machine"]
+fn long_each_fault_with_hundreds_of_processes() {
+    // Linux may give the command's session as much CPU time as all tests together (sched(7), on
+    // autogroups). Busy daemons then lose their leaders, and the lease ends before the fault.
+    machine::run_alone();
+    let mut cluster = Cluster::start();
+    for part in [Part::Quorumctl, Part::Guard, Part::Daemon] {
+        for fault in [Signal::KILL, Signal::STOP] {
+            repeat_on(&mut cluster, part, fault, ["elect", "lock"], "500");
+        }
+    }
 }
