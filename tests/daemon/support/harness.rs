@@ -573,13 +573,16 @@ impl Node {
     #[track_caller]
     pub fn until_ready(&mut self) {
         let begun = Instant::now();
-        while try_ask(&self.socket, "GET /readyz", &[], b"").map(|answer| answer.status).ok()
-            != Some(200)
-        {
+        loop {
+            let reason = match try_ask(&self.socket, "GET /readyz", &[], b"") {
+                Ok(answer) if answer.status == 200 => return,
+                Ok(answer) => answer.text(),
+                Err(error) => error.to_string(),
+            };
             let ended = self.child.as_mut().map(|child| child.try_wait().unwrap());
             assert!(
                 matches!(ended, Some(None)) && begun.elapsed() < WAIT_TIMEOUT,
-                "{} is not ready ({ended:?}):\n{}",
+                "{} is not ready ({ended:?}): {reason}\n{}",
                 self.name,
                 self.log()
             );
