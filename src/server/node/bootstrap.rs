@@ -121,7 +121,8 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
 
         let mut round = Round::default();
-        if let Some(genesis) = greet_all(newcomer, &mut bootstrap, &mut round, patience).await {
+        let introductions = newcomer.greet(&bootstrap.waiting_for());
+        if let Some(genesis) = collect(introductions, &mut bootstrap, &mut round, patience).await {
             return Ok(genesis);
         }
         // The only member that knows this node may be the slowest one.
@@ -137,26 +138,30 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     }
 }
 
-/// Queries all nodes once. Returns the identity of the cluster as soon as it is known.
+/// Collects the responses of one round. Returns the identity of the cluster as soon as it is known.
 ///
 /// Once a member has responded, its cluster may add this node at any time. So the round then waits
 /// only `patience` for each of the others.
-async fn greet_all(
-    newcomer: &BlankNode<'_>,
+async fn collect(
+    mut introductions: JoinSet<(String, Result<HelloAnswer, PeerError>)>,
     bootstrap: &mut Bootstrap,
     round: &mut Round,
     patience: Duration,
 ) -> Option<Genesis> {
-    let mut introductions = newcomer.greet(&bootstrap.waiting_for());
+    // Members are not ready for this node while they commit its addition.
+    let mut may_be_added = false;
     loop {
+        // A refusal ends the process unless a member responds, so all responses count then.
+        let is_in_hurry = round.unlisted.is_some() || (may_be_added && round.refused.is_none());
         let introduced = tokio::select! {
             introduced = introductions.join_next() => introduced?,
-            () = tokio::time::sleep(patience), if round.unlisted.is_some() => {
+            () = tokio::time::sleep(patience), if is_in_hurry => {
                 round.was_cut_short = true;
                 return None;
             }
         };
         let Ok((name, Ok(response))) = introduced else { continue };
+        may_be_added |= matches!(response, HelloAnswer::Refused(HelloRefusal::NotReady));
         match bootstrap.answered(&name, &response) {
             BootstrapStep::Adopt(genesis) => return Some(genesis),
             BootstrapStep::Refused { by, refusal } => round.refused = Some((by, refusal)),
@@ -250,6 +255,36 @@ impl BlankNode<'_> {
             to_node: None,
             claim: self.peer_auth.claim(),
             overlap: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_base::{Boot, NodeId, WallMillis};
+    use quorumd_engine::wire::{Claim, ClaimedState, FORMAT};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_round_waits_for_a_hung_voter_while_this_node_is_being_added() {
+        for refusal in [HelloRefusal::Unknown, HelloRefusal::NotReady] {
+            let blank = ClaimedState::Blank { members_digest: 0 };
+            let own = Claim::new(NodeId(1), Boot::default(), FORMAT, blank);
+            let seed = |name: &str| (name.into(), Seed { address: name.into(), voter: true });
+            let seeds = ["new", "leader", "hung"].map(seed).into();
+            let mut bootstrap =
+                Bootstrap::new("new".into(), &own, seeds, WallMillis(0), Rng::new(1));
+
+            let mut introductions = JoinSet::new();
+            introductions
+                .spawn(async move { ("leader".into(), Ok(HelloAnswer::Refused(refusal))) });
+            introductions.spawn(std::future::pending());
+
+            let mut round = Round::default();
+            let collected = collect(introductions, &mut bootstrap, &mut round, Duration::ZERO);
+            let ended = tokio::time::timeout(Duration::from_secs(30), collected).await;
+            assert!(ended.is_ok() && round.was_cut_short, "{refusal:?}");
         }
     }
 }
