@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::clock::BootInstant;
 use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
-use super::messages::{Applied, DurationText, Problem};
+use super::messages::{Applied, Code, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
@@ -37,6 +37,7 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 pub struct Client {
     connections: Arc<Connections>,
     priority: Priority,
+    sends_pid: bool,
 }
 
 impl fmt::Debug for Client {
@@ -283,13 +284,23 @@ impl Client {
     /// Returns a client of the daemon at `socket`. The first request opens the connection.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         let connections = Arc::new(Connections::new(socket.into()));
-        Self { connections, priority: Priority::Application }
+        Self { connections, priority: Priority::Application, sends_pid: false }
     }
 
     /// Returns a client whose requests claim this much of the reserve above the daemon's limits.
     #[doc(hidden)]
     pub fn with_priority(self, priority: Priority) -> Self {
         Self { priority, ..self }
+    }
+
+    /// Returns a client whose steps and timed locks also end when the calling process exits. If the
+    /// daemon cannot watch the process, they last their time, and their `watches_pid` is false.
+    ///
+    /// Use it only for fenced or idempotent work within one process: a dead process's last write
+    /// can still arrive, and its children keep running.
+    #[must_use]
+    pub fn with_pid(&self) -> Self {
+        Self { sends_pid: true, ..self.clone() }
     }
 
     /// Returns a client of the daemon at the path in `QUORUMD_SOCKET`, or else at the default path.
@@ -343,6 +354,18 @@ impl Client {
         let response = self.response(call).await?;
         let status = response.head.status.as_u16();
         serde_json::from_slice(&response.body).map_err(|error| Error::unexpected(status, error))
+    }
+
+    /// Requests a step or a timed lock, with `pid` if this client sends it.
+    pub(super) async fn grant<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
+        if self.sends_pid {
+            match self.json(&call.clone().query("pid", std::process::id().to_string())).await {
+                // An older daemon refuses the parameter. Any other invalid request fails again.
+                Err(error) if error.code() == Some(Code::InvalidRequest) => {}
+                response => return response,
+            }
+        }
+        self.json(call).await
     }
 
     async fn once(&self, call: &Call) -> Result<RawResponse, Error> {

@@ -30,8 +30,8 @@ pub struct Candidate {
     random_id: u128,
 }
 
-/// A time during which nobody else leads. Only [`Candidate::leave`] and a forced takeover end it
-/// early.
+/// A time during which nobody else leads. Only [`Candidate::leave`], a forced takeover, and the
+/// exit of a watched process end it early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Step {
@@ -39,6 +39,8 @@ pub struct Step {
     pub token: u64,
     /// The end of the step, counted from before the granted request was sent.
     pub valid_until: BootInstant,
+    /// True if the step ends when this process exits: see [`Client::with_pid`].
+    pub watches_pid: bool,
 }
 
 impl Step {
@@ -80,21 +82,29 @@ impl Candidate {
         }
 
         let give_up = BootInstant::now() + wait;
+        let mut sent_before = None;
         loop {
             let sent = BootInstant::now();
             let attempt = request.clone().waiting(give_up.since(sent).min(REQUEST_WAIT_MAX));
-            match self.client.json::<LeadAnswer>(&attempt).await {
-                Ok(granted) => {
-                    return Ok(Some(Step { token: granted.token, valid_until: sent + length }));
+            let paced_from = match self.client.grant::<LeadAnswer>(&attempt).await {
+                Ok(LeadAnswer { token, watches_pid, .. }) => {
+                    let watches_pid = watches_pid == Some(true);
+                    return Ok(Some(Step { token, valid_until: sent + length, watches_pid }));
                 }
-                Err(error) if error.is_transient() || error.code() == Some(Code::LockHeld) => {}
+                // An early refusal means that it is this candidate's turn, so only a second one
+                // pauses.
+                Err(error) if error.code() == Some(Code::LockHeld) => sent_before,
+                Err(error) if error.is_transient() => Some(sent),
                 Err(error) => return Err(error),
-            }
+            };
 
             if give_up.remaining().is_zero() {
                 return Ok(None);
             }
-            (sent + REPEAT_AFTER).min(give_up).reached().await;
+            if let Some(paced_from) = paced_from {
+                (paced_from + REPEAT_AFTER).min(give_up).reached().await;
+            }
+            sent_before = Some(sent);
         }
     }
 

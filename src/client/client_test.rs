@@ -555,3 +555,29 @@ async fn a_lock_that_is_not_free_in_time_is_an_error_with_its_holders() {
     let error = client.lock("l", &AcquireOptions::default()).await.unwrap_err();
     assert_eq!(error.problem().unwrap().holders.as_ref().unwrap()[0].token, 3);
 }
+
+#[tokio::test]
+async fn the_pid_is_sent_only_on_request_and_omitted_if_the_daemon_refuses_it() {
+    let pid = format!("&pid={}", std::process::id());
+    let (length, options) = (Duration::from_secs(5), super::TimedLockOptions::default());
+    for (is_old, wanted) in [(false, "pid pid pid - -"), (true, "pid - pid - pid - - -")] {
+        let daemon = ScriptedDaemon::start(move |seen| {
+            let grant = r#""name":"a","token":7,"until_ms":5000,"revision":7"#;
+            match seen.target.contains("pid=") {
+                true if is_old => Reply::problem(400, "invalid_request", "no"),
+                true => Reply::json(200, format!(r#"{{{grant},"watches_pid":true}}"#)),
+                false => Reply::json(200, format!("{{{grant}}}")),
+            }
+        });
+        let client = Client::new(&daemon.socket);
+        let step = client.with_pid().candidate("a").step(length, Duration::ZERO).await.unwrap();
+        let mut lock = client.with_pid().lock_for("a", length, &options).await.unwrap();
+        lock.extend(length).await.unwrap();
+        assert_eq!([step.unwrap().watches_pid, lock.watches_pid()], [!is_old; 2]);
+
+        lock.release().await.unwrap();
+        assert!(!client.lock_for("a", length, &options).await.unwrap().watches_pid());
+        let sent = |seen: &Seen| if seen.target.ends_with(&pid) { "pid" } else { "-" };
+        assert_eq!(Vec::from_iter(daemon.seen().iter().map(sent)).join(" "), wanted);
+    }
+}

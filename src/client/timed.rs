@@ -25,7 +25,8 @@ pub struct TimedLockOptions {
     pub info: Option<String>,
 }
 
-/// A lock that is held until a deadline, even if this process or its daemon ends.
+/// A lock that is held until a deadline, even if its daemon ends. It also outlives this process,
+/// unless its client is from [`Client::with_pid`].
 ///
 /// Dropping it sends nothing, so the next holder waits until the lock has ended by itself.
 #[derive(Debug)]
@@ -33,8 +34,14 @@ pub struct TimedLockOptions {
 pub struct TimedLock {
     client: Client,
     name: Bytes,
+    grant: Grant,
+}
+
+#[derive(Debug)]
+struct Grant {
     token: u64,
     valid_until: BootInstant,
+    watches_pid: bool,
 }
 
 impl Client {
@@ -54,43 +61,48 @@ impl Client {
             ..AcquireRequest::default()
         };
         let call = call(Method::POST, &name).waiting(options.wait).json(&body)?;
-        let (token, valid_until) = self.request_time(call, length).await?;
-        Ok(TimedLock { client: self.clone(), name, token, valid_until })
+        let grant = self.request_time(call, length).await?;
+        Ok(TimedLock { client: self.clone(), name, grant })
     }
 
-    async fn request_time(
-        &self,
-        call: Call,
-        length: Duration,
-    ) -> Result<(u64, BootInstant), Error> {
+    async fn request_time(&self, call: Call, length: Duration) -> Result<Grant, Error> {
         let call = call.query("for", DurationText(length).to_string());
         let sent = BootInstant::now();
-        let granted: TimedLockAnswer = self.json(&call).await?;
-        Ok((granted.token, sent + Duration::from_millis(granted.until_ms)))
+        let granted: TimedLockAnswer = self.grant(&call).await?;
+        Ok(Grant {
+            token: granted.token,
+            valid_until: sent + Duration::from_millis(granted.until_ms),
+            watches_pid: granted.watches_pid == Some(true),
+        })
     }
 }
 
 impl TimedLock {
     /// Returns the fencing token.
     pub fn token(&self) -> u64 {
-        self.token
+        self.grant.token
     }
 
     /// Returns until when nobody else holds the lock.
     pub fn valid_until(&self) -> BootInstant {
-        self.valid_until
+        self.grant.valid_until
     }
 
     /// Returns the time until the deadline, or zero if it has passed.
     pub fn remaining(&self) -> Duration {
-        self.valid_until.remaining()
+        self.grant.valid_until.remaining()
+    }
+
+    /// Returns true if the latest grant or extension ends when this process exits.
+    pub fn watches_pid(&self) -> bool {
+        self.grant.watches_pid
     }
 
     /// Keeps the lock for at least `length` from now. Fails with the code `lock_not_held` if the
     /// lock has ended. After any other error, the earlier deadline still holds.
     pub async fn extend(&mut self, length: Duration) -> Result<(), Error> {
-        let (_, valid_until) = self.client.request_time(self.call(Method::POST), length).await?;
-        self.valid_until = self.valid_until.max(valid_until);
+        let grant = self.client.request_time(self.call(Method::POST), length).await?;
+        self.grant = Grant { valid_until: self.valid_until().max(grant.valid_until), ..grant };
         Ok(())
     }
 
@@ -100,7 +112,7 @@ impl TimedLock {
     }
 
     fn call(&self, method: Method) -> Call {
-        call(method, &self.name).query("token", self.token.to_string())
+        call(method, &self.name).query("token", self.grant.token.to_string())
     }
 }
 

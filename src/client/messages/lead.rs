@@ -19,12 +19,18 @@ pub struct LeadAnswer {
     pub token: u64,
     /// The store's revision that this response reflects.
     pub revision: u64,
+    /// True if the exit of the process `pid` ends this grant. Missing without `pid`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watches_pid: Option<bool>,
+    /// Why `pid` was ignored, for people. The grant then lasts its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid_ignored: Option<String>,
 }
 
 impl LeadAnswer {
     #[doc(hidden)]
     pub fn new(name: Bytes, token: u64, revision: u64) -> Self {
-        Self { name, token, revision }
+        Self { name, token, revision, watches_pid: None, pid_ignored: None }
     }
 }
 
