@@ -706,8 +706,9 @@ paths:
 
         The response depends on the request:
 
-        - With `for`: a single JSON document. The lock ends by itself, and the request waits only
-          with `wait`. The body takes only `slots`, `mode` and `info`.
+        - With `for`: a single JSON document. The lock ends within a second after `until_ms`,
+          unless its daemon fails, and the request waits only with `wait`.
+          The body takes only `slots`, `mode` and `info`.
         - With `lease`, or with `"bind": "process"`: a single JSON document. With `lease`, the
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon releases the lock when the connection closes.
@@ -733,6 +734,7 @@ paths:
           in: query
           description: With `for`, extend the timed lock that has this token.
           schema: {$ref: "#/components/schemas/Number"}
+        - {$ref: "#/components/parameters/pid"}
       requestBody:
         content:
           application/json:
@@ -1012,6 +1014,7 @@ paths:
             Delays a refusal for at most this long. The refusal comes early, with `Retry-After: 0`,
             when it is time to send the request again.
           schema: {$ref: "#/components/schemas/DurationText"}
+        - {$ref: "#/components/parameters/pid"}
         - {$ref: "#/components/parameters/timeout"}
       responses:
         "200":
@@ -2017,8 +2020,16 @@ components:
       description: >-
         A text that identifies the request. If the same user repeats the request with the same text
         within 10 minutes, the daemon returns the first outcome and does not apply the request
-        again.
+        again. Never share a key: two callers that request a lock with the same key both hold it.
       schema: {type: string, pattern: "^[!-~]{1,128}$"}
+    pid:
+      name: pid
+      in: query
+      description: >-
+        With `for`, the process that does all the work: the caller or its ancestor. The grant also
+        ends when it exits, if the response has `watches_pid` set. Use it only for fenced or
+        idempotent work, and never in a shell.
+      schema: {type: integer, format: int64, minimum: 1, maximum: 4294967295}
 
   headers:
     Quorumd-Revision:
@@ -2703,8 +2714,10 @@ components:
       properties:
         name: {"description":"The name of the election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        pid_ignored: {"description":"Why `pid` was ignored, for people. The grant then lasts its time.","type":"string"}
         revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
         token: {"description":"The fencing token. It stays the same from step to step, and every later leader has a greater one.","format":"int64","type":"integer"}
+        watches_pid: {"description":"True if the exit of the process `pid` ends this grant. Missing without `pid`.","type":"boolean"}
       required: ["token","revision"]
       type: "object"
     LeaderAnswer:
@@ -2774,6 +2787,7 @@ components:
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has given no lease deadline, or if the deadline has passed.","format":"int64","type":["integer","null"]}
+        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream."}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
         valid_for_ms: {"description":"Time in milliseconds until the lease deadline, before which no other caller can acquire what the lease protects. 0 if the deadline has passed, null if this node has given none.","format":"int64","type":["integer","null"]}
@@ -3008,6 +3022,7 @@ components:
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
+        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream."}
         token: {"description":"The fencing token of the queue entry. Every later entry has a greater one.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","format":"int64","type":["integer","null"]}
         value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
@@ -3378,14 +3393,22 @@ components:
         state_bytes: {"description":"Size of the state file in bytes.","format":"int64","type":"integer"}
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
       type: "object"
+    Timed:
+      description: "When a timed lock ends, unless it is extended or released. The times are for people: they are milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before format 6."
+      properties:
+        ends_at_ms: {"description":"When the granted time is over, to within a second.","format":"int64","type":"integer"}
+        expires_at_ms: {"description":"When the lock expires instead, if the daemon that granted it fails or restarts.","format":"int64","type":"integer"}
+      type: "object"
     TimedLockAnswer:
       description: "A lock that was granted or extended by `POST /v1/locks/{name}?for=DURATION`."
       properties:
         name: {"description":"The name of the lock.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        pid_ignored: {"description":"Why `pid` was ignored, for people. The grant then lasts its time.","type":"string"}
         revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
         token: {"description":"The fencing token, which also extends and releases the lock.","format":"int64","type":"integer"}
         until_ms: {"description":"Nobody else holds the lock until this long after the request was sent.","format":"int64","type":"integer"}
+        watches_pid: {"description":"True if the exit of the process `pid` ends this grant. Missing without `pid`.","type":"boolean"}
       required: ["token","until_ms","revision"]
       type: "object"
     TokenAnswer:

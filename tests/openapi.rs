@@ -46,7 +46,7 @@ const ANSWERS: &[Root] = roots! {
     BarriersAnswer CaAnswer ChangeDone CompactAnswer DeleteAnswer ElectionMessage
     FullClusterAnswer
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
-    LeaseMessage LeaveAnswer PrefixAnswer TimedLockAnswer
+    LeaseMessage LeaveAnswer PrefixAnswer Timed TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
@@ -66,6 +66,13 @@ fn the_schemas_are_those_of_the_types() {
     schemas.remove("Bytes");
     // Its own `Serialize` leaves out the other fields after a deletion.
     schemas["WatchEvent"]["required"] = json!(["type"]);
+    // The daemon wraps these in `MaybeTimed`.
+    for name in ["LeaseView", "Place"] {
+        schemas[name]["properties"]["timed"] = json!({
+            "$ref": "#/components/schemas/Timed",
+            "description": "Present for a timed lock, except in the messages of a stream.",
+        });
+    }
     schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
     for Root { name, rewrite, .. } in REQUESTS.iter().chain(ANSWERS) {
         let name = &*name();

@@ -11,8 +11,9 @@ use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{
     AcquireRequest, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
-    GrantLeaseRequest, HeldAnswer, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView,
-    LeasesAnswer, LockView, LocksAnswer, ReleaseAnswer, RevokeAnswer,
+    FullLeasesAnswer, FullLockView, FullLocksAnswer, GrantLeaseRequest, HeldAnswer, HexId,
+    KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer,
+    MaybeTimed, ReleaseAnswer, RevokeAnswer,
 };
 use super::stream::Messages;
 
@@ -215,6 +216,35 @@ impl Client {
         let name = |it: &LockView| it.name.clone();
         let (locks, revision) = self.all_pages("/v1/locks", name).await?;
         Ok(LocksAnswer { locks, more: false, revision })
+    }
+
+    /// Like [`Client::lock_view`], but also shows which entries are timed, and when they end.
+    pub async fn full_lock_view(&self, name: impl AsRef<[u8]>) -> Result<FullLockView, Error> {
+        self.json(&Call::new(Method::GET, "/v1/locks/").name(name.as_ref())).await
+    }
+
+    #[doc(hidden)]
+    pub async fn full_locks(&self) -> Result<FullLocksAnswer, Error> {
+        let name = |it: &FullLockView| it.name.clone();
+        let (locks, revision) = self.all_pages("/v1/locks", name).await?;
+        Ok(FullLocksAnswer { locks, more: false, revision })
+    }
+
+    #[doc(hidden)]
+    pub async fn first_full_locks(&self, limit: u64) -> Result<FullLocksAnswer, Error> {
+        self.first("/v1/locks", limit).await
+    }
+
+    #[doc(hidden)]
+    pub async fn full_lease(&self, lease: HexId) -> Result<MaybeTimed<LeaseView>, Error> {
+        self.json(&lease_call(Method::GET, lease, "")).await
+    }
+
+    #[doc(hidden)]
+    pub async fn full_leases(&self) -> Result<FullLeasesAnswer, Error> {
+        let name = |it: &MaybeTimed<LeaseView>| it.view.lease.to_string();
+        let (leases, revision) = self.all_pages("/v1/leases", name).await?;
+        Ok(FullLeasesAnswer { leases, more: false, revision })
     }
 
     /// Releases the lock that is held with this token, or ends the wait, even another user's.

@@ -33,6 +33,7 @@ mod service_reports;
 mod services;
 mod text;
 mod timed;
+mod timed_views;
 mod tokens;
 mod watch;
 
@@ -85,6 +86,7 @@ pub use services::{
 };
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use timed::TimedLockAnswer;
+pub use timed_views::{FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed};
 pub use tokens::{
     JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };

@@ -83,7 +83,8 @@ impl Elect {
             let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
             let text = match self.history {
                 true => {
-                    history_page(view.leader.as_slice(), view.history.as_deref().unwrap_or(&[]))
+                    let leader = view.leader.clone().map(Into::into);
+                    history_page(leader.as_slice(), view.history.as_deref().unwrap_or(&[]))
                 }
                 false => page(&view),
             };

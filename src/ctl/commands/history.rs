@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorumd_client::messages::{MaybeTimed, Timed};
 use quorumd_client::{EndReason, PastHolder, Place};
 use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
@@ -13,15 +14,17 @@ use crate::output::table;
 const REMOVED: &str = "a removed node";
 
 /// Returns a table of the current and previous holders, newest first.
-pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
+pub(crate) fn history_page(holders: &[MaybeTimed<Place>], past: &[PastHolder]) -> String {
     if holders.is_empty() && past.is_empty() {
         return "no holders are on record".to_owned();
     }
     let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
-    rows.extend(holders.iter().rev().map(|place| {
+    rows.extend(holders.iter().rev().map(|MaybeTimed { view: place, timed, .. }| {
         let since = place.since_ms.map(time).unwrap_or_default();
         let holder = holder(place.node.as_deref().unwrap_or(REMOVED), place.pid, place.uid);
-        vec![holder, since, "now".to_owned(), String::new(), escaped(place.info.as_bytes())]
+        let until = timed.and_then(|it| it.ends_at_ms).map_or_else(|| "now".to_owned(), time);
+        let end = timed.map(|it| format!("still held, timed{}", expiry(it))).unwrap_or_default();
+        vec![holder, since, until, end, escaped(place.info.as_bytes())]
     }));
     rows.extend(past.iter().map(|past| {
         let holder = holder(host_of(past), past.pid, Some(past.uid));
@@ -30,6 +33,17 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
         vec![holder, since, until, reason(past), escaped(past.info.as_bytes())]
     }));
     table(&rows)
+}
+
+/// Says that a lock is timed, and when it ends if that is known.
+pub(crate) fn timed_text(timed: Timed) -> String {
+    let end = timed.ends_at_ms.map(|at| format!(", ends {}", time(at))).unwrap_or_default();
+    format!("timed{end}{}", expiry(timed))
+}
+
+fn expiry(timed: Timed) -> String {
+    let text = |at| format!(" (by {} if its daemon fails or restarts)", time(at));
+    timed.expires_at_ms.map(text).unwrap_or_default()
 }
 
 pub(crate) fn host_of(past: &PastHolder) -> &str {
@@ -68,7 +82,7 @@ mod tests {
     fn the_newest_holder_is_the_first() {
         let place = r#"{"token":9,"lease":"2","node":"n1","pid":4,"uid":0,"info":"x",
                         "since_ms":120000}"#;
-        let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
+        let holders: [MaybeTimed<Place>; 1] = [serde_json::from_str(place).unwrap()];
         let past = r#"[{"token":7,"node":"n2","pid":null,"uid":0,"info":"","since_ms":60000,
                         "until_ms":119000,"end":"revoked","revoked_by":{"node":"n3","uid":5}},
                        {"token":5,"node":null,"pid":8,"uid":0,"info":"","since_ms":0,

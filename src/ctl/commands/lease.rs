@@ -1,16 +1,18 @@
 //! `quorumctl lease`: grants, renews, revokes and shows leases.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use nix::unistd::User;
+use quorumd_client::messages::MaybeTimed;
 use quorumd_client::{
-    Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
-    RevokeScope,
+    Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, RevokeScope,
 };
 use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
+use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 
+use super::history::timed_text;
 use crate::confirm::confirm_takeover;
 use crate::output::table;
 use crate::session::{Session, WriteArgs, duration};
@@ -107,9 +109,10 @@ impl LeaseCommand {
         match self {
             Self::Events { id } => events(session, id).await.map_err(Failure::into_read_failure),
             Self::Get { id } => {
-                let reply = session.client.lease(id, &ReadOptions::default()).await;
-                let view = reply.map_err(|error| Failure::from(error).into_read_failure())?.answer;
-                session.output.print(&view, page(&view))?;
+                let reply = session.client.full_lease(id).await;
+                let view = reply.map_err(|error| Failure::from(error).into_read_failure())?;
+                let now_ms = millis_since_1970(SystemTime::now());
+                session.output.print(&view, page(&view, now_ms))?;
                 Ok(SUCCESS)
             }
             Self::Grant { ttl, bind, pid, info, write_args } => {
@@ -121,7 +124,7 @@ impl LeaseCommand {
             }
             Self::Keepalive { id, once } => keep_alive(session, id, once).await,
             Self::List => {
-                let response = session.client.leases().await;
+                let response = session.client.full_leases().await;
                 let response =
                     response.map_err(|error| Failure::from(error).into_read_failure())?;
                 session.output.print(&response, list_table(&response.leases))?;
@@ -251,14 +254,16 @@ fn bind_name(bind: Bind) -> &'static str {
     }
 }
 
-fn page(view: &LeaseView) -> String {
+fn page(lease: &MaybeTimed<LeaseView>, now_ms: u64) -> String {
+    let MaybeTimed { view, timed, .. } = lease;
+    let granted_ms = timed.and_then(|it| it.ends_at_ms).map(|end| end.saturating_sub(now_ms));
     let known = |millis: Option<u64>| {
         millis.map_or_else(|| "unknown".to_owned(), |millis| format!("{millis} ms"))
     };
     let mut lines = vec![
         format!("lease: {}", view.lease),
         format!("ttl: {} ms", view.ttl_ms),
-        format!("remaining: {}", known(view.remaining_ms)),
+        format!("remaining: {}", known(view.remaining_ms.or(granted_ms))),
         format!("valid for: {}", known(view.valid_for_ms)),
         format!("bind: {}", bind_name(view.bind)),
         format!("node: {}", view.node.as_deref().unwrap_or("?")),
@@ -266,14 +271,16 @@ fn page(view: &LeaseView) -> String {
         format!("uid: {}", view.uid),
         format!("info: {}", escaped(view.info.as_bytes())),
     ];
+    lines.extend(timed.map(|timed| format!("lock: {}", timed_text(timed))));
     lines.extend(view.keys.iter().map(|key| format!("key: {}", escaped(&key.0))));
     lines.join("\n")
 }
 
-fn list_table(leases: &[LeaseView]) -> String {
+fn list_table(leases: &[MaybeTimed<LeaseView>]) -> String {
     let head = ["LEASE", "TTL", "BIND", "NODE", "PID", "UID", "INFO"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for view in leases {
+    for MaybeTimed { view, timed, .. } in leases {
+        let info = Some(escaped(view.info.as_bytes())).filter(|info| !info.is_empty());
         rows.push(vec![
             view.lease.to_string(),
             DurationText(Duration::from_millis(view.ttl_ms)).to_string(),
@@ -281,7 +288,7 @@ fn list_table(leases: &[LeaseView]) -> String {
             view.node.clone().unwrap_or_else(|| "?".to_owned()),
             view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string()),
             view.uid.to_string(),
-            escaped(view.info.as_bytes()),
+            Vec::from_iter(info.into_iter().chain(timed.map(timed_text))).join(", "),
         ]);
     }
     table(&rows)
@@ -293,13 +300,13 @@ mod tests {
 
     #[test]
     fn a_lease_is_shown_on_a_page_and_in_a_table() {
-        let view: LeaseView = serde_json::from_str(
+        let view: MaybeTimed<LeaseView> = serde_json::from_str(
             r#"{"lease":"1f","ttl_ms":10000,"remaining_ms":null,"valid_for_ms":900,
                 "bind":"none","node":"n1","pid":7,"uid":0,
                 "info":"x","keys":[{"key":"a"}]}"#,
         )
         .unwrap();
-        let text = page(&view);
+        let text = page(&view, 0);
         assert!(text.contains("remaining: unknown\nvalid for: 900 ms\nbind: none"), "{text}");
         assert!(text.ends_with("info: x\nkey: a"), "{text}");
         let text = list_table(&[view]);

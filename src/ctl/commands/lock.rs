@@ -11,13 +11,14 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_client::{AcquireOptions, LockView, Mode, WriteOptions};
+use quorumd_client::messages::{FullLockView, MaybeTimed};
+use quorumd_client::{AcquireOptions, Mode, Place, WriteOptions};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::escaped;
 
-use super::history::history_page;
+use super::history::{history_page, timed_text};
 use super::work::{Ttl, WorkOptions};
 use crate::confirm::confirm_takeover;
 use crate::output::bytes_of;
@@ -106,29 +107,33 @@ impl Lock {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.locks().await?;
+    let response = session.client.full_locks().await?;
     session.output.print_pages(&response, response.locks.iter().map(page))?;
     Ok(SUCCESS)
 }
 
 async fn view(session: &Session, name: &[u8]) -> Result<u8, Failure> {
-    let view = session.client.lock_view(name).await?;
+    let view = session.client.full_lock_view(name).await?;
     session.output.print(&view, page(&view))?;
     Ok(SUCCESS)
 }
 
 async fn history(session: &Session, name: &[u8]) -> Result<u8, Failure> {
-    let view = session.client.lock_view(name).await?;
+    let view = session.client.full_lock_view(name).await?;
     let past = view.history.as_deref().unwrap_or_default();
     session.output.print(&view, history_page(&view.holders, past))?;
     Ok(SUCCESS)
 }
 
-fn page(view: &LockView) -> String {
+fn page(view: &FullLockView) -> String {
+    let line = |entry: &MaybeTimed<Place>| match entry.timed {
+        Some(timed) => format!("{} {}", entry_line(&entry.view), timed_text(timed)),
+        None => entry_line(&entry.view),
+    };
     let slots = if view.slots == 1 { String::new() } else { format!(" ({} slots)", view.slots) };
     let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
-    lines.extend(view.holders.iter().map(|place| format!("  held: {}", entry_line(place))));
-    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", entry_line(place))));
+    lines.extend(view.holders.iter().map(|place| format!("  held: {}", line(place))));
+    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", line(place))));
     if view.holders.is_empty() {
         lines.push("  free".to_owned());
     }
@@ -141,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_lock_is_shown_with_its_queue() {
-        let view: LockView = serde_json::from_str(
+        let view: FullLockView = serde_json::from_str(
             r#"{"name":"l","slots":2,
                 "holders":[{"token":3,"lease":"2","node":"n1","pid":4,"uid":0}],
                 "waiters":[{"token":5,"lease":"4","node":null,"pid":null,"uid":null}],
@@ -153,7 +158,7 @@ mod tests {
             "l (2 slots)\n  held: token 3 on n1 pid 4 uid 0 lease 2\n  \
              waiting: token 5 on ? lease 4"
         );
-        let free = LockView { slots: 1, holders: Vec::new(), waiters: Vec::new(), ..view };
+        let free = FullLockView::free(view.name, 9);
         assert_eq!(page(&free), "l\n  free");
     }
 }

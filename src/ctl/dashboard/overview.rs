@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use quorumd_client::messages::health::{HealthProblem, Severity, problems};
+use quorumd_client::messages::{FullLocksAnswer, MaybeTimed, Timed};
 use quorumd_client::{
-    ElectionsAnswer, Error, LeaseView, LeasesAnswer, LocksAnswer, MemberRole, MemberView, Mode,
-    Place, ServiceView, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
+    ElectionsAnswer, Error, LeaseView, LeasesAnswer, MemberRole, MemberView, Mode, Place,
+    ServiceView, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
 };
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
@@ -29,7 +30,7 @@ pub const PREVIEW_CHARS_MAX: usize = 120;
 /// The responses of the daemon to one round of requests. The lists may be forbidden for this user.
 pub struct Responses {
     pub status: StatusAnswer,
-    pub locks: Result<LocksAnswer, Error>,
+    pub locks: Result<FullLocksAnswer, Error>,
     pub elections: Result<ElectionsAnswer, Error>,
     pub leases: Result<LeasesAnswer, Error>,
     /// `None` if the daemon is of an older version, or refuses.
@@ -98,7 +99,7 @@ pub struct HolderRow {
     pub token: u64,
     /// How long it has held, such as `12s`. Empty for shared holders.
     pub held_for: String,
-    /// The description or the published value, and `shared` for a shared lock.
+    /// The description or the published value, after `shared` and the end of a timed lock.
     pub info: String,
     /// Replaces `info` while values are hidden.
     pub info_without_value: String,
@@ -208,10 +209,10 @@ impl Observations {
             });
         }
         for election in elections.iter().flat_map(|response| &response.elections) {
-            let leader = election.leader.as_slice();
+            let leader = election.leader.clone().map(MaybeTimed::from);
             let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
             let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
-            let row = self.queue(kind, name, leader, &mut holders, clock);
+            let row = self.queue(kind, name, leader.as_slice(), &mut holders, clock);
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);
@@ -239,13 +240,13 @@ impl Observations {
         &mut self,
         kind: &'static str,
         name: &[u8],
-        places: &[Place],
+        places: &[MaybeTimed<Place>],
         holders: &mut BTreeMap<u64, String>,
         (now, now_ms): (Instant, u64),
     ) -> QueueRow {
         let name = preview(name, PREVIEW_CHARS_MAX);
         let mut rows = Vec::new();
-        for place in places {
+        for MaybeTimed { view: place, timed, .. } in places {
             let owner = owner(place.node.as_deref(), place.pid);
             let subject = self.held.remove(&place.token).unwrap_or_else(|| {
                 let subject = format!("{kind} {name}");
@@ -262,12 +263,13 @@ impl Observations {
             // The value of a virtual IP's election is the address, which is never hidden.
             let value = place.value.as_deref();
             let public_value = if kind == "address" { value } else { None };
+            let end = timed.map(|timed| countdown(timed, now_ms));
             rows.push(HolderRow {
                 owner,
                 token: place.token,
                 held_for,
-                info: info(place, value),
-                info_without_value: info(place, public_value),
+                info: info(place, end.clone(), value),
+                info_without_value: info(place, end, public_value),
             });
         }
         QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
@@ -399,12 +401,22 @@ fn owner(node: Option<&str>, pid: Option<u32>) -> String {
     pid.map_or_else(|| node.to_owned(), |pid| format!("{node}, process {pid}"))
 }
 
-fn info(place: &Place, value: Option<&[u8]>) -> String {
+/// Says when a timed lock ends. One that outlasts its granted time waits for its lease to expire.
+fn countdown(timed: Timed, now_ms: u64) -> String {
+    let left = |at_ms: u64| age(Duration::from_millis(at_ms.saturating_sub(now_ms)));
+    match (timed.ends_at_ms, timed.expires_at_ms) {
+        (Some(end), _) if now_ms <= end => format!("timed, ends in {}", left(end)),
+        (_, Some(expiry)) => format!("timed, overdue, expires in {}", left(expiry)),
+        (_, None) => "timed".to_owned(),
+    }
+}
+
+fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
     let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
     let texts = [value.unwrap_or_default(), place.info.as_bytes()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());
     let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
-    shared.into_iter().chain(texts).collect::<Vec<_>>().join(", ")
+    shared.into_iter().chain(end).chain(texts).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.
@@ -492,6 +504,21 @@ mod tests {
         assert_eq!(overview.problems, ["the elections cannot be shown: not allowed"]);
         assert!(overview.events.is_empty());
         assert_eq!(overview.queues[0].holders[0].held_for, "1m");
+    }
+
+    #[test]
+    fn a_timed_lock_counts_down_to_its_end_and_then_to_its_expiry() {
+        for (timed, wanted) in [
+            (Timed::new(100_000, 300_000), "timed, ends in 5s"),
+            (Timed::new(90_000, 300_000), "timed, overdue, expires in 3m"),
+            (Timed::default(), "timed"),
+        ] {
+            let mut responses = responses(json!("n1"), true, 4);
+            responses.locks.as_mut().unwrap().locks[0].holders[0].timed = Some(timed);
+            let overview = Observations::default().overview(responses, Instant::now());
+            let holder = &overview.queues[0].holders[0];
+            assert_eq!([&holder.info, &holder.info_without_value], [wanted; 2]);
+        }
     }
 
     #[test]

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd_client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
+use quorumd_client::messages::{AcquireRequest, FullLockView, FullLocksAnswer, Mode as ModeView};
 use quorumd_engine::replica::View;
-use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, QueueView};
+use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
@@ -15,7 +15,7 @@ use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
 use super::shared::queue::{names, release_place, requested_queue};
-use super::shared::views::{entry_view, past_holders};
+use super::shared::views::{entry_view, past_holders, with_timed};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 
@@ -67,34 +67,25 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let queue = requested_queue(context, request, QueueKind::Lock).await?;
     let encode = || {
-        context.render(|view, status| LockView {
-            history: Some(past_holders(view, status, &queue)),
-            ..lock_view(view, status, &queue)
+        context.render(|view, status| {
+            let mut lock = lock_view(view, status, &queue);
+            lock.history = Some(past_holders(view, status, &queue));
+            lock
         })
     };
     Ok(in_turn(&account, encode).await)
 }
 
-fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> LockView {
+fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> FullLockView {
+    let mut lock = FullLockView::free(name.name.clone(), view.machine.revision().get());
     // The state has no queue for a lock without holders or waiters.
-    let queue = view.machine.queue(name).unwrap_or_else(|| QueueView {
-        queue: name.clone(),
-        slots: 1,
-        holders: Vec::new(),
-        waiters: Vec::new(),
-    });
-
-    let entry_views = |entries: &[QueueEntry]| {
-        entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
-    };
-    LockView {
-        name: name.name.clone(),
-        slots: queue.slots,
-        holders: entry_views(&queue.holders),
-        waiters: entry_views(&queue.waiters),
-        history: None,
-        revision: view.machine.revision().get(),
+    if let Some(queue) = view.machine.queue(name) {
+        let render = |it: &QueueEntry| with_timed(view, entry_view(view, status, name.kind, it));
+        lock.slots = queue.slots;
+        lock.holders = queue.holders.iter().map(render).collect();
+        lock.waiters = queue.waiters.iter().map(render).collect();
     }
+    lock
 }
 
 /// `GET /v1/locks`
@@ -102,10 +93,9 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (names, more) = names(context, request, QueueKind::Lock).await?;
     let encode = || {
-        context.render(|view, status| LocksAnswer {
-            locks: names.iter().map(|name| lock_view(view, status, name)).collect(),
-            more,
-            revision: view.machine.revision().get(),
+        context.render(|view, status| {
+            let locks = names.iter().map(|name| lock_view(view, status, name)).collect();
+            FullLocksAnswer::new(locks, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)

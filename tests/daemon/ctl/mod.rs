@@ -10,6 +10,7 @@ pub mod least_rights;
 pub mod odd_input;
 pub mod publish;
 pub mod reboot;
+pub mod timed_locks;
 pub mod transfer;
 pub mod ui;
 pub mod watch_exec;

@@ -16,6 +16,7 @@ use super::handover::{Destination, Handover, Progress};
 use super::manage::obstacle_on;
 use super::moving::until_standbys_return;
 use super::{LOOK_EVERY, outstanding_step, read};
+use crate::commands::history::timed_text;
 use crate::json_key::JsonKey;
 use crate::session::{Session, duration};
 
@@ -260,14 +261,28 @@ pub(crate) async fn running_job(client: &Client, host: &str) -> Result<Option<St
 async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failure> {
     let is_here = |place: &Place| place.node.as_deref() == Some(host);
     let elections = client.elections().await?.elections;
-    let locks = client.locks().await?.locks;
-    let led = elections.iter().filter(|it| it.leader.iter().any(is_here)).map(|it| &it.name);
-    let held = locks.iter().filter(|it| it.holders.iter().any(is_here)).map(|it| &it.name);
-    let names: Vec<String> = led.chain(held).map(|name| format!("\"{}\"", escaped(name))).collect();
+    let quoted = |name: &[u8]| format!("\"{}\"", escaped(name));
+    let led = elections.iter().filter(|it| it.leader.iter().any(is_here));
+    let mut names: Vec<String> = led.map(|it| quoted(&it.name)).collect();
+    let mut timed_locks = Vec::new();
+    for lock in client.full_locks().await?.locks {
+        let holders = || lock.holders.iter().filter(|it| is_here(&it.view));
+        if holders().any(|it| it.timed.is_none()) {
+            names.push(quoted(&lock.name));
+        }
+        let last = holders().filter_map(|it| it.timed).max_by_key(|it| it.ends_at_ms);
+        timed_locks.extend(last.map(|timed| (quoted(&lock.name), timed)));
+    }
+
+    // The locks that end last decide when the host is idle.
+    timed_locks.sort_by_key(|(_, timed)| timed.ends_at_ms);
+    for (name, timed) in timed_locks.iter().rev().take(NAMES_MAX) {
+        print_note(&format!("{host} still holds {name}: {}", timed_text(*timed)));
+    }
     if !names.is_empty() {
         print_note(&format!(
-            "{host} still holds {}: a timed lock ends by itself, but another API client, a command \
-             under `lock`, or an outdated supervisor ignores a drain, so stop or restart it",
+            "{host} still holds {}: an API client, a command under `lock`, or an outdated \
+             supervisor ignores a drain, so stop or restart it",
             names[..names.len().min(NAMES_MAX)].join(", ")
         ));
     }

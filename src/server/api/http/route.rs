@@ -15,9 +15,11 @@ use super::room::within_memory;
 use super::stream::Body;
 use super::{foreign, priority};
 use crate::api::shared::context::Context;
+use crate::api::shared::views::with_timed;
 use crate::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list, lead,
-    lease, lock, management, members, metrics, services, status, tokens, txn, user_leases, watch,
+    lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,
+    user_leases, watch,
 };
 use crate::host::RequiredRight;
 
@@ -69,10 +71,10 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/log"                       Administrator key_log::forget_prefix;
     POST   "/v1/txn"                       Rules         txn::txn;
     GET    "/v1/watch"                     Rules         watch::watch;
-    GET    "/v1/leases"                    Rules         lease::list;
+    GET    "/v1/leases"                    Rules         lease_list::list;
     POST   "/v1/leases"                    Rules         lease::grant;
     DELETE "/v1/users/{rest}/leases"       Administrator user_leases::revoke;
-    GET    "/v1/leases/{rest}"             Rules         lease::get;
+    GET    "/v1/leases/{rest}"             Rules         lease_list::get;
     DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
     GET    "/v1/leases/{rest}/events"      Rules         lease::events;
     POST   "/v1/leases/{rest}/keepalive"   Rules         lease::keepalive;
@@ -167,6 +169,20 @@ pub fn priority_of(context: &Context, request: &ApiRequest) -> Priority {
     found.map_or(Priority::Application, |(route, _)| priority::of(context, request, route))
 }
 
+/// Returns true if a request keeps or releases a lock, a leadership or a lease.
+pub fn is_for_holders(request: &ApiRequest) -> bool {
+    let Ok((route, _)) = find(&request.parts.method, request.parts.uri.path()) else {
+        return false;
+    };
+    match (route.method.as_str(), route.pattern) {
+        ("POST", "/v1/locks/{*rest}") => request.has_param("token"),
+        ("POST", "/v1/lead/{*rest}" | "/v1/leases/{rest}/keepalive")
+        | ("DELETE", "/v1/locks/{*rest}" | "/v1/elections/{*rest}" | "/v1/lead/{*rest}")
+        | ("DELETE", "/v1/barriers/{*rest}" | "/v1/leases/{rest}") => true,
+        _ => false,
+    }
+}
+
 /// Handles a request.
 pub async fn respond(context: &Arc<Context>, mut request: ApiRequest) -> Response<Body> {
     let start = Instant::now();
@@ -207,7 +223,9 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
             // The caller of a failed write must know whether the write may have been applied.
             let failure =
                 if route.method == Method::GET { failure } else { failure.with_applied() };
-            failure.with_store_version(|| StoreVersion::of(&context.node.view())).into_response()
+            failure
+                .with_store_version(|| StoreVersion::of(&context.node.view()))
+                .into_response_with(|holder| with_timed(&context.node.view(), holder))
         }
     }
 }

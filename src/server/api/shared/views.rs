@@ -1,14 +1,14 @@
 //! Turns keys, queue entries and members into the JSON that several resources show.
 
 use bytes::Bytes;
-use quorumd_base::NodeId;
+use quorumd_base::{LeaseId, NodeId};
 use quorumd_client::messages::{
-    EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
-    PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange,
+    EndReason as EndReasonView, HexId, Incarnation, MaybeTimed, MemberRole, MemberView,
+    Mode as ModeView, PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange, Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
-    EndReason, Hold, HoldEnd, Mode, QueueEntry, QueueKind, QueueName, Record,
+    EndReason, Hold, HoldEnd, Lease, LeaseKind, Mode, QueueEntry, QueueKind, QueueName, Record,
 };
 
 use crate::node::NodeStatus;
@@ -56,6 +56,18 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
         value: (kind == QueueKind::Election).then(|| entry.value.clone()),
         since_ms: view.machine.hold(entry.token).map(|hold| hold.since.0),
     }
+}
+
+/// Returns when a lease's lock ends, or `None` if it is not a timed lock.
+pub fn timed_view(lease: &Lease) -> Option<Timed> {
+    let end = lease.timed_end().map(|end| Timed::new(end.ends_at.0, end.expires_at.0));
+    matches!(lease.kind(), LeaseKind::Timed).then(|| end.unwrap_or_default())
+}
+
+/// Adds to a queue entry whether it is a timed lock.
+pub fn with_timed(view: &View, entry: Place) -> MaybeTimed<Place> {
+    let timed = view.machine.lease(LeaseId(entry.lease.0)).and_then(timed_view);
+    MaybeTimed::new(entry, timed)
 }
 
 /// Returns the past holders of a lock, or the past leaders of an election.

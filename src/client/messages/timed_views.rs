@@ -1,0 +1,117 @@
+//! Locks and leases with the field `timed`, which the exhaustive types of `queue.rs` cannot gain.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{LeaseView, PastHolder, Place, text};
+
+/// When a timed lock ends, unless it is extended or released. The times are for people: they are
+/// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before
+/// format 6.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Timed {
+    /// When the granted time is over, to within a second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ends_at_ms: Option<u64>,
+    /// When the lock expires instead, if the daemon that granted it fails or restarts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at_ms: Option<u64>,
+}
+
+impl Timed {
+    #[doc(hidden)]
+    pub fn new(ends_at_ms: u64, expires_at_ms: u64) -> Self {
+        Self { ends_at_ms: Some(ends_at_ms), expires_at_ms: Some(expires_at_ms) }
+    }
+}
+
+/// A queue entry or a lease that may belong to a timed lock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MaybeTimed<T> {
+    /// The queue entry or the lease.
+    #[serde(flatten)]
+    pub view: T,
+    /// Present if it belongs to a timed lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timed: Option<Timed>,
+}
+
+impl<T> MaybeTimed<T> {
+    #[doc(hidden)]
+    pub fn new(view: T, timed: Option<Timed>) -> Self {
+        Self { view, timed }
+    }
+}
+
+impl<T> From<T> for MaybeTimed<T> {
+    fn from(view: T) -> Self {
+        Self { view, timed: None }
+    }
+}
+
+/// A [`LockView`](super::LockView) that shows which entries are timed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullLockView {
+    /// The name of the lock.
+    #[serde(flatten, with = "text::name")]
+    pub name: Bytes,
+    /// Number of holders that the lock can have at once.
+    pub slots: u32,
+    /// The holders, oldest first.
+    #[serde(default)]
+    pub holders: Vec<MaybeTimed<Place>>,
+    /// The waiters, in their order.
+    #[serde(default)]
+    pub waiters: Vec<MaybeTimed<Place>>,
+    /// The previous holders, newest first. Absent in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<PastHolder>>,
+    /// The store's revision that this response reflects.
+    #[serde(default)]
+    pub revision: u64,
+}
+
+impl FullLockView {
+    #[doc(hidden)]
+    pub fn free(name: Bytes, revision: u64) -> Self {
+        Self { name, slots: 1, holders: Vec::new(), waiters: Vec::new(), history: None, revision }
+    }
+}
+
+/// A [`LocksAnswer`](super::LocksAnswer) that shows which locks are timed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullLocksAnswer {
+    pub locks: Vec<FullLockView>,
+    #[serde(default)]
+    pub more: bool,
+    pub revision: u64,
+}
+
+impl FullLocksAnswer {
+    pub fn new(locks: Vec<FullLockView>, more: bool, revision: u64) -> Self {
+        Self { locks, more, revision }
+    }
+}
+
+/// A [`LeasesAnswer`](super::LeasesAnswer) that shows which leases are timed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullLeasesAnswer {
+    pub leases: Vec<MaybeTimed<LeaseView>>,
+    #[serde(default)]
+    pub more: bool,
+    pub revision: u64,
+}
+
+impl FullLeasesAnswer {
+    pub fn new(leases: Vec<MaybeTimed<LeaseView>>, more: bool, revision: u64) -> Self {
+        Self { leases, more, revision }
+    }
+}

@@ -1,0 +1,113 @@
+//! Handles the reads of `/v1/leases`: shows one lease, or lists them.
+
+use http::StatusCode;
+use quorumd_base::{Span, limits};
+use quorumd_client::messages::{
+    Bind as BindView, FullLeasesAnswer, HexId, KeyName, LeaseView, MaybeTimed,
+};
+use quorumd_engine::replica::{Promise, PromiseState};
+use quorumd_engine::state::{Bind, Lease};
+
+use super::http::problem::{ApiError, ApiResult};
+use super::http::request::ApiRequest;
+use super::http::response::{StoreVersion, json};
+use super::http::room::in_turn;
+use super::shared::context::Context;
+use super::shared::page::limit;
+use super::shared::views::{node_name, timed_view};
+use crate::host::RequiredRight;
+use crate::node::{Clock, NodeStatus};
+
+/// `GET /v1/leases/{id}`
+pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+    let lease = request.lease()?;
+    let params = request.params(&["consistency", "min_revision"])?;
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let status = context.node.status();
+    let promise = context.node.promise_for_holder(lease);
+    let (response, store_version) = {
+        let view = context.node.view();
+        let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
+        context.permit_lease(&request.subject, lease.uid)?;
+        let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
+        let mut response = lease_view(lease, promise, &status);
+        response.view.keys = keys;
+        (response, StoreVersion::of(&view))
+    };
+    Ok(json(StatusCode::OK, &response, store_version))
+}
+
+/// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
+pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
+    let limit = limit(&params)?;
+    let after = params.lease("start_after")?;
+
+    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let all = context.may_use_all_leases(&request.subject);
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
+    let account = request.account();
+    let caller_uid = request.caller.uid;
+    let encode = || {
+        let status = context.node.status();
+        let (mut leases, store_version) = {
+            let view = context.node.view();
+            let shown = |lease: &&Lease| all || lease.uid == caller_uid;
+            let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
+            let now = Clock.instant();
+            let render =
+                |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
+            let leases = later.take(limit + 1).map(render);
+            (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
+        };
+
+        let more = leases.len() > limit;
+        leases.truncate(limit);
+        let response = FullLeasesAnswer::new(leases, more, store_version.revision.get());
+        json(StatusCode::OK, &response, store_version)
+    };
+    Ok(in_turn(&account, encode).await)
+}
+
+fn lease_view(
+    lease: &Lease,
+    promise: Option<Promise>,
+    status: &NodeStatus,
+) -> MaybeTimed<LeaseView> {
+    let promise = if lease.kind().runs_low() { None } else { promise };
+    let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
+    let view = LeaseView {
+        lease: HexId(lease.id.get()),
+        ttl_ms: lease.ttl.as_millis(),
+        remaining_ms,
+        valid_for_ms,
+        bind: match lease.bind {
+            Bind::Connection => BindView::Connection,
+            Bind::Node | Bind::Restart => BindView::Node,
+            Bind::None => BindView::None,
+            Bind::Process => BindView::Process,
+        },
+        node: node_name(status, lease.node),
+        pid: lease.pid,
+        uid: lease.uid,
+        info: lease.info.clone(),
+        keys: Vec::new(),
+    };
+    MaybeTimed::new(view, timed_view(lease))
+}
+
+/// Returns the remaining time of a lease and the time until its deadline, in milliseconds. Both
+/// count from the last confirmed keepalive. The time until the deadline is shorter than the time to
+/// live by a margin.
+fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
+    let margin = limits::promise_margin(Span::from_millis(ttl_ms));
+    match promise {
+        Some(Promise { state: PromiseState::Lost, .. }) => (None, Some(0)),
+        Some(Promise { valid_for, .. }) => {
+            (Some((valid_for + margin).as_millis()), Some(valid_for.as_millis()))
+        }
+        None => (None, None),
+    }
+}

@@ -1,0 +1,57 @@
+//! Tests that the API and the commands of every host show when a timed lock ends.
+
+use serde_json::{Value, json};
+
+use crate::support::harness::{Cluster, ctl, wait_until};
+use crate::support::http::{self, Stream, post};
+
+const LOCK: &str = "/v1/locks/nightly";
+
+#[test]
+fn every_host_shows_when_a_timed_lock_ends() {
+    let cluster = Cluster::start();
+    let plain = Stream::open(cluster.socket(1), "POST /v1/locks/plain", &[], br#"{"ttl":"1h"}"#);
+    plain.until("state", "held");
+    let token = &post(cluster.socket(1), &format!("{LOCK}?for=1h"), "").expect(200).json()["token"];
+    post(cluster.socket(2), &format!("{LOCK}?for=12h&token={token}"), "").expect(200);
+    let request = http::request(&format!("POST {LOCK}?for=1h&wait=5m"), &[], b"");
+    let _waiter = http::send(cluster.socket(0), &request).unwrap();
+    let lock = wait_until("a caller waits", || {
+        Some(cluster.nodes[0].get(LOCK).json()).filter(|lock| lock["waiters"][0].is_object())
+    });
+
+    let holder = &lock["holders"][0];
+    let (timed, lease) = (&holder["timed"], holder["lease"].as_str().unwrap());
+    let since = holder["since_ms"].as_i64().unwrap();
+    let [ends, expires] = ["ends_at_ms", "expires_at_ms"].map(|it| timed[it].as_i64().unwrap());
+    let hours = [ends, expires].map(|at| (at - since + 60_000) / 3_600_000);
+    assert_eq!(hours, [12, 14], "{holder}");
+    assert_eq!(lock["waiters"][0]["timed"], json!({}));
+
+    let run = |node, line: &str| {
+        let (status, output, notes) = ctl(cluster.socket(node), &Vec::from_iter(line.split(' ')));
+        assert_eq!(status, Some(0), "{line}: {notes}");
+        output + &notes
+    };
+    for node in 0..3 {
+        let json = |line: &str| serde_json::from_str::<Value>(&run(node, line)).unwrap();
+        let get = format!("lease get {lease} -o json");
+        assert_eq!(json(&get)["timed"], *timed);
+        let locks = &json("lock --list -o json")["locks"];
+        assert_eq!(locks[0]["holders"][0], *holder);
+        assert_eq!(locks[1]["holders"][0].get("timed"), None);
+        for (query, body) in [("?for=1s", ""), ("?for=1s&wait=1ms", ""), ("", r#"{"wait":"0s"}"#)] {
+            let refusal = post(cluster.socket(node), &format!("{LOCK}{query}"), body).expect(409);
+            assert_eq!(refusal.json()["holders"][0], *holder);
+        }
+    }
+
+    let time = |at_ms| jiff::Timestamp::from_second(at_ms / 1_000).unwrap().to_string();
+    let get = format!("lease get {lease}");
+    assert!(run(0, "top").contains("timed, ends in 1"));
+    for line in ["lock --list", "lock nightly --history", "lease list", &get, "drain n2"] {
+        let said = run(0, line);
+        let is_shown = said.contains(&time(ends)) && said.contains(&time(expires));
+        assert!(is_shown && said.contains("timed"), "{line}: {said}");
+    }
+}
