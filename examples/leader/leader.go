@@ -6,8 +6,8 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,6 +16,8 @@ import (
 )
 
 var client = http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: dial}}
+
+var errRefused = errors.New("refused")
 
 func dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	socket := os.Getenv("QUORUMD_SOCKET")
@@ -37,6 +39,9 @@ func post(path string) (token uint64, err error) {
 		Detail string
 	}
 	err = json.NewDecoder(response.Body).Decode(&body)
+	if response.StatusCode == http.StatusConflict {
+		return 0, fmt.Errorf("%w: %s", errRefused, body.Detail)
+	}
 	if response.StatusCode != http.StatusOK {
 		return 0, fmt.Errorf("%s: %s", response.Status, body.Detail)
 	}
@@ -55,12 +60,17 @@ func main() {
 	if _, err := rand.Read(id); err != nil {
 		panic(err)
 	}
+	// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+	path := fmt.Sprintf("/v1/lead/billing?for=5s&wait=1s&id=%x&pid=%d", id, os.Getpid())
 	for {
 		deadline := time.Now().Add(5 * time.Second) // Read the clock before the request.
-		if token, err := post("/v1/lead/billing?for=5s&id=" + hex.EncodeToString(id)); err == nil {
+		if token, err := post(path); err == nil {
 			work(deadline, token)
 		} else {
 			fmt.Println("standing by:", err)
+			if errors.Is(err, errRefused) {
+				continue // The daemon has already waited.
+			}
 		}
 		time.Sleep(time.Second)
 	}

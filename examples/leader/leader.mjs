@@ -16,7 +16,7 @@ async function post(path) {
     http.request(options, resolve).on('error', reject).end();
   });
   const body = await json(response);
-  if (response.statusCode !== 200) throw new Error(body.detail);
+  if (response.statusCode !== 200) throw new Error(body.detail, { cause: response.statusCode });
   return body;
 }
 
@@ -28,11 +28,16 @@ async function work(deadline, token) {
 }
 
 const id = randomUUID(); // Two copies with the same id would both lead.
+// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+const path = `/v1/lead/billing?for=5s&wait=1s&id=${id}&pid=${process.pid}`;
 while (true) {
   const deadline = performance.now() + 5000; // Read the clock before the request.
-  await post(`/v1/lead/billing?for=5s&id=${id}`).then(
-    (step) => work(deadline, step.token),
-    (error) => console.log(`standing by: ${error.message}`),
-  );
+  const result = await post(path).catch((error) => error);
+  if (result instanceof Error) {
+    console.log(`standing by: ${result.message}`);
+    if (result.cause === 409) continue; // The daemon has already waited.
+  } else {
+    await work(deadline, result.token);
+  }
   await sleep(1000);
 }

@@ -14,6 +14,10 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any
 
 
+class Refused(HTTPException):
+    """Status 409: it is not this copy's turn."""
+
+
 def post(path: str) -> Any:
     with closing(HTTPConnection("q")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
@@ -22,7 +26,8 @@ def post(path: str) -> Any:
         connection.request("POST", path)
         response = connection.getresponse()
         if response.status != 200:
-            raise HTTPException(response.read().decode().strip())
+            kind = Refused if response.status == 409 else HTTPException
+            raise kind(response.read().decode().strip())
         return json.load(response)
 
 
@@ -34,12 +39,16 @@ def work(deadline: float, token: int) -> None:
 
 
 me = uuid.uuid4()  # Two copies with the same id would both lead.
+# pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+path = f"/v1/lead/billing?for=5s&wait=1s&id={me}&pid={os.getpid()}"
 while True:
     deadline = time.monotonic() + 5  # Read the clock before the request.
     try:
-        step = post(f"/v1/lead/billing?for=5s&id={me}")  # Raises unless the status is 200.
+        step = post(path)  # Raises unless the status is 200.
     except (OSError, HTTPException) as error:
         print("standing by:", error, flush=True)
+        if isinstance(error, Refused):
+            continue  # The daemon has already waited.
     else:
         work(deadline, step["token"])  # Nobody else leads until the deadline.
     time.sleep(1)

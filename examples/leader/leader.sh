@@ -24,6 +24,7 @@ work() { # DEADLINE TOKEN
     echo "$(date +%s%3N) leading with token $2 for $(($1 - $(monotonic_ms))) ms"
 }
 
+# Never send pid from a shell: its commands keep running after it is killed.
 while true; do
     deadline=$(($(monotonic_ms) + 5000)) # Read the clock before the request.
     if body=$(post "/v1/lead/billing?for=5s&id=$id") && [[ $body =~ \"token\":([0-9]+) ]]; then

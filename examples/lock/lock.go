@@ -55,8 +55,10 @@ func main() {
 		Token   uint64
 		UntilMs int64 `json:"until_ms"`
 	}
+	// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+	path := fmt.Sprint("/v1/locks/order-17?for=5s&wait=20s&pid=", os.Getpid())
 	sent := time.Now() // Read the clock before the request.
-	if err := call("POST", "/v1/locks/order-17?for=5s&wait=20s", &lock); err != nil {
+	if err := call("POST", path, &lock); err != nil {
 		log.Fatal(err)
 	}
 	// If this fails, the lock ends by itself.

@@ -26,7 +26,8 @@ async function work(deadline, token) {
 }
 
 const sent = performance.now(); // Read the clock before the request.
-const lock = await call('POST', '/v1/locks/order-17?for=5s&wait=20s');
+// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+const lock = await call('POST', `/v1/locks/order-17?for=5s&wait=20s&pid=${process.pid}`);
 try {
   await work(sent + lock.until_ms, lock.token);
 } finally {

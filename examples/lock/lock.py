@@ -32,8 +32,10 @@ def work(deadline: float, token: int) -> None:
     print(f"{now * 1000:.0f} locked with token {token} for {left * 1000:.0f} ms", flush=True)
 
 
+# pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
+path = f"/v1/locks/order-17?for=5s&wait=20s&pid={os.getpid()}"
 sent = time.monotonic()  # Read the clock before the request.
-lock = call("POST", "/v1/locks/order-17?for=5s&wait=20s")  # Raises unless the status is 200.
+lock = call("POST", path)  # Raises unless the status is 200.
 try:
     work(sent + lock["until_ms"] / 1000, lock["token"])
 finally:

@@ -21,6 +21,7 @@ work() { # DEADLINE TOKEN
     echo "$(date +%s%3N) locked with token $2 for $(($1 - $(monotonic_ms))) ms"
 }
 
+# Never send pid from a shell: its commands keep running after it is killed.
 sent=$(monotonic_ms) # Read the clock before the request.
 if ! lock=$(call POST '/v1/locks/order-17?for=5s&wait=20s'); then
     echo "not locked: $lock" >&2

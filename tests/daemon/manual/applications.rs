@@ -92,6 +92,32 @@ fn leader_leaves_the_election_on_sigterm() {
 }
 
 #[test]
+fn standby_replaces_a_killed_leader_before_its_step_and_its_lock_run_out() {
+    const SCRIPT: &str = r"
+import billing, locks, signal, threading
+def work(deadline, token):
+    with locks.locked('order', 3600, wait=300):
+        billing.bill(deadline, token)
+        signal.pause()
+billing.lead('billing', 3600, work, threading.Event())
+";
+    if !python::is_installed() {
+        return;
+    }
+    let cluster = start_host();
+    let start = || Group::start(on_host(&cluster, "python3").args(["-c", SCRIPT]));
+    let leader = start();
+    let first = wait_until("the first copy works", || last_token(&leader));
+
+    let standby = start();
+    wait_until("the second copy waits", || {
+        cluster.nodes[0].get("/v1/elections/billing").json()["candidates"][0]["token"].as_u64()
+    });
+    leader.signal(Signal::KILL);
+    assert!(wait_until("the second copy works", || last_token(&standby)) > first);
+}
+
+#[test]
 fn gunicorn_workers_elect_a_leader_and_follow_settings() {
     if !python::is_installed() || !has(&["gunicorn", "curl"]) {
         return;

@@ -1,5 +1,6 @@
 //! Runs the five programs of `examples/leader/` in one election, while they and their daemons fail.
 
+use std::cell::Cell;
 use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
@@ -22,19 +23,29 @@ struct Candidate {
     language: &'static str,
     node: usize,
     group: Group,
+    /// When a program that sends `pid` was killed, which ends its steps.
+    ended: Cell<u128>,
 }
 
 impl Candidate {
+    fn fail(&self, fault: Signal) {
+        if fault == Signal::KILL && ["py", "mjs", "go"].contains(&self.language) {
+            self.ended.set(UNIX_EPOCH.elapsed().unwrap().as_millis());
+        }
+        self.group.signal(fault);
+    }
+
     fn steps(&self) -> Vec<Step> {
         let parse = |line: &str| {
             let (begin, rest) = line.split_once(" leading with token ")?;
             let (token, left) = rest.strip_suffix(" ms").unwrap().split_once(" for ").unwrap();
-            let begin = begin.parse().unwrap();
+            let begin: u128 = begin.parse().unwrap();
 
             // A program that was paused during its request finds that the step is already over.
             let left = u128::try_from(left.parse::<i64>().unwrap()).ok()?;
             let token = token.parse().unwrap();
-            Some(Step { begin, end: begin + left, token, language: self.language })
+            let end = self.ended.get().min(begin + left);
+            Some(Step { begin, end, token, language: self.language })
         };
         self.group.said().lines().filter_map(parse).collect()
     }
@@ -57,7 +68,7 @@ fn start(cluster: &mut Cluster, port: &Port) -> Vec<Candidate> {
 
     let start = |(language, node)| {
         let group = Group::start(&mut command(cluster, node, port, "Leader", language));
-        Candidate { language, node, group }
+        Candidate { language, node, group, ended: Cell::new(u128::MAX) }
     };
     LANGUAGES.into_iter().zip([0, 1, 1, 2, 2]).map(start).collect()
 }
@@ -109,7 +120,7 @@ fn every_language_leads_and_steps_never_overlap() {
 
         // This is the same leader, unless the restart took longer than its lease.
         let leader = remaining.remove(next_leader(&remaining));
-        leader.group.signal(leader_fault);
+        leader.fail(leader_fault);
         if leader_fault == Signal::STOP {
             paused.push(leader);
         }
@@ -120,7 +131,7 @@ fn every_language_leads_and_steps_never_overlap() {
     for candidate in &paused {
         candidate.until_refused_after(|| candidate.group.signal(Signal::CONT));
     }
-    last.group.signal(Signal::KILL);
+    last.fail(Signal::KILL);
     next_leader(&paused);
     check_steps(&candidates);
 }
