@@ -67,6 +67,11 @@ features! {
     EveryRestoreOutdates = 5,
     /// A restore keeps the record of the last reset after a failed stop.
     RestoreKeepsReset = 5,
+    /// The operation `Lapse` ends a timed lock on time. Its lease records the last claim, and the
+    /// idempotency key of a lock that was never granted is forgotten.
+    Lapses = 6,
+    /// During a move, a candidate skips the silent waiters of its own host.
+    SkipsDuringMove = 6,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -132,6 +137,8 @@ features! {
     PeerIps = 6,
     /// A member shows the leader what it has applied, and learns if the leader's log lacks that.
     HistoryChecks = 6,
+    /// The ages of leases that do not fit in a vote or a keepalive response follow in pages.
+    AgePages = 6,
 }
 
 impl Feature {

@@ -208,7 +208,7 @@ pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);
 pub const TIMED_WAITER_TTL_MIN: Span = Span::from_secs(6);
 /// Maximum time to live of such a request, whose host may be dead. Must be equal on all replicas.
 pub const TIMED_WAITER_TTL_MAX: Span = Span::from_secs(10);
-/// Maximum `wait` for a timed lock. The margin for the caller's clock grows with the wait.
+/// Maximum `wait` for a timed lock. Its idempotency key must outlast the wait.
 pub const TIMED_WAIT_MAX: Span = Span::from_secs(5 * 60);
 /// Maximum length in bytes of the `id` of a candidate.
 pub const CANDIDATE_ID_BYTES_MAX: usize = 256;
@@ -220,9 +220,11 @@ pub const HOST_LEASE_TTL: Span = Span::from_secs(60);
 /// expire meanwhile. Must be equal on all replicas.
 pub const RESTART_TTL: Span = TTL_DEFAULT;
 /// Maximum number of leases whose age a vote carries, in about 250 kB: on a slow link, a longer
-/// vote would miss the election timeout. The leases that end last are left out, and a new leader
-/// counts them from the last heartbeat of its predecessor.
+/// vote would miss the election timeout. The leases that end last are left out, and follow in
+/// pages after the election.
 pub const LEASE_AGES_MAX: usize = 8_192;
+/// Maximum number of leases in such a page: about 60 kB, and a few milliseconds of work.
+pub const LEASE_AGES_PAGE_MAX: usize = 2_048;
 /// Maximum number of leases that a heartbeat names. A heartbeat that confirms more names none, and
 /// its receiver assumes that all were renewed.
 pub const HEARTBEAT_LEASES_MAX: usize = 8_192;

@@ -118,6 +118,8 @@ mutations! {
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
+    /// The exit of a process also ends what was granted to other processes.
+    ExitEndsAllGrants,
     /// A short extension of a timed lock ends the lock before an earlier deadline.
     ExtensionShortensLock,
     /// A holder yields as soon as its interface loses the carrier.
@@ -306,7 +308,9 @@ mutations! {
     TailForgottenAtRestart,
     /// The candidate that should end a tie waits for a whole election timeout if it loses first.
     TieLoserWaits,
-    /// The margin of a timed lock leaves out the time that its caller has waited.
+    /// A daemon ends a timed lock while a grant of another daemon may still last.
+    TimedLockIgnoresOthers,
+    /// A timed lock and its wait are measured without the clock that NTP slews.
     TimedLockIgnoresWait,
     /// After a leadership transfer, the vote of a node that lacks a grant restarts that lease.
     TransferRestartsLease,

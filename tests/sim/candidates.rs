@@ -1,14 +1,16 @@
 //! Simulates programs that lead an election with `POST /v1/lead`. They vary their steps, fall
-//! silent, exit and leave. `lead_requests.rs` has the daemon's side.
+//! silent, fork, exit and leave. `lead_requests.rs` has the daemon's side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumd_base::{LeaseId, Span, Token};
-use quorumd_engine::replica::{StepRequest, Ticket, ttl_for_step};
+use quorumd_engine::replica::{StepRequest, Ticket, Worker, ttl_for_step};
 use quorumd_engine::state::Candidacy;
 
 use crate::cluster::{Cluster, SimEvent};
+use crate::invariants::grants_end::{Grant, GrantsEnd};
+use crate::invariants::steps_exclusive::keeps_entry_for;
 use crate::lead_requests::{LeadRequest, Method, Submitted};
 use crate::timed_locks::TimedCallers;
 
@@ -29,6 +31,7 @@ pub struct Candidates {
     pub are_slow: bool,
     /// The callers of timed locks, which join the same runs.
     pub timed: TimedCallers,
+    pub grants: GrantsEnd,
     /// How often each case was reached.
     pub counts: BTreeMap<&'static str, u64>,
 }
@@ -44,12 +47,15 @@ struct Program {
     period: u64,
     /// The lease of its last step, and the boot of the daemon that granted the step.
     last_grant: Option<(LeaseId, u64)>,
+    /// What its requests name in `pid`.
+    worker: Option<Worker>,
 }
 
 impl Program {
     fn restart(&mut self) {
         self.starts += 1;
         self.last_grant = None;
+        self.worker = None;
     }
 }
 
@@ -78,7 +84,9 @@ impl Cluster {
                 false => [40, 500, 500, 500, 3_000],
             };
             let period = periods[self.rng.below(5) as usize] * 1_000;
-            let new = Program { host, starts: 0, step_millis_max, period, last_grant: None };
+            let worker = self.draw_worker();
+            let new =
+                Program { host, starts: 0, step_millis_max, period, last_grant: None, worker };
             self.candidates.programs.push(new);
             self.repeat_soon(program);
         }
@@ -98,6 +106,7 @@ impl Cluster {
         while self.now < 130 * SECOND {
             self.run_until(self.now + SECOND / 10);
             self.oracle.steps.check_served(self.now);
+            self.candidates.grants.check_gone(self.now, self.oracle.truth.machine());
         }
         crate::ensure!(self.oracle.steps.leaders > 0, "converges", "no step was granted");
     }
@@ -111,6 +120,7 @@ impl Cluster {
             self.workload.is_stopped = self.now >= 20 * SECOND;
             self.run_until(self.now + SECOND / 50);
             self.oracle.steps.check_silent(self.now, self.oracle.truth.machine());
+            self.candidates.grants.check_gone(self.now, self.oracle.truth.machine());
         }
         crate::ensure!(self.oracle.steps.leaders > 0, "converges", "no step was granted");
     }
@@ -131,12 +141,16 @@ impl Cluster {
         let leaves = self.rng.chance(1, 12 * self.candidates.steadiness);
         let method = if leaves { Method::Delete } else { Method::Post };
         self.log(|| format!("{identity} asks n{}: {method:?} {step:?}", self.nodes[host].id));
+        if let Some((lease, _)) = last_grant {
+            self.candidates.grants.requested(self.now, lease);
+        }
         match method {
             Method::Post => self.oracle.steps.requested(self.now, identity, step.step),
             Method::Delete => {
                 self.oracle.steps.leaves(identity);
                 if let Some((lease, _)) = last_grant {
                     self.oracle.holders.forget_promise(lease);
+                    self.candidates.grants.released(lease);
                 }
             }
         }
@@ -146,7 +160,8 @@ impl Cluster {
     }
 
     fn draw_step(&mut self, program: usize) -> StepRequest {
-        let Program { host, starts, step_millis_max, .. } = self.candidates.programs[program];
+        let Program { host, starts, step_millis_max, worker, .. } =
+            self.candidates.programs[program];
         let step = Span::from_millis(self.rng.between(1, step_millis_max));
         let value = self.rng.chance(1, 8).then(|| Bytes::from(format!("v{}", self.now)));
         let candidacy = Candidacy {
@@ -158,7 +173,37 @@ impl Cluster {
             info: String::new(),
             value: value.clone().unwrap_or_default(),
         };
-        StepRequest { candidacy, step, arrived: self.nodes[host].clock.instant(self.now), value }
+        StepRequest {
+            candidacy,
+            step,
+            arrived: self.nodes[host].clock.instant(self.now),
+            value,
+            worker,
+        }
+    }
+
+    /// Starts a process, which names itself in `pid` or does not.
+    pub(crate) fn draw_worker(&mut self) -> Option<Worker> {
+        self.rng.chance(2, 3).then(|| Worker(self.rng.next_u64()))
+    }
+
+    /// Ends a process, which the daemon of its host sees. Returns until when other processes may
+    /// work under the same leases.
+    pub(crate) fn exit_worker(&mut self, host: usize, worker: Worker) -> u64 {
+        self.log(|| format!("{worker:?} exits"));
+        let left = self.candidates.grants.exited(self.now, worker);
+        for &(lease, until) in &left {
+            self.oracle.holders.shorten_promise(lease, until);
+        }
+
+        let node = &mut self.nodes[host];
+        if let Some(process) = &mut node.process {
+            process.locks.worker_exited(worker, node.clock.moment(self.now));
+            if process.steps.worker_exited(worker) {
+                self.plan(0, SimEvent::CandidateExited(host));
+            }
+        }
+        left.into_iter().map(|(_, until)| until).max().unwrap_or(0)
     }
 
     /// Plans the next request of a program that was granted nothing.
@@ -187,12 +232,28 @@ impl Cluster {
         }
         self.oracle.steps.leads(self.now, request.step.step);
         self.oracle.holders.promised(self.now, lease, until);
+        let gone_by = self.now + keeps_entry_for(request.step.step);
+        let worker = request.step.worker;
+        self.candidates.grants.granted(lease, Grant { worker, until, gone_by });
 
         let rest_of_step = until.saturating_sub(self.now);
         let pause = match self.rng.below(24 * self.candidates.steadiness) {
             0 => {
                 self.candidates.count("leaders exited");
+                if let Some(worker) = worker {
+                    self.candidates.count("watched leaders exited");
+                    let host = self.candidates.programs[request.program].host;
+                    let others_until = self.exit_worker(host, worker);
+                    self.oracle.steps.exits(identity, others_until);
+                }
                 self.candidates.programs[request.program].restart();
+                self.candidates.programs[request.program].worker = self.draw_worker();
+                0
+            }
+            // The parent finishes its step, and the child continues under the same `id`.
+            2 | 3 => {
+                self.candidates.count("leaders forked");
+                self.candidates.programs[request.program].worker = self.draw_worker();
                 0
             }
             // The next request races with the expiry of the lease.

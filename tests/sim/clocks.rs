@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumd_base::{Instant, KernelClocks, Rng, Span, WallMillis};
 use quorumd_client::BootInstant;
-use quorumd_engine::replica::Now;
+use quorumd_engine::replica::{Moment, Now};
 
 /// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
 /// shortened by a sixteenth to allow for the difference of two clocks. Real clocks have a hundredth
@@ -81,6 +81,18 @@ impl Clock {
         let (raw, slewed) = (at(self.rate_ppm), at(self.rate_ppm + self.slew_ppm));
         let clocks = KernelClocks { raw, monotonic: slewed, boottime: slewed };
         clocks.instant(clocks.suspended())
+    }
+
+    /// Returns both clocks by which a daemon measures a timed lock.
+    pub fn moment(&self, truth: u64) -> Moment {
+        let slewed = Instant::ZERO + Span::from_duration(self.boottime(truth).since_boot());
+        Moment { instant: self.instant(truth), slewed }
+    }
+
+    /// Returns the true time at which both clocks have counted `span` from a true time.
+    pub fn truth_on_slower(&self, from: u64, span: Span) -> u64 {
+        let slewed = self.truth_of_boottime(self.boottime(from) + span.as_duration());
+        slewed.max(self.truth(self.instant(from) + span))
     }
 
     /// Returns the clock of clients at a true time. NTP slews it.

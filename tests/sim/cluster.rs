@@ -59,6 +59,10 @@ pub enum SimEvent {
     Message(Box<Delivery>),
     /// A caller of timed locks acts, or its daemon looks at its request again.
     TimedCaller(usize),
+    /// The daemons submit the releases of timed locks that are due.
+    TimedReleases,
+    /// The daemon of this host has seen the process of a candidate exit.
+    CandidateExited(usize),
     /// The operator sends a request.
     Operator,
     /// A replica is polled.
@@ -312,6 +316,8 @@ impl Cluster {
                 let rng = self.faults.rng.fork();
                 self.with_rng(rng, Self::next_fault);
             }
+            SimEvent::CandidateExited(host) => _ = self.submit_handovers(host),
+            SimEvent::TimedReleases => self.release_timed_locks(),
             SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),
             SimEvent::HelloArrives { from, to, link, hello } => {

@@ -114,8 +114,15 @@ impl Cluster {
         }
 
         let is_own = |it: &Submitted| it.host == host && it.request.is_none();
-        if !self.serves_steps(host) || self.candidates.submitted.values().any(is_own) {
-            return self.plan(HAND_OVER_EVERY, SimEvent::HandOver(host));
+        let is_busy = self.candidates.submitted.values().any(is_own);
+        let pause = if is_busy { HAND_OVER_EVERY } else { self.submit_handovers(host) };
+        self.plan(pause, SimEvent::HandOver(host));
+    }
+
+    /// Submits the releases that are due, and returns the time until the next round.
+    pub(crate) fn submit_handovers(&mut self, host: usize) -> u64 {
+        if !self.serves_steps(host) {
+            return HAND_OVER_EVERY;
         }
 
         let mut pause = HAND_OVER_EVERY;
@@ -132,7 +139,7 @@ impl Cluster {
                 }
             }
         }
-        self.plan(pause, SimEvent::HandOver(host));
+        pause
     }
 
     fn decide_handovers(&mut self, host: usize) -> Vec<Handover> {

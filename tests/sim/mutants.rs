@@ -65,6 +65,8 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::StepGrantedDuringRelease, Lean::Steps),
     (Mutation::StepGrantedWhileShortening, Lean::Steps),
     (Mutation::TieLoserWaits, Lean::Failover),
+    (Mutation::ExitEndsAllGrants, Lean::Steps),
+    (Mutation::TimedLockIgnoresOthers, Lean::Steps),
     (Mutation::TimedLockIgnoresWait, Lean::Steps),
     (Mutation::TransferRestartsLease, Lean::Damage),
     (Mutation::TxnReadsUnbounded, Lean::Sizes),

@@ -7,7 +7,7 @@ use quorumd_base::{ClusterId, Index, Instant, NodeId, Rng};
 use quorumd_engine::raft::{Membership, PersistToken};
 use quorumd_engine::replica::{
     Event, KnownPeers, LastMember, OpenSnapshots, Options, Polls, Recovery, Replica, Steps, Ticket,
-    View,
+    TimedGrants, View,
 };
 use quorumd_engine::state::{EpochStart, RestoreError, Row, StateMachine};
 use quorumd_engine::storage::{
@@ -79,6 +79,8 @@ pub struct Process {
     pub replica: Replica,
     /// The steps that this boot has granted.
     pub steps: Steps,
+    /// The timed locks that this boot has granted.
+    pub locks: TimedGrants,
     /// The view that readers see.
     pub view: Arc<RwLock<View>>,
     /// The peers from which it accepts links.
@@ -210,6 +212,7 @@ impl Node {
             open_snapshots: OpenSnapshots::beside(replica.shared_view()),
             view: replica.shared_view(),
             known_peers: replica.shared_known_peers(),
+            locks: TimedGrants::new(self.id, replica.status().boot),
             steps: Steps::new(self.id, replica.status().boot),
             replica,
             raft_store: Some(raft_store),

@@ -1,21 +1,22 @@
-//! Simulates programs that take timed locks, and serves them as `server/api/timed_lock.rs` does.
+//! Simulates programs that take timed locks, and serves them as `server/api/shared/timed.rs` does.
 //!
 //! They share the queues of `lockers.rs`. They wait or do not, disconnect, repeat requests and
-//! extend locks through any host, and often never release.
+//! extend locks through any host, fork, exit, and often never release.
 
 use std::collections::BTreeMap;
 
 use quorumd_base::{Feature, LeaseId, Priority, Span, Token};
-use quorumd_engine::replica::{Event, RequestError, Ticket, TimedAction, TimedRequest};
+use quorumd_engine::replica::{Event, RequestError, Ticket, TimedAction, TimedRequest, Worker};
 use quorumd_engine::state::{
-    Bind, Claim, Holder, IdempotencyKey, Operation, Outcome, Refusal, WaitPolicy,
+    Bind, Holder, IdempotencyKey, Operation, Outcome, Refusal, WaitPolicy,
 };
 
 use crate::cluster::{Cluster, SimEvent};
+use crate::invariants::grants_end::Grant;
 use crate::lockers::{Lock, enter, lock, new_lease};
 use crate::workload::read;
 
-/// Microseconds between two looks at a request that waits.
+/// Microseconds between two looks at a request that waits, or at the releases that are due.
 const LOOK_EVERY: u64 = 40_000;
 /// In a run without faults, the other callers cannot keep a lock for this long.
 const PATIENT_WAIT: Span = Span::from_secs(100);
@@ -44,6 +45,8 @@ struct Caller {
     open: Option<Open>,
     /// The key and the length of the last request, if it can be repeated.
     repeatable: Option<(IdempotencyKey, Span)>,
+    /// What its requests name in `pid`, and the host whose daemon can watch that process.
+    worker: Option<(usize, Worker)>,
 }
 
 #[derive(Debug)]
@@ -53,6 +56,8 @@ struct Open {
     /// The true time at which the program sent the request.
     sent: u64,
     request: TimedRequest,
+    /// The lease that the request is known to use.
+    lease: Option<LeaseId>,
 }
 
 impl TimedCallers {
@@ -71,8 +76,29 @@ impl Cluster {
                 held: None,
                 open: None,
                 repeatable: None,
+                worker: None,
             });
             self.pause_timed(caller);
+        }
+        self.plan(0, SimEvent::TimedReleases);
+    }
+
+    pub(crate) fn release_timed_locks(&mut self) {
+        self.plan(LOOK_EVERY, SimEvent::TimedReleases);
+        for host in 0..self.nodes.len() {
+            if !self.serves_timed_locks(host) {
+                continue;
+            }
+
+            let now = self.nodes[host].clock.moment(self.now);
+            let process = self.nodes[host].process.as_mut().expect("it serves");
+            let releases = process.locks.take_due(&read(&process.view), now);
+            for release in releases {
+                self.candidates.count("timed locks ended by their daemons");
+                if self.serves_timed_locks(host) {
+                    self.submit_timed(host, Submitted::Removal, release, None);
+                }
+            }
         }
     }
 
@@ -83,11 +109,16 @@ impl Cluster {
         if self.workload.is_stopped {
             return;
         }
-        let Some(host) = self.any_running().filter(|&host| self.serves_timed_locks(host)) else {
+        let own_host = self.timed_caller(caller).worker.map(|(host, _)| host);
+        let host = own_host.filter(|_| self.rng.chance(2, 3)).or_else(|| self.any_running());
+        let Some(host) = host.filter(|&host| self.serves_timed_locks(host)) else {
             return self.pause_timed(caller);
         };
 
-        match (self.timed_caller(caller).held.take(), self.rng.below(4)) {
+        if self.rng.chance(1, 3) {
+            self.replace_process(caller, host);
+        }
+        match (self.timed_caller(caller).held.take(), self.rng.below(5)) {
             (Some((lease, token)), 0 | 1) => {
                 self.oracle.holders.forget_promise(lease);
                 self.timed_caller(caller).repeatable = None;
@@ -96,12 +127,24 @@ impl Cluster {
                 self.submit_timed(host, Submitted::Removal, release, None);
                 self.pause_timed(caller);
             }
-            (Some((_, token)), 2) => self.request_timed(caller, host, Some(token)),
+            (held @ Some(_), 2 | 3) => self.request_timed(caller, host, held),
             _ => self.request_timed(caller, host, None),
         }
     }
 
-    fn request_timed(&mut self, caller: usize, host: usize, extended: Option<Token>) {
+    /// Lets a new process on this host continue. The old one exits, or works on as its parent.
+    fn replace_process(&mut self, caller: usize, host: usize) {
+        let new = self.draw_worker().map(|worker| (host, worker));
+        match std::mem::replace(&mut self.timed_caller(caller).worker, new) {
+            Some((host, worker)) if self.rng.chance(2, 3) => {
+                self.candidates.count("watched holders exited");
+                self.exit_worker(host, worker);
+            }
+            _ => self.candidates.count("holders forked"),
+        }
+    }
+
+    fn request_timed(&mut self, caller: usize, host: usize, extended: Option<(LeaseId, Token)>) {
         let repeated =
             self.timed_caller(caller).repeatable.take().filter(|_| self.rng.chance(1, 2));
         let (key, length) = match repeated {
@@ -112,7 +155,6 @@ impl Cluster {
             None => {
                 let name = format!("timed {}", self.rng.next_u64());
                 let key = self.rng.chance(1, 2).then(|| IdempotencyKey::new(7, &name));
-                // A waiter may need no claim for a length in the last range.
                 let ranges = [(1, 20), (1, 500), (1, 4_000), (4_000, 7_000)];
                 let (shortest, longest) = ranges[self.rng.below(4) as usize];
                 (key, Span::from_millis(self.rng.between(shortest, longest)))
@@ -126,30 +168,44 @@ impl Cluster {
         let holder = Holder::New(new_lease(caller, length, Bind::None));
         let entry = enter(&self.timed_caller(caller).lock, holder, WaitPolicy::Try);
         let Operation::Acquire(acquire) = entry else { unreachable!() };
-        let arrived = self.nodes[host].clock.instant(self.now);
+        let arrived = self.nodes[host].clock.moment(self.now);
+        let queue = acquire.queue.clone();
         let mut request = TimedRequest::new(acquire, key.clone(), length, wait, arrived);
-        if let Some(token) = extended {
-            request = request.extending(token);
+        let worker = self.timed_caller(caller).worker;
+        request.worker = worker.filter(|&(at, _)| at == host).map(|(_, worker)| worker);
+        match extended {
+            Some((_, token)) if self.rng.chance(1, 4) => {
+                self.candidates.count("timed locks kept alive");
+                request = TimedRequest::keepalive(queue, token, arrived);
+            }
+            Some((_, token)) => request = request.extending(token),
+            None => {}
         }
         self.log(|| format!("t{caller} asks n{}: {request:?}", self.nodes[host].id));
 
-        let open = Open { host, boot: self.nodes[host].boot, sent: self.now, request };
+        let lease = extended.map(|(lease, _)| lease);
+        let open = Open { host, boot: self.nodes[host].boot, sent: self.now, request, lease };
         self.timed_caller(caller).open = Some(open);
         self.timed_caller(caller).repeatable = key.map(|key| (key, length));
         self.decide_timed(caller);
     }
 
     fn decide_timed(&mut self, caller: usize) {
-        let &Open { host, boot, .. } = self.timed_caller(caller).open.as_ref().expect("it is open");
+        let open = self.candidates.timed.callers[caller].open.as_ref().expect("it is open");
+        let &Open { host, boot, .. } = open;
+        if let Some(lease) = open.lease {
+            self.candidates.grants.requested(self.now, lease);
+        }
+
         let disconnects = self.workload.is_stopped || self.rng.chance(1, 200);
         if disconnects || self.nodes[host].boot != boot || !self.serves_timed_locks(host) {
             return self.give_up_timed(caller);
         }
 
-        let node = &self.nodes[host];
+        let now = self.nodes[host].clock.moment(self.now);
         let open = self.candidates.timed.callers[caller].open.as_mut().expect("it is open");
-        let view = &node.process.as_ref().expect("it serves").view;
-        let action = open.request.decide(&read(view), node.clock.instant(self.now));
+        let process = self.nodes[host].process.as_mut().expect("it serves");
+        let action = process.locks.decide(&mut open.request, &read(&process.view), now);
         match action {
             TimedAction::Grant(token, until) => self.timed_granted(caller, token, until),
             TimedAction::NotHeld | TimedAction::Outdated => self.give_up_timed(caller),
@@ -176,15 +232,17 @@ impl Cluster {
         let open = self.timed_caller(caller).open.take().expect("it is open");
         let Lock { queue, slots, mode } = self.timed_caller(caller).lock.clone();
         let node = &self.nodes[open.host];
-        let (lease, generation, epoch) = {
+        let (lease, epoch) = {
             let machine = &read(&node.process.as_ref().expect("it serves").view).machine;
             let lease = machine.entry_lease(&queue, token).expect("a holder has a lease");
-            (lease.id, lease.generation, machine.epoch())
+            (lease.id, machine.epoch())
         };
 
-        // The program counts on the clock that NTP slews.
-        let until =
-            node.clock.truth_of_boottime(node.clock.boottime(open.sent) + until.as_duration());
+        // The program counts on any clock.
+        let gone_by = node.clock.truth_on_slower(open.sent, until + Span::from_secs(1));
+        let until = node.clock.truth_on_slower(open.sent, until);
+        let grant = Grant { worker: open.request.worker, until, gone_by };
+        self.candidates.grants.granted(lease, grant);
         self.log(|| format!("t{caller} holds with {token} until {until} us"));
         self.oracle.numbers.granted(epoch, token);
         self.oracle.holders.promised(self.now, lease, until);
@@ -197,21 +255,28 @@ impl Cluster {
             "timed locks granted"
         });
         self.timed_caller(caller).held = Some((lease, token));
-        if generation == Claim::NONE_YET {
-            self.candidates.count("timed locks granted without a claim");
+        if let Some((key, _)) = self.timed_caller(caller).repeatable.clone()
+            && !is_extension
+            && !self.oracle.holders.is_disabled
+        {
+            self.candidates.grants.granted_to(key, token);
         }
-        self.pause_timed(caller);
+        self.finish_timed(caller, open);
     }
 
     fn give_up_timed(&mut self, caller: usize) {
-        let Open { host, boot, request, .. } =
-            self.timed_caller(caller).open.take().expect("it is open");
+        let open = self.timed_caller(caller).open.take().expect("it is open");
+        self.finish_timed(caller, open);
+    }
+
+    fn finish_timed(&mut self, caller: usize, Open { host, boot, request, .. }: Open) {
         self.pause_timed(caller);
-        if self.nodes[host].boot == boot
-            && self.serves_timed_locks(host)
-            && let Some(forgo) = request.give_up()
-        {
-            self.submit_timed(host, Submitted::Removal, forgo, None);
+        let node = &mut self.nodes[host];
+        let Some(process) = node.process.as_mut().filter(|_| node.boot == boot) else { return };
+        let now = node.clock.moment(self.now);
+        let release = process.locks.finish(request, &read(&process.view), now);
+        if let Some(release) = release.filter(|_| self.serves_timed_locks(host)) {
+            self.submit_timed(host, Submitted::Removal, release, None);
         }
     }
 
@@ -229,12 +294,11 @@ impl Cluster {
             }
             (Submitted::Write(caller), Err(_)) => self.give_up_timed(caller),
             (Submitted::Write(caller), Ok(outcome)) => {
-                self.timed_caller(caller)
-                    .open
-                    .as_mut()
-                    .expect("it is open")
-                    .request
-                    .applied(&outcome);
+                let open = self.timed_caller(caller).open.as_mut().expect("it is open");
+                open.request.applied(&outcome);
+                if let Outcome::Acquired { lease, .. } = outcome {
+                    open.lease = Some(lease);
+                }
                 self.plan(0, SimEvent::TimedCaller(caller));
             }
         }

@@ -9,9 +9,7 @@ use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant};
 
 use super::{Action, Replica, View};
 use crate::raft::{Entry, Payload};
-use crate::state::{
-    Applied, Bind, Claim, Command, Holder, LeaseChange, Operation, Outcome, StateMachine,
-};
+use crate::state::{Applied, Bind, Command, LeaseChange, Operation, Outcome, StateMachine};
 use crate::watch::History;
 use crate::wire::decode_stamped;
 
@@ -118,6 +116,7 @@ impl Replica {
         }
 
         self.apply_to_leases(view, now, &applied);
+        view.claims.apply(&command, &applied, &view.machine, now);
         self.published.queues.append(&mut applied.queues);
         self.complete_own_request(view, now, &command, applied);
         true
@@ -160,7 +159,7 @@ impl Replica {
             return;
         }
 
-        let new_lease = new_lease(&command.operation, &applied);
+        let new_lease = new_lease(&applied);
         let caller_waits = finished.as_ref().is_some_and(|finished| finished.ticket.is_some());
         let is_bound = |id| view.machine.lease(id).is_some_and(|lease| lease.parent.is_some());
         if let Some(id) = new_lease
@@ -173,13 +172,15 @@ impl Replica {
             return;
         }
 
-        // Without an idempotency key, nobody can ever learn the token of this timed lock.
+        // Nobody was told of this timed lock. Before format 6, it must stay for a retry, which
+        // could not make a new attempt under the same idempotency key.
         if let Operation::AcquireTimed(acquire) = &command.operation
             && let Outcome::Acquired { token, .. } = applied.outcome
             && !caller_waits
-            && command.idempotency.is_none()
+            && let Some(lease) = new_lease.and_then(|id| view.machine.lease(id))
+            && lease.idempotency == command.idempotency
         {
-            let (queue, generation) = (acquire.queue.clone(), Claim::NONE_YET + 1);
+            let (queue, generation) = (acquire.queue.clone(), lease.generation);
             self.requests.submit_own(Operation::Forgo { queue, token, generation }, now);
             return;
         }
@@ -199,9 +200,7 @@ impl Replica {
                 self.restart_announced(view, received, now);
             } else {
                 view.promises.keep(lease, received);
-                if lease.is_timed {
-                    view.promises.note_claim(lease, received);
-                }
+                view.claims.note_sent(id, received);
             }
             self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), received);
         }
@@ -229,22 +228,11 @@ impl Replica {
 /// Returns the lease that this entry granted to its caller. Returns `None` if the outcome only
 /// repeats an earlier one under an idempotency key: that lease was granted before the retry, so a
 /// promise that counts from the retry would last too long.
-fn new_lease(operation: &Operation, applied: &Applied) -> Option<LeaseId> {
-    let id = match (operation, &applied.outcome) {
-        (
-            Operation::GrantChosenLease { .. } | Operation::GrantLease(_),
-            Outcome::Granted { lease, .. },
-        ) => *lease,
-        (Operation::Acquire(acquire), Outcome::Acquired { lease, .. })
-            if matches!(acquire.holder, Holder::New(_)) =>
-        {
-            *lease
-        }
-        (
-            Operation::AcquireTimed(_) | Operation::Claim(_) | Operation::Lead(_),
-            Outcome::Acquired { lease, .. },
-        ) => *lease,
-        _ => return None,
+fn new_lease(applied: &Applied) -> Option<LeaseId> {
+    let (Outcome::Acquired { lease: id, .. } | Outcome::Granted { lease: id, .. }) =
+        applied.outcome
+    else {
+        return None;
     };
     applied.leases.contains(&LeaseChange::Began(id)).then_some(id)
 }

@@ -7,7 +7,7 @@ use quorumd_base::{Index, Instant, SERVICE_REPORT_PREFIX, Span, mutant};
 
 use super::{Replica, UnavailableReason};
 use crate::raft::{Body, Message};
-use crate::state::{Operation, Selection};
+use crate::state::{Delivery, Operation, Selection};
 use crate::wire::SnapshotOffer;
 
 /// A write that takes this long counts as hanging.
@@ -54,14 +54,10 @@ impl Disk {
 /// sending even if this node cannot apply them.
 pub(super) fn needs_no_outcome(operation: &Operation) -> bool {
     match operation {
-        Operation::Forgo { .. }
-        | Operation::Release { .. }
-        | Operation::RevokeLeases { .. }
-        | Operation::RevokeWithCause { .. } => true,
         Operation::Put { key, .. } | Operation::Delete { selection: Selection::Key(key), .. } => {
             key.starts_with(SERVICE_REPORT_PREFIX.as_bytes())
         }
-        _ => false,
+        other => other.delivery() == Delivery::Releases,
     }
 }
 

@@ -14,6 +14,7 @@ use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::keepalives::Keepalives;
 use super::leases::time_left::LeaseTimes;
+use super::leases::timed::claims::OpenClaims;
 use super::members::Members;
 use super::members::own_membership::OwnMembership;
 use super::members::upgrade::Format;
@@ -103,7 +104,9 @@ impl Replica {
 
         let history = History::of(options.watch_history(), &machine);
         let leases = LeaseRecords::of(&machine, now);
-        let view = View { machine, history, promises: Promises::default(), removed: None };
+        let mut claims = OpenClaims::default();
+        claims.assume_unseen(&machine, now);
+        let view = View { machine, history, promises: Promises::default(), claims, removed: None };
 
         let mut replica = Self {
             node,

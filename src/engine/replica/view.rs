@@ -3,6 +3,7 @@
 
 use quorumd_base::LeaseId;
 
+use super::leases::timed::claims::OpenClaims;
 use super::{Promises, Removal};
 use crate::state::StateMachine;
 use crate::watch::History;
@@ -16,6 +17,8 @@ pub struct View {
     pub history: History,
     /// For each lease: until when its holder on this node may rely on it.
     pub promises: Promises,
+    /// For each timed lock: which daemons may have unfinished grants.
+    pub(crate) claims: OpenClaims,
     /// Set when this node is no longer a member. Its state no longer changes, and must not be
     /// served.
     pub removed: Option<Removal>,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorumd_base::{
-    Epoch, Feature, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token,
-    WallMillis, is_reserved,
+    Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
+    is_reserved,
 };
 
 use super::digest::name_hash;
@@ -70,7 +70,7 @@ pub enum Operation {
     /// request is granted or waits.
     Acquire(Acquire),
     /// Enter the queue of a lock under a new, unbound lease. The lease has the requested time to
-    /// live only if the lock is granted at once: see `claim.rs`. Format 5.
+    /// live only if the lock is granted at once: see `timed.rs`. Format 5.
     AcquireTimed(Acquire),
     /// Continue leases that earlier boots of the request's node bound to processes. They belong to
     /// the request's boot from now on, and have their full time to live again. Leases that no
@@ -167,6 +167,7 @@ pub enum Operation {
         /// The token of the queue entry.
         token: Token,
         /// The entry stays if its lease has a later generation: another request has claimed it.
+        /// From format 6 on, it also stays if another daemon has claimed it.
         generation: u64,
     },
     /// Create a lease under an id that the caller has chosen. Not in format 1.
@@ -178,6 +179,18 @@ pub enum Operation {
     },
     /// Create a lease.
     GrantLease(NewLease),
+    /// Report that all grants of a timed lock by the request's daemon are over. This releases the
+    /// lock unless it was claimed again: see `replica/leases/timed/`. Format 6.
+    Lapse {
+        /// The lock.
+        queue: QueueName,
+        /// The token of the queue entry.
+        token: Token,
+        /// The generation of the daemon's last claim.
+        generation: u64,
+        /// True if the holder's process has exited before its time was up.
+        has_exited: bool,
+    },
     /// Enter the queue of an election, unless the candidate is there. If the candidate is first,
     /// its lease is prepared for steps that need the requested time to live. Format 4.
     Lead(Candidacy),
@@ -279,19 +292,6 @@ pub enum Operation {
         /// The token of the queue entry.
         token: Token,
     },
-}
-
-impl Operation {
-    /// Returns what the cluster's format must have before a leader accepts this operation.
-    pub(crate) fn needed_feature(&self) -> Option<Feature> {
-        match self {
-            Self::AcquireTimed(_) | Self::Claim(_) | Self::Forgo { .. } => Some(Feature::Claims),
-            Self::Lead(_) => Some(Feature::Steps),
-            Self::Manage(_) => Some(Feature::Unmanaged),
-            Self::RevokeIdle { .. } => Some(Feature::KeepsOtherLocks),
-            _ => None,
-        }
-    }
 }
 
 /// A key in a backup.

@@ -14,7 +14,8 @@
 use std::collections::BTreeSet;
 
 use quorumd_base::{
-    Boot, Feature, Index, NodeId, Priority, RequestId, Sequence, WallMillis, limits, mutant,
+    Boot, Feature, Index, LeaseId, NodeId, Priority, RequestId, Sequence, WallMillis, limits,
+    mutant,
 };
 
 use super::digest::{Digest, idempotency_hash, requests_hash, sequence_hash, since_hash};
@@ -201,6 +202,18 @@ impl StateMachine {
             let Some((key, remembered)) = self.idempotency.pop_older(self.wall) else { return };
             self.digest.subtract(idempotency_hash(&key, &remembered));
             self.unsaved.remove(RowKey::Idempotency(key));
+        }
+    }
+
+    /// Forgets the request for a timed lock that was never granted, so that its retry is a new
+    /// attempt. The key may have expired, and name another request by now.
+    pub(super) fn forget_attempt(&mut self, key: &IdempotencyKey, id: LeaseId) {
+        let outcome = self.idempotent_outcome(key);
+        if matches!(outcome, Some(Outcome::Acquired { lease, .. }) if lease == id)
+            && let Some(remembered) = self.idempotency.remove(key)
+        {
+            self.digest.subtract(idempotency_hash(key, &remembered));
+            self.unsaved.remove(RowKey::Idempotency(key.clone()));
         }
     }
 

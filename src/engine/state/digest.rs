@@ -220,6 +220,19 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         .bytes(lease.info.as_bytes())
         .word(lease.generation)
         .word(u64::from(lease.owned_by_place) | u64::from(lease.is_timed) << 1);
+    let hash = match &lease.idempotency {
+        Some(key) => hash.word(1).word(u64::from(key.uid)).bytes(&key.name),
+        None => hash,
+    };
+    let hash = match lease.last_claim {
+        Some(claim) => hash
+            .word(2)
+            .word(claim.node.get())
+            .word(claim.boot.get())
+            .word(claim.at.0)
+            .word(claim.follows_others.into()),
+        None => hash,
+    };
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),

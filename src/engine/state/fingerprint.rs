@@ -54,6 +54,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::ExpireLeases { .. }
         | Operation::Forget { .. }
         | Operation::Forgo { .. }
+        | Operation::Lapse { .. }
         | Operation::GrantChosenLease { .. }
         | Operation::Lead(_)
         | Operation::Manage(_)

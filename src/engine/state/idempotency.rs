@@ -128,16 +128,22 @@ impl Idempotency {
         if !is_overdue(self.oldest()?, now) {
             return None;
         }
-        let (_, key) = self.by_age.pop_first()?;
-        let stored = self.outcomes.remove(&key);
-        let remembered = stored.expect("both collections have the same keys").remembered();
+        let (_, key) = self.by_age.first()?.clone();
+        let remembered = self.remove(&key).expect("both collections have the same keys");
+        Some((key, remembered))
+    }
+
+    /// Removes and returns what is stored under this key.
+    pub(super) fn remove(&mut self, key: &IdempotencyKey) -> Option<Remembered> {
+        let remembered = self.outcomes.remove(key)?.remembered();
+        self.by_age.remove(&(remembered.wall, key.clone()));
         self.bytes -= outcome_bytes(&remembered.outcome);
         let own = self.users.get_mut(&key.uid).expect("the user of each key is counted");
         *own -= 1;
         if *own == 0 {
             self.users.remove(&key.uid);
         }
-        Some((key, remembered))
+        Some(remembered)
     }
 }
 

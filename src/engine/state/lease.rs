@@ -22,8 +22,8 @@ use super::digest::lease_hash;
 use super::machine::Effects;
 use super::rows::lease_row;
 use super::{
-    Bind, Lease, LeaseChange, Limit, NewLease, Operation, Outcome, Refusal, RowKey, StateMachine,
-    UserTotals, parse_queue_key,
+    Bind, Claim, Lease, LeaseChange, LeaseKind, Limit, NewLease, Operation, Outcome, Refusal,
+    RowKey, StateMachine, UserTotals, parse_queue_key,
 };
 
 /// All leases.
@@ -53,9 +53,16 @@ impl Bind {
 impl Lease {
     /// Returns true if an announced restart of its node prolongs this lease.
     pub fn waits_for_restart(&self) -> bool {
-        // However long the lease of a candidate is, little of it is left at the end of a step.
-        let is_short = self.ttl < limits::RESTART_TTL || self.candidate().is_some();
-        matches!(self.bind, Bind::None | Bind::Process) && is_short && !self.is_timed
+        match self.kind() {
+            // However long the lease of a candidate is, little of it is left at the end of a step.
+            LeaseKind::Candidate => true,
+            LeaseKind::Plain | LeaseKind::Process | LeaseKind::StandbyMarker => {
+                self.ttl < limits::RESTART_TTL
+            }
+            LeaseKind::Connection | LeaseKind::Host | LeaseKind::Restart | LeaseKind::Timed => {
+                false
+            }
+        }
     }
 
     /// Returns true if the lease holds or waits for something. etcd's clients make their locks and
@@ -428,7 +435,8 @@ impl StateMachine {
 
         let is_over = |lease| {
             // No step relies on an announced restart, and starting again could cost hours.
-            let is_candidate = self.leases.find(lease).and_then(Lease::candidate).is_some();
+            let is_candidate =
+                self.leases.find(lease).map(Lease::kind) == Some(LeaseKind::Candidate);
             let is_due = |lease| due.contains_key(&lease);
             is_due(lease)
                 && !self.is_pinned(lease)
@@ -575,6 +583,9 @@ impl StateMachine {
         }
 
         let lease = self.leases.remove(id);
+        if let (Some(key), Claim::NONE_YET) = (&lease.idempotency, lease.generation) {
+            self.forget_attempt(key, id);
+        }
         self.digest.subtract(lease_hash(&lease));
         self.unsaved.remove(RowKey::Lease(id));
         effects.leases.push(LeaseChange::Ended(id));
@@ -595,6 +606,8 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         generation: 1,
         owned_by_place: false,
         is_timed: false,
+        idempotency: None,
+        last_claim: None,
         process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }

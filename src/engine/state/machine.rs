@@ -155,11 +155,10 @@ impl StateMachine {
         self.drop_old_outcomes();
         self.drop_abandoned_restore();
 
-        let author = Feature::Authors
-            .is_in(self.format)
-            .then(|| Author::of(command, wall.unwrap_or(self.wall)));
-        let mut effects =
-            Effects { wall, author, cause: EndCause::of(command), ..Effects::default() };
+        let author = Author::of(command, wall.unwrap_or(self.wall));
+        let cause = EndCause::of(command, &author);
+        let author = Feature::Authors.is_in(self.format).then_some(author);
+        let mut effects = Effects { wall, author, cause, ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
             Some(outcome) => outcome,
             None => {
@@ -224,7 +223,7 @@ impl StateMachine {
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(request, acquire, effects),
-            Operation::AcquireTimed(acquire) => self.acquire_timed(request, acquire, effects),
+            Operation::AcquireTimed(acquire) => self.acquire_timed(command, acquire, effects),
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
             Operation::BeginRestore { id } => {
                 self.begin_restore(*id, Revision(self.revision.get() + limits::RESTORE_REVISIONS))
@@ -232,7 +231,7 @@ impl StateMachine {
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
             Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),
-            Operation::Claim(claim) => self.claim(claim, effects),
+            Operation::Claim(claim) => self.claim(request, claim, effects),
             Operation::Compact { revision } => self.compact(*revision, effects),
             Operation::Delete { selection, condition } => {
                 self.delete(selection, *condition, effects)
@@ -246,12 +245,15 @@ impl StateMachine {
             }
             Operation::Forget { selection } => self.forget(selection, effects),
             Operation::Forgo { queue, token, generation } => {
-                self.forgo(queue, *token, *generation, effects)
+                self.forgo(request, queue, *token, *generation, effects)
             }
             Operation::GrantChosenLease { id, lease } => {
                 self.grant_chosen(request, *id, lease, effects)
             }
             Operation::GrantLease(lease) => self.grant(request, lease, effects),
+            Operation::Lapse { queue, token, generation, .. } => {
+                self.lapse(queue, *token, *generation, effects)
+            }
             Operation::Lead(candidacy) => self.lead(request, candidacy, effects),
             Operation::Manage(step) => self.manage(step, effects),
             Operation::NodeBooted => self.node_booted(request, effects),

@@ -56,6 +56,7 @@ mod backup;
 #[cfg(test)]
 mod backup_test;
 mod changes;
+mod classify;
 mod command;
 mod dedupe;
 mod digest;
@@ -80,6 +81,8 @@ mod usage;
 
 pub use backup::PendingRestore;
 pub use changes::{Applied, Event, EventKind, LeaseChange, RevisionEvents};
+pub(crate) use classify::Delivery;
+pub use classify::LeaseUse;
 pub use command::{
     Acquire, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder,
     IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Stamp, Txn,
@@ -100,7 +103,8 @@ pub use queue::claim::Claim;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::history::{EndReason, Hold, HoldEnd};
 pub use queue::maintenance::ManageRequest;
-pub use records::{Lease, QueueEntry, QueueView, Record};
+pub use queue::timed::{LastClaim, TimedEnd};
+pub use records::{Lease, LeaseKind, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey};
 pub use unsaved::UnsavedRows;

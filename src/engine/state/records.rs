@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorumd_base::{Boot, LeaseId, NodeId, Revision, Span, Token};
+use quorumd_base::{Boot, LeaseId, NodeId, Revision, SERVICE_REPORT_PREFIX, Span, Token};
 
-use super::{Bind, Mode, QueueName};
+use super::{Bind, IdempotencyKey, LastClaim, Mode, QueueName};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,12 +54,82 @@ pub struct Lease {
     pub owned_by_place: bool,
     /// True if the lease was created by an `AcquireTimed`. Format 5.
     pub is_timed: bool,
+    /// The idempotency key of that `AcquireTimed`. Format 6.
+    pub idempotency: Option<IdempotencyKey>,
+    /// The last claim of a timed lock. Format 6.
+    pub last_claim: Option<LastClaim>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).
     pub process: Option<String>,
     /// The keys attached to the lease, including queue entries.
     pub keys: BTreeSet<Bytes>,
+}
+
+/// What a lease is for. It follows from the stored fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseKind {
+    /// The queue entry of a candidate that leads in steps.
+    Candidate,
+    /// It is bound to a connection.
+    Connection,
+    /// The parent of all bound leases of one daemon.
+    Host,
+    /// Its caller renews it.
+    Plain,
+    /// It is bound to a process.
+    Process,
+    /// It announces the restart of a daemon.
+    Restart,
+    /// It lists a host as a standby.
+    StandbyMarker,
+    /// The queue entry of a timed lock.
+    Timed,
+}
+
+impl Lease {
+    /// Returns what the lease is for.
+    pub fn kind(&self) -> LeaseKind {
+        match self.bind {
+            Bind::Connection => LeaseKind::Connection,
+            Bind::Node => LeaseKind::Host,
+            Bind::Process => LeaseKind::Process,
+            Bind::Restart => LeaseKind::Restart,
+            Bind::None if self.is_timed => LeaseKind::Timed,
+            Bind::None if self.process.is_some() => LeaseKind::Candidate,
+            Bind::None if self.keys.first().is_some_and(is_standby_key) => LeaseKind::StandbyMarker,
+            Bind::None => LeaseKind::Plain,
+        }
+    }
+}
+
+/// Returns true for a key below `_services/HOST/standby/`.
+fn is_standby_key(key: &Bytes) -> bool {
+    key.starts_with(SERVICE_REPORT_PREFIX.as_bytes())
+        && key.split(|&byte| byte == b'/').nth(2) == Some(b"standby")
+}
+
+impl LeaseKind {
+    /// Returns true if requests for a stated time keep the lease, and a claim sets its length.
+    pub fn is_claimed(self) -> bool {
+        match self {
+            Self::Candidate | Self::Timed => true,
+            Self::Connection
+            | Self::Host
+            | Self::Plain
+            | Self::Process
+            | Self::Restart
+            | Self::StandbyMarker => false,
+        }
+    }
+
+    /// Returns true if the lease is meant to run low between two requests, and is not at risk then.
+    pub fn runs_low(self) -> bool {
+        match self {
+            Self::Candidate | Self::StandbyMarker | Self::Timed => true,
+            Self::Connection | Self::Host | Self::Plain | Self::Process | Self::Restart => false,
+        }
+    }
 }
 
 /// A queue entry.

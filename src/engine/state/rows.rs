@@ -198,6 +198,8 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         generation: lease.generation,
         owned_by_place: lease.owned_by_place,
         is_timed: lease.is_timed,
+        idempotency: lease.idempotency.clone(),
+        last_claim: lease.last_claim,
         process: lease.process.clone(),
     })
 }

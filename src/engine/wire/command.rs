@@ -138,6 +138,7 @@ one_of! {
         45 Claim(0),
         46 Forgo { 1 queue, 2 token, 3 generation },
         47 RevokeIdle { 1 leases: 0..=limits::LEASES_MAX, 2 by },
+        48 Lapse { 1 queue, 2 token, 3 generation, 4 has_exited },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

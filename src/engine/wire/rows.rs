@@ -12,8 +12,8 @@ use super::command::check_process;
 use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
 use crate::state::{
-    Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, Lease, Meta, PendingRestore,
-    QueueKind, QueueName, Remembered, Row, RowKey,
+    Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease, Meta,
+    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey,
 };
 
 const ROW_VERSION: u8 = 1;
@@ -194,6 +194,7 @@ message! {
         8 cause: 0..=limits::INFO_BYTES_MAX,
     }
     HoldEnd { 1 at, 2 reason, 3 log_time }
+    LastClaim { 1 node, 2 boot, 3 at, 4 follows_others }
     Lease {
         _ id,
         1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
@@ -208,6 +209,8 @@ message! {
         10 owned_by_place,
         11 process: 1..=limits::PROCESS_IDENTITY_BYTES_MAX,
         12 is_timed,
+        13 idempotency,
+        14 last_claim,
         _ keys,
     }
     Meta {

@@ -425,6 +425,8 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 generation: number(rng),
                 owned_by_place: rng.chance(1, 2),
                 is_timed: false,
+                idempotency: None,
+                last_claim: None,
                 process: None,
                 keys: BTreeSet::new(),
             };

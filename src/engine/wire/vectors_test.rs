@@ -340,6 +340,34 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let ips = vec![crate::raft::Member { name: "b".into(), address: "10.0.0.2:1".into() }];
     let addresses = PeerMessage::Addresses { own: "a:1".into(), voters: Vec::new(), ips };
     line("frame", &encode_frame(&addresses));
+    let request = super::AgesRequest { term, context: 3, after: Some(LeaseId(6)) };
+    line("frame", &encode_frame(&PeerMessage::AgesRequest(request)));
+    let age = LeaseAge { lease: LeaseId(7), generation: 2, age: Span::from_secs(1), parent: None };
+    let page = super::AgesPage { request, members: Some(index), ages: vec![age] };
+    line("frame", &encode_frame(&PeerMessage::AgesPage(page)));
+    lapses(line);
+}
+
+fn lapses(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::{lease_record, timed_lock};
+    use crate::state::{Bind, IdempotencyKey, LastClaim, Row, RowKey};
+
+    let (queue, token) = (timed_lock("l").queue, quorumd_base::Token(7));
+    let operation = Operation::Lapse { queue, token, generation: 2, has_exited: true };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+
+    let mut lease = lease_record(3, Span::from_secs(9), Bind::None, None);
+    lease.is_timed = true;
+    lease.idempotency = Some(IdempotencyKey::new(5, "k"));
+    lease.last_claim = Some(LastClaim {
+        node: NodeId(2),
+        boot: lease.boot,
+        at: WallMillis(4),
+        follows_others: true,
+    });
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }
 
 /// Compares the encodings with `vectors.txt`. `QUORUMD_REGENERATE=1` writes the file again: then

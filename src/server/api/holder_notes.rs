@@ -22,7 +22,7 @@ pub(super) fn notes(host: &Host) -> Vec<HealthNote> {
     let machine = &host.node().view().machine;
 
     // Candidates and timed locks replace their tokens by themselves.
-    let keeps_token = |lease: &Lease| !lease.is_timed && lease.candidate().is_none();
+    let keeps_token = |lease: &Lease| !lease.kind().is_claimed();
     let holder =
         |queue, token| Some(Holder { queue, token, lease: machine.entry_lease(queue, token)? });
     let outdated = machine

@@ -1,4 +1,4 @@
-//! Handles `/v1/leases`: grants, renews, shows and revokes leases, and streams their states.
+//! Handles `/v1/leases`: grants, renews and revokes leases, and streams their states.
 //!
 //! `replica/` computes the lease deadline: the time until which the holder may rely on the lease.
 
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use http::StatusCode;
 use quorumd_base::{Feature, LeaseId, Revision, Span, limits};
 use quorumd_client::messages::{
-    Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, KeyName, LeaseAnswer,
-    LeaseMessage, LeaseState, LeaseView, LeasesAnswer, RevokeAnswer,
+    Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage,
+    LeaseState, RevokeAnswer,
 };
 use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
@@ -18,20 +18,17 @@ use super::http::connection::{Activity, Phase};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json, stamp};
-use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::http::{body, params};
-use super::services::standby;
 use super::shared::changes::Changes;
 use super::shared::context::Context;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
-use super::shared::page::limit;
 use super::shared::permit::{AccessPermit, Requester};
 use super::shared::queue::release_entries;
+use super::shared::timed::extend_renewed;
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
-use super::shared::views::node_name;
 use crate::host::RequiredRight;
-use crate::node::{Clock, Node, NodeStatus};
+use crate::node::Node;
 
 /// `POST /v1/leases`
 pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -112,10 +109,10 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
 }
 
 /// `POST /v1/leases/{id}/keepalive`
-pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResult {
+pub(super) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let timeout = request.params(&[])?.timeout()?;
-    context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
     let started = Instant::now();
     context.check_lease_owners(&requester, [lease]).await?;
@@ -130,11 +127,13 @@ pub(super) async fn keepalive(context: &Context, request: ApiRequest) -> ApiResu
     if promise.state == PromiseState::Lost {
         return Err(ApiError::lease_not_found());
     }
+    let extended = extend_renewed(context, lease, permit, requester.since(started).timeout).await?;
+    let promise = context.node.promise_for_holder(lease).unwrap_or(promise);
     let ttl = context.node.view().machine.lease(lease).map(|lease| lease.ttl);
     let response = KeepaliveAnswer {
         lease: HexId(lease.get()),
         ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
-        valid_for_ms: valid_for(context.node.promise_for_holder(lease).or(Some(promise))),
+        valid_for_ms: extended.unwrap_or(promise.valid_for).as_millis(),
     };
     let store_version = StoreVersion::of(&context.node.view());
     Ok(json(StatusCode::OK, &response, store_version))
@@ -188,95 +187,6 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
             Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }
         other => Err(idempotency_conflict(&other)),
-    }
-}
-
-/// `GET /v1/leases/{id}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
-    let lease = request.lease()?;
-    let params = request.params(&["consistency", "min_revision"])?;
-    context.permit(&request.subject, vec![RequiredRight::Lease])?;
-    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let status = context.node.status();
-    let promise = context.node.promise_for_holder(lease);
-    let (response, store_version) = {
-        let view = context.node.view();
-        let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
-        context.permit_lease(&request.subject, lease.uid)?;
-        let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
-        (LeaseView { keys, ..lease_view(lease, promise, &status) }, StoreVersion::of(&view))
-    };
-    Ok(json(StatusCode::OK, &response, store_version))
-}
-
-/// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
-    let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
-    let limit = limit(&params)?;
-    let after = params.lease("start_after")?;
-
-    context.permit(&request.subject, vec![RequiredRight::Lease])?;
-    let all = context.may_use_all_leases(&request.subject);
-    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-
-    let account = request.account();
-    let caller_uid = request.caller.uid;
-    let encode = || {
-        let status = context.node.status();
-        let (mut leases, store_version) = {
-            let view = context.node.view();
-            let shown = |lease: &&Lease| all || lease.uid == caller_uid;
-            let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
-            let now = Clock.instant();
-            let render =
-                |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
-            let leases = later.take(limit + 1).map(render);
-            (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
-        };
-
-        let more = leases.len() > limit;
-        leases.truncate(limit);
-        let response = LeasesAnswer { leases, more, revision: store_version.revision.get() };
-        json(StatusCode::OK, &response, store_version)
-    };
-    Ok(in_turn(&account, encode).await)
-}
-
-fn lease_view(lease: &Lease, promise: Option<Promise>, status: &NodeStatus) -> LeaseView {
-    // These leases are meant to run low between two requests, and are not at risk then.
-    let runs_low = lease.candidate().is_some() || lease.is_timed || standby::is_marker(lease);
-    let promise = if runs_low { None } else { promise };
-    let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
-    LeaseView {
-        lease: HexId(lease.id.get()),
-        ttl_ms: lease.ttl.as_millis(),
-        remaining_ms,
-        valid_for_ms,
-        bind: match lease.bind {
-            Bind::Connection => BindView::Connection,
-            Bind::Node | Bind::Restart => BindView::Node,
-            Bind::None => BindView::None,
-            Bind::Process => BindView::Process,
-        },
-        node: node_name(status, lease.node),
-        pid: lease.pid,
-        uid: lease.uid,
-        info: lease.info.clone(),
-        keys: Vec::new(),
-    }
-}
-
-/// Returns the remaining time of a lease and the time until its deadline, in milliseconds. Both
-/// count from the last confirmed keepalive. The time until the deadline is shorter than the time to
-/// live by a margin.
-fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
-    let margin = limits::promise_margin(Span::from_millis(ttl_ms));
-    match promise {
-        Some(Promise { state: PromiseState::Lost, .. }) => (None, Some(0)),
-        Some(Promise { valid_for, .. }) => {
-            (Some((valid_for + margin).as_millis()), Some(valid_for.as_millis()))
-        }
-        None => (None, None),
     }
 }
 
@@ -466,7 +376,20 @@ impl LeaseStates {
                 reason: Some("the lease is renewed through another node"),
             },
             (true, None, RenewedBy::ThisNode) => LeaseReport::lost(ENDED),
-            (true, Some(promise), _) => LeaseReport::of(promise),
+            (true, Some(promise), _) => self.within_grants(promise),
+        }
+    }
+
+    /// A timed lock ends with its grants, before the deadline of its lease.
+    fn within_grants(&self, promise: Promise) -> LeaseReport {
+        if self.context.node.view().machine.timed_lock_of(self.lease).is_none() {
+            return LeaseReport::of(promise);
+        }
+        match self.context.grants.with_locks(|locks, _, now| locks.time_left(self.lease, now)) {
+            Some(left) => {
+                LeaseReport::of(Promise { valid_for: promise.valid_for.min(left), ..promise })
+            }
+            None => LeaseReport { state: LeaseState::Active, valid_for: None, reason: None },
         }
     }
 }

@@ -1,51 +1,36 @@
 //! Handles `POST /v1/locks/{name}?for=DURATION`: a lock in one request, which ends by itself.
 //!
-//! `replica/leases/timed.rs` makes the decisions.
+//! `shared/timed.rs` serves the request once it is parsed.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
-use quorumd_base::{Feature, Instant, Span, Token, limits};
+use http::StatusCode;
+use quorumd_base::{Feature, Span, Token, limits};
 use quorumd_client::messages::{AcquireRequest, TimedLockAnswer};
-use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
+use quorumd_engine::replica::TimedRequest;
 use quorumd_engine::state::{
-    Acquire, Bind, Claim, Holder, IdempotencyKey, Operation, Outcome, QueueKind, QueueName,
-    Refusal, WaitPolicy,
+    Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
-use tokio::sync::oneshot;
 
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
-use super::http::stream::Body;
 use super::lock::slots_and_mode;
 use super::shared::context::Context;
 use super::shared::new_lease::new_lease;
-use super::shared::permit::{AccessPermit, Requester, use_queue};
+use super::shared::permit::{Requester, use_queue};
 use super::shared::split::check_not_split;
-use super::shared::views::entry_view;
+use super::shared::timed::serve;
+use super::shared::workers::NamedPid;
 use crate::host::Caller;
-use crate::node::{Clock, Topic};
-
-const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
-                        extended: release it, and acquire it again";
-
-/// One request, from its first write to its response.
-struct Attempt {
-    context: Arc<Context>,
-    queue: QueueName,
-    permit: AccessPermit,
-    timeout: Span,
-    /// Is closed when the caller has disconnected.
-    caller: oneshot::Sender<ApiResult>,
-}
+use crate::node::Clock;
 
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let arrived = Clock.instant();
+    let arrived = Clock.moment();
     let queue = request.queue(QueueKind::Lock)?;
-    let params = request.params(&["for", "wait", "token"])?;
+    let params = request.params(&["for", "wait", "token", "pid"])?;
     let length = params.length()?.ok_or_else(|| {
         ApiError::invalid("\"token\" extends a timed lock, and needs a length, as in for=5s")
     })?;
@@ -57,12 +42,13 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+    let mut pid = context.workers.named_by(&request.caller, &params)?;
 
     let account = request.account();
     let payload = body::json(request.body, context.options.request_bytes_max).await?;
     account.release_body();
     let entry = queue_entry(&request.caller, queue.clone(), payload)?;
-    let mut timed = TimedRequest::new(entry, idempotency, length, wait, arrived);
+    let mut timed = TimedRequest::new(entry, idempotency.clone(), length, wait, arrived);
 
     check_not_split(context).await?;
     context.require(Feature::Claims, "a lock with \"for\"", timeout).await?;
@@ -70,12 +56,20 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         check_extension(context, &permit.requester(timeout), &queue, token).await?;
         timed = timed.extending(token);
     }
-    let _slot = (wait > Span::ZERO).then(|| context.stream_slot(request.caller.uid)).transpose()?;
+    let may_wait = wait > Span::ZERO && extended.is_none();
+    let _slot = may_wait.then(|| context.stream_slot(request.caller.uid)).transpose()?;
 
-    // The task outlives a caller that disconnects during a write, and cleans up after it.
-    let (caller, response) = oneshot::channel();
-    tokio::spawn(Attempt { context: context.clone(), queue, permit, timeout, caller }.run(timed));
-    response.await.unwrap_or_else(|_| Err(RequestError::OutcomeUnknown.into()))
+    if pid.worker().is_some() && !Feature::Lapses.is_in(context.node.view().machine.format()) {
+        pid = NamedPid::Ignored("a lock ends with its process once all members are upgraded");
+    }
+
+    let granted = serve(context, timed, pid.clone(), permit, timeout).await?;
+    let (token, until) = granted.ok_or_else(|| gone(extended, idempotency.as_ref()))?;
+    let version = StoreVersion::of(&context.node.view());
+    let mut answer =
+        TimedLockAnswer::new(queue.name, token.get(), until.as_millis(), version.revision.get());
+    (answer.watches_pid, answer.pid_ignored) = pid.fields();
+    Ok(json(StatusCode::OK, &answer, version))
 }
 
 fn queue_entry(
@@ -89,7 +83,7 @@ fn queue_entry(
     else {
         return Err(ApiError::invalid(
             "with \"for\", the body takes only \"slots\", \"mode\" and \"info\": the lock needs no \
-             lease, and \"wait\" belongs in the query",
+             lease, and \"wait\" and \"pid\" belong in the query",
         ));
     };
 
@@ -115,127 +109,12 @@ async fn check_extension(
 }
 
 /// Returns the error for a request whose queue entry does not exist.
-fn gone(request: &TimedRequest) -> ApiError {
-    if request.is_extension() {
+fn gone(extended: Option<Token>, idempotency: Option<&IdempotencyKey>) -> ApiError {
+    if extended.is_some() {
         ApiError::not_held("no timed lock is held with this token: acquire the lock again")
-    } else if request.has_idempotency_key() {
+    } else if idempotency.is_some() {
         ApiError::not_held("the lock or the wait of this Idempotency-Key has ended: use a new key")
     } else {
         ApiError::unavailable("the queue entry has expired or was removed: send the request again")
-    }
-}
-
-impl Attempt {
-    async fn run(mut self, mut request: TimedRequest) {
-        let result = self.serve(&mut request).await;
-        let Self { context, timeout, caller, .. } = self;
-        let give_up = async {
-            // If this fails, the lease expires.
-            if let Some(forgo) = request.give_up() {
-                let _ = context.node.submit(forgo, None, timeout).await;
-            }
-        };
-
-        // A refused caller has left the queue by the time that it reads the response.
-        if result.is_err() {
-            give_up.await;
-            let _ = caller.send(result);
-        } else if caller.send(result).is_err() {
-            give_up.await;
-        }
-    }
-
-    async fn serve(&mut self, request: &mut TimedRequest) -> ApiResult {
-        let node = self.context.node.clone();
-        let started = Clock.instant();
-        let mut deadline = started + self.timeout;
-        loop {
-            // The lock would be granted without this node knowing, and block all others.
-            if let Some(error) = node.status().replica.why_behind() {
-                return Err(error.into());
-            }
-
-            let now = Clock.instant();
-            let action = request.decide(&node.view(), now);
-            match action {
-                TimedAction::Grant(token, until) => {
-                    if !request.is_extension() {
-                        let waited = now.since(started).as_duration();
-                        self.context.metrics.held(QueueKind::Lock, waited);
-                    }
-                    return Ok(self.granted(token, until));
-                }
-                TimedAction::NotHeld => return Err(gone(request)),
-                TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
-                TimedAction::Refuse => return Err(self.refusal()),
-                TimedAction::Submit(..) if now >= deadline => {
-                    return Err(RequestError::OutcomeUnknown.into());
-                }
-                TimedAction::Submit(operation, idempotency) => {
-                    request
-                        .applied(&self.submit(operation, idempotency, deadline.since(now)).await?);
-                }
-                // The wait goes on meanwhile, so that it ends in time even without a leader.
-                TimedAction::Renew(lease) => {
-                    let node = node.clone();
-                    tokio::spawn(
-                        async move { node.keepalive(lease, limits::TIMEOUT_DEFAULT).await },
-                    );
-                }
-                TimedAction::Wait(token, until) => {
-                    self.wait(token, until).await?;
-                    deadline = Clock.instant() + self.timeout;
-                }
-            }
-        }
-    }
-
-    async fn submit(
-        &self,
-        operation: Operation,
-        idempotency: Option<IdempotencyKey>,
-        timeout: Span,
-    ) -> Result<Outcome, ApiError> {
-        let requester =
-            Requester { idempotency: idempotency.as_ref(), ..self.permit.requester(timeout) };
-        let outcome = self.context.submit(&requester, None, operation).await;
-        match outcome.map_err(|error| self.context.name_reservation(&self.permit, error))? {
-            // The entry has changed meanwhile, which the next decision sees.
-            outcome @ Outcome::Refused(Refusal::NotHeld) => Ok(outcome),
-            outcome => self.context.accepted_outcome(outcome),
-        }
-    }
-
-    async fn wait(&mut self, token: Token, until: Instant) -> Result<(), ApiError> {
-        let node = &self.context.node;
-        let mut turn = node.follow(Topic::Turn(self.queue.clone(), token));
-        if !node.view().machine.is_waiting(&self.queue, token) {
-            return Ok(());
-        }
-
-        tokio::select! {
-            biased;
-            () = self.caller.closed() => Err(ApiError::not_held("the caller has disconnected")),
-            () = self.context.must_end(&self.permit) => Err(self.context.ending(&self.permit).0),
-            () = turn.changed() => Ok(()),
-            () = tokio::time::sleep(until.since(Clock.instant()).as_duration()) => Ok(()),
-        }
-    }
-
-    fn granted(&self, token: Token, until: Span) -> Response<Body> {
-        let version = StoreVersion::of(&self.context.node.view());
-        let name = self.queue.name.clone();
-        let answer =
-            TimedLockAnswer::new(name, token.get(), until.as_millis(), version.revision.get());
-        json(StatusCode::OK, &answer, version)
-    }
-
-    fn refusal(&self) -> ApiError {
-        let status = self.context.node.status();
-        let view = self.context.node.view();
-        let holders = view.machine.holders(&self.queue);
-        ApiError::lock_held(
-            holders.iter().map(|it| entry_view(&view, &status, QueueKind::Lock, it)).collect(),
-        )
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::StatusCode;
 use quorumd_base::{Feature, LeaseId, is_reserved, limits, log};
 use quorumd_client::messages::RevokeLeasesAnswer;
-use quorumd_engine::state::{Bind, Lease, Operation, QueueName, parse_queue_key};
+use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -103,8 +103,7 @@ impl Spared {
         }
 
         // A supervisor renews its lease itself, so that the lease outlives its process.
-        let may_supervise =
-            lease.bind == Bind::None && lease.candidate().is_none() && !lease.is_timed;
+        let may_supervise = lease.kind() == LeaseKind::Plain;
         lease.keys.iter().any(|key| match (parse_queue_key(key), self) {
             (None, _) => is_reserved(key) || key.starts_with(OWN_PREFIX),
             (Some(_), Self::All) => true,

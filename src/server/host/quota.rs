@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorumd_base::{KeyRange, NamePattern, NodeId, Priority, limits};
 use quorumd_engine::state::{
-    Holder, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn, TxnOperation,
-    UserTotals, is_coordination, queue_key, stored_bytes,
+    Holder, LeaseUse, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn,
+    TxnOperation, UserTotals, is_coordination, queue_key, stored_bytes,
 };
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -315,15 +315,18 @@ fn puts_only_coordination(txn: &Txn) -> bool {
 }
 
 fn creates_lease(machine: &StateMachine, node: NodeId, operation: &Operation) -> bool {
-    match operation {
-        Operation::Acquire(acquire) => matches!(acquire.holder, Holder::New(_)),
-        Operation::AcquireTimed(_)
-        | Operation::GrantChosenLease { .. }
-        | Operation::GrantLease(_) => true,
-        Operation::Lead(candidacy) => {
+    match operation.lease_use() {
+        LeaseUse::Enter(acquire) => matches!(acquire.holder, Holder::New(_)),
+        LeaseUse::Grant => true,
+        LeaseUse::Lead(candidacy) => {
             machine.candidate(node, &candidacy.queue(), &candidacy.identity).is_none()
         }
-        _ => false,
+        LeaseUse::Attach(..)
+        | LeaseUse::Claim
+        | LeaseUse::Leave(..)
+        | LeaseUse::None
+        | LeaseUse::Revoke(_)
+        | LeaseUse::Txn(_) => false,
     }
 }
 

@@ -85,6 +85,32 @@ impl Caller {
         Ok(Arc::new(process))
     }
 
+    /// Returns the process `pid` if it is certainly the caller or one of its ancestors. Any other
+    /// number may be an error, and the exit of that process says nothing about the caller's work.
+    pub(crate) fn self_or_ancestor(&self, pid: u32) -> Result<Arc<Process>, &'static str> {
+        const UNRELATED: &str = "it is neither the calling process nor one of its ancestors";
+        let Some(own) = &self.process else {
+            return Err("the calling process is unknown, as it is on a TCP port");
+        };
+        // Without this file, the daemon cannot tell what the number means to the caller.
+        if own.read_while_alive(proc_files::namespace_pids).is_err() {
+            return Err("the daemon cannot see the calling process, as in another PID namespace");
+        }
+
+        let process = self.target(Some(pid)).map_err(|error| match error {
+            TargetError::Foreign(_) => "the process belongs to another user",
+            _ => UNRELATED,
+        })?;
+        let mut ancestor = own.pid();
+        for _ in 0..ANCESTORS_CHECKED_MAX {
+            if ancestor == process.pid() && own.is_alive() {
+                return Ok(process);
+            }
+            ancestor = proc_files::parent(ancestor).map_err(|_| UNRELATED)?;
+        }
+        Err(UNRELATED)
+    }
+
     fn may_bind_to(&self, process: &Process, pid: u32) -> Result<(), TargetError> {
         let owner = process.owner().map_err(|_| TargetError::NoProcess(pid))?;
         let same = [owner.real, owner.effective, owner.saved].iter().all(|uid| *uid == self.uid);

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use nix::time::{ClockId, clock_gettime};
 use quorumd_base::{Instant, KernelClocks, Span, WallMillis};
-use quorumd_engine::replica::Now;
+use quorumd_engine::replica::{Moment, Now};
 use quorumd_support::os::millis_since_1970;
 
 /// The longest suspension that any reading has shown, in microseconds. A single reading is too
@@ -19,6 +19,11 @@ pub struct Clock;
 impl Clock {
     /// Returns this host's monotonic time: see [`KernelClocks::instant`].
     pub fn instant(self) -> Instant {
+        self.moment().instant
+    }
+
+    /// Returns that time together with the one that NTP slews, by which most callers count.
+    pub(crate) fn moment(self) -> Moment {
         let read = |clock| {
             let time = clock_gettime(clock).expect("Linux has had these clocks since 2.6.39");
             Span::from_duration(time.into())
@@ -32,7 +37,8 @@ impl Clock {
         if seen > suspended {
             suspended = SUSPENDED.fetch_max(seen, Ordering::Relaxed).max(seen);
         }
-        clocks.instant(Span::from_micros(suspended))
+        let instant = clocks.instant(Span::from_micros(suspended));
+        Moment { instant, slewed: Instant::ZERO + monotonic }
     }
 
     /// Returns the time of both clocks.

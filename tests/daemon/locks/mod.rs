@@ -16,3 +16,4 @@ pub mod service_reports;
 pub mod services;
 mod timed;
 pub mod unit_hold;
+mod watched_pid;

@@ -115,6 +115,22 @@ fn a_retry_finds_its_entry_or_nothing() {
 }
 
 #[test]
+fn the_retry_of_a_waiter_that_was_never_granted_is_a_new_attempt() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let first = token(lock(node, "for=1h"));
+    let (line, key) = (format!("POST {PATH}?for=1m&wait=5m"), [("Idempotency-Key", "a")]);
+    let attempt = http::send(&node.socket, &http::request(&line, &key, b"")).unwrap();
+    until_waiters(node, 1);
+    drop(attempt);
+    until_waiters(node, 0);
+
+    release(node, first);
+    release(node, token(ask(&node.socket, &line, &key, b"")));
+    ask(&node.socket, &line, &key, b"").expect(404);
+}
+
+#[test]
 fn slots_and_modes_work_and_invalid_requests_name_their_error() {
     let cluster = single_node();
     let request = |rest: &str, body| post(cluster.socket(0), &format!("{PATH}{rest}"), body);

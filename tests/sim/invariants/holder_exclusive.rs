@@ -107,6 +107,11 @@ impl HolderExclusive {
         self.until.remove(&lease);
     }
 
+    /// Keeps a promise only until a true time, because one of the processes that had it has exited.
+    pub fn shorten_promise(&mut self, lease: LeaseId, until: u64) {
+        self.until.entry(lease).and_modify(|known| *known = until.min(*known));
+    }
+
     /// Checks that no promise for a lease lasts beyond its end.
     pub fn ended(&mut self, now: u64, lease: LeaseId) {
         self.ended.insert(lease);

@@ -69,6 +69,7 @@ pub mod config_safety;
 pub mod durable_before_send;
 pub mod election_safety;
 pub mod entry_bounded;
+pub mod grants_end;
 pub mod histories;
 pub mod hold_time;
 pub mod holder_exclusive;

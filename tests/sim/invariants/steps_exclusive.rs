@@ -4,7 +4,7 @@
 //! - On a calm cluster, a silent candidate is gone after 1.2 times its longest step plus 3 s.
 //! - On a calm cluster, the next caller leads once that time has passed for each granted step.
 //!
-//! A step ends when the caller's own clock says so, or when the caller sends `DELETE`.
+//! A step ends when the caller's own clock says so, or when the caller sends `DELETE` or exits.
 
 use std::collections::BTreeMap;
 
@@ -66,8 +66,7 @@ impl StepsExclusive {
 
     /// Records for how long a granted step keeps its candidate the leader.
     pub fn leads(&mut self, now: u64, step: Span) {
-        // A daemon looks for silent candidates four times a second.
-        self.leads_until = self.leads_until.max(now + stated_time(step) + 2 * LATENCY_MAX);
+        self.leads_until = self.leads_until.max(now + keeps_entry_for(step));
         self.refused_at = None;
     }
 
@@ -96,6 +95,13 @@ impl StepsExclusive {
         }
     }
 
+    /// Records that a process of a candidate exits. The steps of the others last until a true time.
+    pub fn exits(&mut self, candidate: &str, until: u64) {
+        if self.leader.0 == candidate {
+            self.until = self.until.min(until);
+        }
+    }
+
     /// Checks that no silent candidate is still in the queue of a cluster without faults.
     pub fn check_silent(&self, now: u64, machine: &StateMachine) {
         for candidate in machine.leases().filter_map(Lease::candidate) {
@@ -107,6 +113,12 @@ impl StepsExclusive {
             );
         }
     }
+}
+
+/// Returns for how many microseconds after its grant a step may keep others from leading.
+pub fn keeps_entry_for(step: Span) -> u64 {
+    // A daemon looks for silent candidates four times a second.
+    stated_time(step) + 2 * LATENCY_MAX
 }
 
 /// Returns for how many microseconds the manual lets a step keep its entry, on the slowest clock.

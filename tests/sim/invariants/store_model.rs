@@ -56,6 +56,13 @@ impl StoreModel {
         let request = command.request;
         let events = applied.events.as_ref().map_or(&[][..], |events| &events.events);
         let known = command.idempotency.as_ref().and_then(|key| self.named.get(key)).cloned();
+        // The retry of a timed lock that has ended may be new. `grants_end.rs` checks when.
+        let known = known.filter(|first| match (&command.operation, first) {
+            (Operation::AcquireTimed(_), Outcome::Acquired { lease, .. }) => {
+                *first == applied.outcome || machine.lease(*lease).is_some()
+            }
+            _ => true,
+        });
         if !self.requests.insert(request) {
             let settled =
                 matches!(applied.outcome, Outcome::Duplicate | Outcome::Refused(Refusal::Stale));

@@ -7,14 +7,17 @@
 //! | the holder's node | `waiter.rs` | what a waiter or lock holder is told |
 //! | the holder's node | `guards.rs` | what is released when a request ends |
 //! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
-//! | the holder's node | `timed.rs` | when a timed lock is granted, and until when |
+//! | the holder's node | `timed/` | when a timed lock is granted, and when it ends |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
-//! | the voters | `elections.rs` | how these times reach the next leader |
+//! | the voters | `elections.rs`, `age_pages.rs` | how these times reach the next leader |
 //! | the leader | `expiry.rs` | which leases are overdue |
 //!
 //! `propose_leader_commands` in `requests/routing.rs` proposes the entry that ends overdue leases.
 
+mod age_pages;
+#[cfg(test)]
+mod age_pages_test;
 pub(super) mod elections;
 pub(super) mod entries;
 pub(super) mod expiry;
@@ -35,8 +38,6 @@ pub(super) mod steps;
 mod steps_test;
 pub(super) mod time_left;
 pub(super) mod timed;
-#[cfg(test)]
-mod timed_test;
 pub(super) mod waiter;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,11 +48,12 @@ use quorumd_base::{
 };
 
 use crate::raft::Role;
+use crate::replica::leases::age_pages::AgesFetch;
 use crate::replica::leases::elections::Vote;
 use crate::replica::leases::entries::{Effect, LeaseEntries};
 use crate::replica::leases::keepalives::{Renewal, SenderState};
 use crate::replica::leases::latency::RenewalLatency;
-use crate::replica::leases::renewal_times::{RenewalTimes, ReportedTimes};
+use crate::replica::leases::renewal_times::RenewalTimes;
 use crate::replica::requests::admission::ReceivedKeepalive;
 use crate::replica::{PromiseState, Replica, Ticket, View};
 use crate::state::{
@@ -68,6 +70,8 @@ pub(super) struct LeaseRecords {
     pub(super) latency: RenewalLatency,
     /// The responses to this node's campaign, by their term and their voter.
     pub(super) votes: BTreeMap<(Term, NodeId), Vote>,
+    /// The peers whose ages this node is fetching.
+    fetches: BTreeMap<NodeId, AgesFetch>,
     /// The last term whose leader has received this node's ages.
     pub(super) ages_sent: Term,
     /// When this node's role or its leader last changed.
@@ -90,6 +94,7 @@ impl LeaseRecords {
             entries: LeaseEntries::after(machine.applied_index()),
             latency: RenewalLatency::default(),
             votes: BTreeMap::new(),
+            fetches: BTreeMap::new(),
             leader_seen: Instant::ZERO,
             ages_sent: Term(0),
             role_since: now,
@@ -230,6 +235,7 @@ impl Replica {
                 self.leases.entries.unknown_children(&request, |it| view.machine.children(it));
             drop(view);
             request.except.extend(&unknown);
+            let at = at.max(self.own_renewals_from());
             self.admission.keepalive(ReceivedKeepalive { from, at, request, unknown });
         }
     }
@@ -285,8 +291,7 @@ impl Replica {
         drop(view);
         self.leases.latency.record(result.sent, now);
         if result.has_ages && self.expiry.is_none() {
-            self.leases.times.correct(&ReportedTimes::of(&response.ages, now), result.sent);
-            self.leases.times.follow_unapplied(&response.ages, now);
+            self.receive_leader_ages(response, result.sent);
         }
         for (ticket, lease) in result.gone {
             self.respond(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));

@@ -69,8 +69,6 @@ pub struct Promises {
     /// Number of bound leases for each time to live. The shortest one determines how often
     /// keepalives are sent.
     ttls: BTreeMap<Span, usize>,
-    /// For each timed lock: the last generation that this node has written, and when it sent that.
-    claims: BTreeMap<LeaseId, (u64, Instant)>,
 }
 
 /// What the deadline of one lease is computed from.
@@ -121,6 +119,11 @@ pub(super) fn on_own_clock(span: Span) -> Span {
     span.times(9).divided_by(8)
 }
 
+/// The inverse of [`on_own_clock`].
+pub(super) fn on_slowest_clock(span: Span) -> Span {
+    span.times(8).divided_by(9)
+}
+
 /// Returns the time to live that covers a time on a caller's clock: [`on_own_clock`], and the
 /// margin that [`reliable_part`] takes from it.
 pub(super) fn ttl_covering(span: Span) -> Span {
@@ -157,17 +160,6 @@ impl Promises {
     ) -> Option<Instant> {
         let deadline = self.deadlines.get(&lease)?;
         (deadline.counts_from >= since).then(|| deadline.lost_from(deadline.counts_from))
-    }
-
-    /// Notes that this node has sent the write of a timed lock's current generation at `since`.
-    pub(crate) fn note_claim(&mut self, lease: &Lease, since: Instant) {
-        self.claims.insert(lease.id, (lease.generation, since));
-    }
-
-    /// Returns from when a timed lock counts, if this node has written its current generation.
-    pub(crate) fn claimed_at(&self, lease: &Lease) -> Option<Instant> {
-        let &(generation, since) = self.claims.get(&lease.id)?;
-        (generation == lease.generation).then_some(since)
     }
 
     /// Returns the number of lease deadlines.
@@ -329,7 +321,6 @@ impl Promises {
     /// one.
     pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         self.hosts.remove(&lease);
-        self.claims.remove(&lease);
         let Some(deadline) = self.deadlines.remove(&lease) else { return false };
 
         self.at_risk.remove(&(deadline.renewed_by(lease), lease));

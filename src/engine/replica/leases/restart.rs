@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits, mutant};
 
 use crate::replica::{Promise, PromiseState, Replica, View};
-use crate::state::{Bind, Lease, NewLease, Operation};
+use crate::state::{Bind, Lease, LeaseKind, NewLease, Operation};
 
 /// What a daemon does before it stops.
 #[derive(Debug)]
@@ -260,7 +260,7 @@ impl View {
         self.machine.leases().filter(move |lease| {
             let promise = self.promises.promise(lease.id, now);
             let has_deadline = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
-            let is_short = lease.waits_for_restart() && lease.candidate().is_none();
+            let is_short = lease.waits_for_restart() && lease.kind() != LeaseKind::Candidate;
             has_deadline && lease.node == node && is_short
         })
     }

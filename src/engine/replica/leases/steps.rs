@@ -7,7 +7,7 @@
 //! - This daemon shortens the lease only when the longer steps have ended, and grants no step while
 //!   that write may still be applied.
 //! - This daemon releases the entry only when all its steps have ended, and grants no step once it
-//!   has decided to release.
+//!   has decided to release. A step also ends when the process that it has named exits.
 //! - A release by an earlier boot may still be on its way. The state machine refuses it as soon as
 //!   this boot has written anything, so nothing is granted before that.
 
@@ -18,13 +18,14 @@ use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits,
 
 use super::promises::{on_own_clock, ttl_covering};
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine};
+use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine, parse_queue_key};
 
 /// The time that a leader has between the end of a step and the confirmation of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
 
 /// A lease that is longer than its steps need is shortened if that saves more than this.
 const WORTH_SHORTENING: Span = Span::from_secs(5);
+const EXITED: &str = "its process has exited";
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
 
@@ -32,6 +33,10 @@ const OUTDATED: &str = "its token is from before a restore or a recovery";
 pub fn ttl_for_step(step: Span) -> Span {
     ttl_covering(step) + TIME_BETWEEN_STEPS
 }
+
+/// A process that a request has named in `pid`. Its daemon never uses the number for another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Worker(pub u64);
 
 /// One request for a step.
 #[derive(Clone, Debug)]
@@ -44,6 +49,8 @@ pub struct StepRequest {
     pub arrived: Instant,
     /// The value that the request has yet to publish.
     pub value: Option<Bytes>,
+    /// The process that does all the work of this step.
+    pub worker: Option<Worker>,
 }
 
 /// What to do next for a [`StepRequest`].
@@ -95,9 +102,42 @@ struct StepRecord {
     claimed: Option<u64>,
     /// The release that may have been submitted. It can be applied at any later time.
     release: Option<Operation>,
+    binding: Option<Binding>,
+}
+
+/// The process that the latest requests of a candidate have named.
+#[derive(Clone, Copy, Debug)]
+struct Binding {
+    worker: Worker,
+    /// Until then, the steps before these requests keep the queue entry.
+    others_stay_until: Instant,
+    has_exited: bool,
 }
 
 impl StepRecord {
+    fn worker(&self) -> Option<Worker> {
+        self.binding.map(|binding| binding.worker)
+    }
+
+    fn bind(&mut self, worker: Option<Worker>) {
+        if self.worker() != worker {
+            if let Some(exited) = self.binding.filter(|binding| binding.has_exited) {
+                self.stays_until = exited.others_stay_until;
+            }
+            let others_stay_until = self.stays_until;
+            mutant!(ExitEndsAllGrants, let others_stay_until = Instant::ZERO);
+            self.binding =
+                worker.map(|worker| Binding { worker, others_stay_until, has_exited: false });
+        }
+    }
+
+    /// Returns true if only a process that has exited still needs the lease. A further lock under
+    /// the same lease has named no process.
+    fn has_exited(&self, lease: &Lease, now: Instant) -> bool {
+        self.binding.is_some_and(|binding| binding.has_exited && now >= binding.others_stay_until)
+            && lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() == 1
+    }
+
     /// Returns true if the candidate has stopped calling, and its lease would outlast that. A lease
     /// that is no longer than its last request needed expires in time by itself.
     fn is_silent(&self, lease: &Lease, now: Instant) -> bool {
@@ -122,6 +162,7 @@ impl StepRecord {
 
     fn release(&mut self, candidate: &Candidate<'_>, reason: Departure<'_>) -> Operation {
         let (cause, has_failed) = match reason {
+            Departure::Exited => (EXITED, self.end.is_some()),
             Departure::Obstacle(obstacle) => (obstacle, false),
             Departure::Outdated => (OUTDATED, false),
             Departure::Silent => (SILENT, self.end.is_some()),
@@ -139,6 +180,7 @@ impl StepRecord {
 /// Why the daemon takes a candidate out of its queue.
 #[derive(Clone, Copy)]
 enum Departure<'a> {
+    Exited,
     Obstacle(&'a str),
     Outdated,
     Silent,
@@ -169,6 +211,7 @@ impl Steps {
         let record = self.record(&candidate, now);
         record.last_request = now;
         record.needed_ttl = short_ttl;
+        record.bind(request.worker);
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
             return StepAction::Submit(release.clone());
@@ -253,6 +296,20 @@ impl Steps {
         Some(record.release.insert(release).clone())
     }
 
+    /// Notes that a process has exited. Returns true if a candidate may now have to be handed over.
+    pub fn worker_exited(&mut self, worker: Worker) -> bool {
+        let bindings = self.records.values_mut().filter_map(|record| record.binding.as_mut());
+        for binding in bindings.filter(|binding| binding.worker == worker) {
+            binding.has_exited = true;
+        }
+        self.depends_on(worker)
+    }
+
+    /// Returns true if the last request of a candidate has named this process.
+    pub fn depends_on(&self, worker: Worker) -> bool {
+        self.records.values().any(|record| record.worker() == Some(worker))
+    }
+
     /// Returns true if the release of this lease may have been submitted.
     pub fn is_leaving(&self, lease: LeaseId) -> bool {
         self.records.get(&lease).is_some_and(|record| record.release.is_some())
@@ -274,6 +331,10 @@ impl Steps {
         let record = self.record(candidate, now);
         if let Some(release) = &record.release {
             return Handover::Now(release.clone());
+        }
+
+        if record.has_exited(candidate.lease, now) {
+            return Handover::Now(record.release(candidate, Departure::Exited));
         }
 
         let departure = match obstacle {
@@ -318,6 +379,7 @@ impl Steps {
                 needed_ttl,
                 claimed: None,
                 release: None,
+                binding: None,
             }
         })
     }

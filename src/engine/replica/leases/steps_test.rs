@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorumd_base::{NodeId, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
-use super::steps::{Handover, StepAction, StepRequest, Steps, ttl_for_step};
-use crate::replica::tests::cluster::{Cluster, lock};
+use super::steps::{Handover, StepAction, StepRequest, Steps, Worker, ttl_for_step};
+use crate::replica::tests::cluster::{Cluster, lock, put};
 use crate::state::{Candidacy, EpochStart, Operation};
 
 const TIMEOUT: Span = Span::from_secs(5);
@@ -16,6 +16,8 @@ struct Host {
     cluster: Cluster,
     node: NodeId,
     steps: Steps,
+    /// What the requests name in `pid`.
+    worker: Option<Worker>,
 }
 
 impl Host {
@@ -23,7 +25,7 @@ impl Host {
         let (cluster, leader) = Cluster::upgraded();
         let node = cluster.node_other_than(leader);
         let steps = Steps::new(node, cluster.replicas[&node].status().boot);
-        Self { cluster, node, steps }
+        Self { cluster, node, steps, worker: None }
     }
 
     fn restart(&mut self) {
@@ -44,7 +46,8 @@ impl Host {
         let now = self.cluster.now;
         let candidacy = candidacy(who, seconds);
         let step = Span::from_secs(seconds);
-        let mut request = StepRequest { candidacy, step, arrived: now, value: None };
+        let mut request =
+            StepRequest { candidacy, step, arrived: now, value: None, worker: self.worker };
         self.steps.decide(&mut request, &self.cluster.replicas[&self.node].view(), now)
     }
 
@@ -326,4 +329,68 @@ fn a_refused_longer_step_delays_no_failover() {
     host.request("b", 1).unwrap();
     host.pass(5);
     assert!(matches!(host.hand_over("b", None), Handover::Now(_)));
+}
+
+#[test]
+fn a_leader_and_a_waiter_leave_when_their_process_exits() {
+    let mut host = Host::new();
+    host.worker = Some(Worker(1));
+    assert!(host.request("a", 3_600).is_some() && host.request("b", 3_600).is_none());
+    assert!(!host.steps.worker_exited(Worker(2)));
+    assert_eq!(host.hand_over("a", None), Handover::Stay);
+
+    assert!(host.steps.worker_exited(Worker(1)));
+    for who in ["b", "a"] {
+        let Handover::Now(release) = host.hand_over(who, None) else { panic!("{who} stays") };
+        host.submit(release);
+    }
+    assert_eq!(host.queue_length(), 0);
+}
+
+#[test]
+fn an_exit_ends_no_step_of_another_process_or_boot() {
+    for (first, restarts) in [(None, false), (Some(Worker(2)), false), (Some(Worker(1)), true)] {
+        let mut host = Host::new();
+        host.worker = first;
+        host.request("a", 10).unwrap();
+        if restarts {
+            host.restart();
+        }
+        host.pass(2);
+        host.worker = Some(Worker(1));
+        host.request("a", 10).unwrap();
+        host.request("a", 60).unwrap();
+
+        host.steps.worker_exited(Worker(1));
+        host.pass(12);
+        assert_eq!(host.hand_over("a", None), Handover::Stay);
+        host.pass(4);
+        assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
+    }
+}
+
+caught_by!(ExitEndsAllGrants, an_exit_ends_no_step_of_another_process_or_boot());
+
+#[test]
+fn during_a_move_a_candidate_skips_only_the_waiters_of_its_own_host() {
+    for is_same_host in [true, false] {
+        let mut host = Host::new();
+        host.request("old", 1).unwrap();
+        let node = if is_same_host { host.node } else { host.cluster.node_other_than(host.node) };
+        host.cluster.submit(node, Operation::Lead(candidacy("silent", 60)), TIMEOUT);
+        host.submit(put("_moves/billing", "{}"));
+        host.pass(5);
+        assert_eq!(host.request("next", 60).is_some(), is_same_host);
+    }
+}
+
+#[test]
+fn the_steps_of_a_dead_process_do_not_outlast_its_successor() {
+    let mut host = Host::new();
+    for worker in [Worker(1), Worker(2)] {
+        host.worker = Some(worker);
+        host.request("a", 3_600).unwrap();
+        host.steps.worker_exited(worker);
+    }
+    assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorumd_base::{LeaseId, RequestId};
 
 use super::reservations::{Origin, Permission, Reservations, ended, leases_ended_by, queue};
-use crate::state::{Holder, Operation, StateMachine, Txn, TxnOperation};
+use crate::state::{Holder, LeaseUse, Operation, StateMachine, Txn, TxnOperation};
 
 /// The attachments of the requests that a leader has accepted, but not applied.
 #[derive(Debug, Default)]
@@ -55,15 +55,19 @@ impl Attachments {
 }
 
 fn attached_by(operation: &Operation) -> Vec<Attachment> {
-    let (lease, permission) = match operation {
-        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => match acquire.holder {
+    let (lease, permission) = match operation.lease_use() {
+        LeaseUse::Enter(acquire) => match acquire.holder {
             Holder::Existing(lease) => (Some(lease), queue(&acquire.queue)),
             Holder::New(_) => (None, queue(&acquire.queue)),
         },
-        Operation::Lead(candidacy) => (None, queue(&candidacy.queue())),
-        Operation::Put { key, lease: lease @ Some(_), .. } => (*lease, ended(key)),
-        Operation::Txn(txn) => return attached_in(txn),
-        _ => return Vec::new(),
+        LeaseUse::Lead(candidacy) => (None, queue(&candidacy.queue())),
+        LeaseUse::Attach(key, lease) => (Some(lease), ended(key)),
+        LeaseUse::Txn(txn) => return attached_in(txn),
+        LeaseUse::Claim
+        | LeaseUse::Grant
+        | LeaseUse::Leave(..)
+        | LeaseUse::None
+        | LeaseUse::Revoke(_) => return Vec::new(),
     };
     vec![Attachment { lease, permission }]
 }

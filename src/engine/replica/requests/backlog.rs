@@ -10,7 +10,7 @@ use quorumd_base::{Instant, Priority, Span, limits};
 
 use super::admission::Accepted;
 use crate::replica::Replica;
-use crate::state::Operation;
+use crate::state::{Delivery, Operation};
 use crate::wire::ForwardedCommand;
 
 /// The time that the uncommitted entries should need to commit.
@@ -86,33 +86,8 @@ impl Backlog {
 /// that floods the leader neither delays jobs and administration, nor gets them refused.
 pub(super) fn skips_backlog(request: &ForwardedCommand, operation: &Operation) -> bool {
     let is_small = (request.command.len() as u64) < BULK_BYTES;
-    is_urgent(operation) || (request.priority > Priority::Application && is_small)
-}
-
-/// Returns true if a lock or a lease waits for this operation, so that it skips the backlog.
-/// A new format skips it too, because it was checked against the current members.
-fn is_urgent(operation: &Operation) -> bool {
-    matches!(
-        operation,
-        Operation::Acquire(_)
-            | Operation::AcquireTimed(_)
-            | Operation::AdoptLeases { .. }
-            | Operation::BindLease { .. }
-            | Operation::CancelWait { .. }
-            | Operation::Claim(_)
-            | Operation::ExpireLeases { .. }
-            | Operation::Forgo { .. }
-            | Operation::GrantChosenLease { .. }
-            | Operation::GrantLease(_)
-            | Operation::Lead(_)
-            | Operation::RaiseFormat { .. }
-            | Operation::Release { .. }
-            | Operation::RevokeIdle { .. }
-            | Operation::RevokeLeases { .. }
-            | Operation::RevokeWithCause { .. }
-            | Operation::StartEpoch { .. }
-            | Operation::Withdraw { .. }
-    )
+    operation.delivery() != Delivery::Waits
+        || (request.priority > Priority::Application && is_small)
 }
 
 impl Replica {

@@ -77,6 +77,7 @@ impl Demand {
             | Operation::FinishRestore { .. }
             | Operation::Forget { .. }
             | Operation::Forgo { .. }
+            | Operation::Lapse { .. }
             | Operation::Manage(_)
             | Operation::NodeBooted
             | Operation::RaiseFormat { .. }

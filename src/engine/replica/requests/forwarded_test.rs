@@ -82,6 +82,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         Operation::Put { key, lease: attached, .. } => (*key, *attached) = (place, Some(lease)),
         Operation::CancelWait { queue: named, token }
         | Operation::Claim(crate::state::Claim { queue: named, token, .. })
+        | Operation::Lapse { queue: named, token, .. }
         | Operation::Forgo { queue: named, token, .. }
         | Operation::Withdraw { queue: named, token }
         | Operation::Release { queue: named, token, .. } => (*named, *token) = (queue, at),

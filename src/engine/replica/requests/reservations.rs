@@ -25,7 +25,7 @@ use quorumd_base::{
 use serde::{Deserialize, Deserializer};
 
 use crate::state::{
-    Bind, Lease, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
+    Bind, Lease, LeaseUse, Operation, QueueKind, QueueName, RangeContent, RangeQuery, Selection,
     StateMachine, Txn, TxnOperation, parse_queue_key,
 };
 
@@ -230,6 +230,7 @@ fn needed_permissions(
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
         Operation::CancelWait { queue: name, token }
         | Operation::Forgo { queue: name, token, .. }
+        | Operation::Lapse { queue: name, token, .. }
         | Operation::Release { queue: name, token, .. }
         | Operation::Withdraw { queue: name, token } => {
             let mut permissions = revoked(origin, operation, machine);
@@ -257,18 +258,18 @@ pub(super) fn leases_ended_by<'a>(
     operation: &'a Operation,
     machine: &'a StateMachine,
 ) -> &'a [LeaseId] {
-    match operation {
-        Operation::CancelWait { queue, token }
-        | Operation::Forgo { queue, token, .. }
-        | Operation::Release { queue, token, .. }
-        | Operation::Withdraw { queue, token } => {
-            machine.lease_ending_with(queue, *token).map_or(&[], |it| slice::from_ref(&it.id))
+    match operation.lease_use() {
+        LeaseUse::Leave(queue, token) => {
+            machine.lease_ending_with(queue, token).map_or(&[], |it| slice::from_ref(&it.id))
         }
-        Operation::RevokeIdle { leases, .. } | Operation::RevokeLeases { leases, by: Some(_) } => {
-            leases
-        }
-        Operation::RevokeWithCause { lease, .. } => slice::from_ref(lease),
-        _ => &[],
+        LeaseUse::Revoke(leases) => leases,
+        LeaseUse::Attach(..)
+        | LeaseUse::Claim
+        | LeaseUse::Enter(_)
+        | LeaseUse::Grant
+        | LeaseUse::Lead(_)
+        | LeaseUse::None
+        | LeaseUse::Txn(_) => &[],
     }
 }
 

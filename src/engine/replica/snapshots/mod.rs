@@ -26,7 +26,7 @@ use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
 use crate::replica::snapshots::sender::Step;
 use crate::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
-use crate::state::{Bind, LeaseChange, Meta, Operation, Outcome, StateMachine};
+use crate::state::{Bind, Claim, LeaseChange, Meta, Operation, Outcome, StateMachine};
 use crate::watch::History;
 use crate::wire::{PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command};
 
@@ -271,7 +271,8 @@ impl Replica {
     fn leases_replaced(&mut self, now: Instant, former: &StateMachine) {
         let shared = self.shared_view();
         let mut view = Self::view_mut(&shared);
-        let View { machine, promises, .. } = &mut *view;
+        let View { machine, promises, claims, .. } = &mut *view;
+        claims.assume_unseen(machine, now);
 
         let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
         let own = (self.node, self.boot);
@@ -289,6 +290,13 @@ impl Replica {
                 // the lease, so it is revoked.
                 if is_own && lease.parent.is_some() {
                     orphans.push(lease.id);
+                }
+                if is_own
+                    && lease.last_claim.is_some()
+                    && let Some((queue, token)) = machine.timed_lock_of(lease.id)
+                {
+                    let forgo = Operation::Forgo { queue, token, generation: Claim::FIRST };
+                    self.requests.submit_own(forgo, now);
                 }
             } else if is_own && former.lease(lease.id).is_some_and(|it| it.boot != lease.boot) {
                 // An entry that this node never applied has adopted this lease. Adopt it again, so

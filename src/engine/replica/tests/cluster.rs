@@ -570,6 +570,8 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         generation: 1,
         owned_by_place: false,
         is_timed: false,
+        idempotency: None,
+        last_claim: None,
         process: None,
         keys: BTreeSet::new(),
     }

@@ -36,7 +36,9 @@ impl Author {
     /// Returns the author of all versions that a command makes.
     pub(crate) fn of(command: &Command, at: WallMillis) -> Self {
         let (cause, uid) = match command.operation {
-            Operation::ExpireLeases { .. } => (Cause::LeaseExpired, None),
+            Operation::ExpireLeases { .. } | Operation::Lapse { has_exited: false, .. } => {
+                (Cause::LeaseExpired, None)
+            }
             Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
                 (Cause::LeaseEnded, by)
             }
@@ -47,11 +49,30 @@ impl Author {
             | Operation::CancelWait { .. }
             | Operation::Claim(_)
             | Operation::Forgo { .. }
+            | Operation::Lapse { has_exited: true, .. }
             | Operation::NodeBooted
             | Operation::Withdraw { .. } => (Cause::LeaseEnded, None),
             Operation::Manage(ref request) => (Cause::Request, Some(request.by)),
             Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
-            _ => (Cause::Request, command.uid),
+            Operation::AbortRestore { .. }
+            | Operation::Acquire(_)
+            | Operation::AcquireTimed(_)
+            | Operation::BeginRestore { .. }
+            | Operation::BeginRestoreAt { .. }
+            | Operation::BindLease { .. }
+            | Operation::Compact { .. }
+            | Operation::Delete { .. }
+            | Operation::DeleteRest { .. }
+            | Operation::FinishRestore { .. }
+            | Operation::Forget { .. }
+            | Operation::GrantChosenLease { .. }
+            | Operation::GrantLease(_)
+            | Operation::Lead(_)
+            | Operation::Proclaim { .. }
+            | Operation::Put { .. }
+            | Operation::RaiseFormat { .. }
+            | Operation::StartEpoch { .. }
+            | Operation::Txn(_) => (Cause::Request, command.uid),
         };
         Self { node: command.request.node, uid, at, cause, order: 0 }
     }

@@ -7,12 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::limits::{TIMED_WAITER_TTL_MAX, TIMED_WAITER_TTL_MIN};
 use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, RequestId, Span, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::machine::Effects;
-use crate::state::{Acquire, Lease, LeaseChange, Outcome, QueueName, Refusal, StateMachine};
+use crate::state::{Lease, LeaseChange, Outcome, QueueName, Refusal, StateMachine};
 
 /// A request to start the lease of a holder again, with another time to live.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,35 +29,21 @@ pub struct Claim {
 impl Claim {
     /// The generation of a lease that was never claimed.
     pub const NONE_YET: u64 = 1;
+    /// The generation after the first claim.
+    pub const FIRST: u64 = 2;
 }
 
 impl StateMachine {
-    /// Applies `Operation::AcquireTimed`. A free lock is claimed in the same entry.
-    pub(crate) fn acquire_timed(
+    /// Applies `Operation::Claim`.
+    pub(crate) fn claim(
         &mut self,
         request: RequestId,
-        acquire: &Acquire,
+        claim: &Claim,
         effects: &mut Effects,
     ) -> Outcome {
-        let outcome = self.acquire(request, acquire, effects);
-        if let Outcome::Acquired { lease, ahead, .. } = outcome {
-            self.change_lease(lease, |lease| {
-                lease.is_timed = true;
-                match ahead {
-                    0 => lease.generation += 1,
-                    _ => lease.ttl = lease.ttl.clamp(TIMED_WAITER_TTL_MIN, TIMED_WAITER_TTL_MAX),
-                }
-            });
-        }
-        outcome
-    }
-
-    /// Applies `Operation::Claim`.
-    pub(crate) fn claim(&mut self, claim: &Claim, effects: &mut Effects) -> Outcome {
         let &Claim { ref queue, token, generation, ttl } = claim;
-        let is_claimable = |lease: &&Lease| {
-            lease.generation == generation && (lease.is_timed || lease.candidate().is_some())
-        };
+        let is_claimable =
+            |lease: &&Lease| lease.generation == generation && lease.kind().is_claimed();
         let Some(lease) = self.entry_lease(queue, token).filter(is_claimable).map(|it| it.id)
         else {
             return Refusal::NotHeld.into();
@@ -73,24 +58,9 @@ impl StateMachine {
 
         if !self.is_waiting(queue, token) {
             self.restart_lease(lease, ttl, effects);
+            self.record_claim(request, lease, effects);
         }
         self.acquired(queue, lease, token, effects)
-    }
-
-    /// Applies `Operation::Forgo`.
-    pub(crate) fn forgo(
-        &mut self,
-        queue: &QueueName,
-        token: Token,
-        generation: u64,
-        effects: &mut Effects,
-    ) -> Outcome {
-        match self.entry_lease(queue, token) {
-            Some(lease) if lease.is_timed && lease.generation <= generation => {
-                self.release(queue, token, effects)
-            }
-            _ => Refusal::NotHeld.into(),
-        }
     }
 
     /// Returns true if this queue entry waits only for candidates that were never granted a step.
@@ -102,10 +72,16 @@ impl StateMachine {
 
         // The target of a move keeps its turn, even against a host that has not seen the move yet.
         let move_key = || [MOVE_PREFIX.as_bytes(), &queue.name].concat();
+        let are_of_same_host = || {
+            let host = self.entry_lease(queue, token).map(|lease| lease.node);
+            let is_here = |entry: &EntryRecord| self.lease(entry.lease).map(|it| it.node) == host;
+            Feature::SkipsDuringMove.is_in(self.format)
+                && self.entries_before(queue, token).all(is_here)
+        };
         Feature::Claims.is_in(self.format)
             && self.is_waiting(queue, token)
             && self.entries_before(queue, token).all(is_dispensable)
-            && self.keys.content(&move_key()).is_none()
+            && (self.keys.content(&move_key()).is_none() || are_of_same_host())
     }
 
     fn entries_before(

@@ -11,7 +11,7 @@ use quorumd_base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
 use crate::state::digest::hold_hash;
 use crate::state::machine::Effects;
 use crate::state::{
-    Bind, Command, Lease, Operation, QueueKind, QueueName, Row, RowKey, StateMachine,
+    Author, Bind, Cause, Command, Lease, Operation, QueueKind, QueueName, Row, RowKey, StateMachine,
 };
 
 /// A holder record: the period during which one queue entry held a lock or led an election.
@@ -87,19 +87,14 @@ pub(crate) enum EndCause {
 }
 
 impl EndCause {
-    pub(crate) fn of(command: &Command) -> Self {
-        match &command.operation {
-            Operation::ExpireLeases { .. } => Self::Expiry,
-            Operation::Manage(request) => {
-                Self::Request { node: command.request.node, uid: request.by }
+    pub(crate) fn of(command: &Command, author: &Author) -> Self {
+        match (&command.operation, author.cause, author.uid) {
+            (Operation::NodeBooted, ..) => Self::Boot,
+            (_, Cause::LeaseExpired, _) => Self::Expiry,
+            (Operation::Manage(_), _, Some(uid)) | (_, Cause::LeaseEnded, Some(uid)) => {
+                Self::Request { node: author.node, uid }
             }
-            Operation::NodeBooted => Self::Boot,
-            Operation::Release { by: Some(uid), .. }
-            | Operation::RevokeLeases { by: Some(uid), .. }
-            | Operation::RevokeWithCause { by: uid, .. } => {
-                Self::Request { node: command.request.node, uid: *uid }
-            }
-            _ => Self::Exit,
+            (_, Cause::LeaseEnded | Cause::Request | Cause::Restore, _) => Self::Exit,
         }
     }
 

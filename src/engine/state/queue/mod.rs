@@ -18,6 +18,7 @@ pub(super) mod claim;
 pub(super) mod entry_key;
 pub(super) mod history;
 pub(super) mod maintenance;
+pub(super) mod timed;
 pub(super) mod withdraw;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -30,8 +31,9 @@ use super::lease::check_bind;
 use super::machine::Effects;
 use super::queue::barrier::release_revision;
 use crate::state::{
-    Acquire, EventKind, Holder, Lease, Mode, Outcome, QueueEntry, QueueKind, QueueName, QueueView,
-    Record, Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key, queue_key,
+    Acquire, EventKind, Holder, Lease, LeaseKind, Mode, Outcome, QueueEntry, QueueKind, QueueName,
+    QueueView, Record, Refusal, Row, RowKey, StateMachine, UserTotals, WaitPolicy, parse_queue_key,
+    queue_key,
 };
 
 /// A lock, election or barrier that has queue entries.
@@ -421,7 +423,7 @@ impl StateMachine {
         let lease = self.lease(entry.lease).filter(|lease| lease.owned_by_place)?;
         let ends = if !Feature::KeepsOtherLocks.is_in(self.format) {
             true
-        } else if lease.candidate().is_some() {
+        } else if lease.kind() == LeaseKind::Candidate {
             self.candidate_of(lease)?.token == token
         } else {
             lease.keys.iter().all(|key| *key == entry.key || parse_queue_key(key).is_none())

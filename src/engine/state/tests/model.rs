@@ -215,6 +215,7 @@ impl Model {
             Operation::AcquireTimed(_)
             | Operation::Claim(_)
             | Operation::Forgo { .. }
+            | Operation::Lapse { .. }
             | Operation::Lead(_)
             | Operation::Manage(_)
             | Operation::RevokeIdle { .. }

@@ -20,6 +20,7 @@ use super::messages::{
 };
 use crate::api::shared::new_lease::new_lease;
 use crate::api::shared::split::check_not_split;
+use crate::api::shared::timed::extend_renewed;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 
@@ -169,6 +170,11 @@ async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
     let promise = call.context.node.keepalive(lease, call.timeout).await;
     let promise = promise.map_err(|error| Fault::from(error).of_read())?;
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+
+    let permit = call.permit(vec![RequiredRight::Lease])?;
+    if let Some(valid_for) = extend_renewed(&call.context, lease, permit, call.timeout).await? {
+        return Ok(seconds(valid_for).max(1));
+    }
     let ttl = call.context.node.view().machine.lease(lease).map(|lease| lease.ttl);
     Ok(if is_alive { ttl.map_or(0, seconds) } else { 0 })
 }
@@ -194,8 +200,10 @@ pub(super) async fn time_to_live(
                 call.account.reserve_records(count).await?;
             }
             if let Some((left, lease)) = left.zip(node.view().machine.lease(id)) {
-                (response.TTL, response.grantedTTL) =
-                    (seconds(left.min(lease.ttl)), seconds(lease.ttl));
+                // A timed lock ends before its lease would expire.
+                let margin = lease.timed_end().map_or(0, |end| end.expires_at.since(end.ends_at));
+                let left = left.min(lease.ttl).less(Span::from_millis(margin));
+                (response.TTL, response.grantedTTL) = (seconds(left), seconds(lease.ttl));
                 if request.keys {
                     response.keys = call.context.visible_keys(&call.client.subject, lease);
                 }

@@ -91,7 +91,15 @@ impl Entrance {
         // Boxing keeps the rarer cases from enlarging every connection to the unix socket.
         match self {
             Self::Etcd(_) => unreachable!("`etcd/` serves these connections"),
-            Self::Loopback(auth) => Box::pin(auth.respond(context, request, admitted)).await,
+            Self::Loopback(auth) => {
+                let Some(shortage) = entry.shortage else {
+                    return Box::pin(auth.respond(context, request, admitted)).await;
+                };
+                Ok(closing(match spare_context(context, &request, entry, shortage) {
+                    Ok(spare) => Box::pin(auth.respond(&spare, request, admitted)).await,
+                    Err(refusal) => Err(refusal),
+                }))
+            }
             Self::Metrics => Box::pin(metrics_port::respond(context, request)).await,
             Self::Unix if entry.shortage.is_some() || priority::claims_reserve(&request) => {
                 Ok(Box::pin(respond_with_reserve(context, request, entry)).await)
@@ -172,7 +180,8 @@ pub async fn serve(
             never = apply_options(&contexts, options.clone()) => match never {},
             never = behind::attend(context.clone()) => match never {},
             never = log_problems(context.clone()) => match never {},
-            never = lead::hand_over(context) => match never {},
+            never = context.grants.end_locks() => match never {},
+            never = lead::hand_over(context.clone()) => match never {},
         }
     }
 
@@ -227,6 +236,9 @@ async fn accept(
         connections.close_most_silent();
     };
     let admit_tcp = |socket: TcpStream, entrance: Entrance| match entrance.caller(&socket) {
+        Ok(caller) if matches!(entrance, Entrance::Loopback(_)) => {
+            serve_http(contexts, connections, socket, caller, entrance);
+        }
         Ok(caller) => serve_tcp(contexts, connections, socket, caller, entrance),
         Err(error) => log::debug!(%error, "cannot identify a caller"),
     };
@@ -267,9 +279,19 @@ fn accept_unix(
         return;
     };
 
-    // A connection beyond a limit may get a trial, because only its request shows whether it
-    // may use the reserve.
-    let arrival = arrival(&socket, &caller, &Entrance::Unix);
+    serve_http(contexts, connections, socket, caller, Entrance::Unix);
+}
+
+/// Starts the task of a connection to the HTTP API. A connection beyond a limit may get a trial,
+/// because only its request shows whether it is served.
+fn serve_http(
+    contexts: &watch::Sender<Arc<Context>>,
+    connections: &Arc<Connections>,
+    socket: impl Socket,
+    caller: Caller,
+    entrance: Entrance,
+) {
+    let arrival = arrival(&socket, &caller, &entrance);
     let entered = connections.enter(arrival, &contexts.borrow().options);
     let entry = match entered.or_else(|shortage| connections.enter_on_trial(arrival, shortage)) {
         Ok(entry) => entry,
@@ -283,24 +305,37 @@ fn accept_unix(
         if let Some(shortage) = entry.shortage {
             tokio::select! {
                 biased;
-                _ = first_byte(&socket) => {}
+                _ = socket.first_byte() => {}
                 _ = entry.activity.next_command() => return refuse_at_once(&socket, shortage),
             }
         }
-        serve_connection(contexts, socket, caller, Entrance::Unix, entry).await;
+        serve_connection(contexts, socket, caller, entrance, entry).await;
     });
 }
 
-/// Waits until the caller sends or leaves. `readable` does not wait on a newly accepted socket.
-async fn first_byte(socket: &UnixStream) -> io::Result<()> {
-    let peek = || -> io::Result<()> {
-        recv(socket, &mut [0_u8; 1][..], RecvFlags::PEEK)?;
-        Ok(())
-    };
-    socket.async_io(Interest::READABLE, peek).await
+/// A connection of a caller.
+trait Socket: AsFd + AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// Waits until the caller sends or leaves. `readable` does not wait on a newly accepted socket.
+    fn first_byte(&self) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// Starts the task of a connection. If the connection exceeds a limit, responds with 429 instead.
+impl Socket for UnixStream {
+    async fn first_byte(&self) -> io::Result<()> {
+        let peek = || -> io::Result<()> {
+            recv(self, &mut [0_u8; 1][..], RecvFlags::PEEK)?;
+            Ok(())
+        };
+        self.async_io(Interest::READABLE, peek).await
+    }
+}
+
+impl Socket for TcpStream {
+    async fn first_byte(&self) -> io::Result<()> {
+        self.peek(&mut [0]).await.map(drop)
+    }
+}
+
+/// Starts the task of a connection to another port, or responds with 429 if it exceeds a limit.
 fn serve_tcp(
     contexts: &watch::Sender<Arc<Context>>,
     connections: &Arc<Connections>,
@@ -338,15 +373,37 @@ async fn respond_with_reserve(
     request: ApiRequest,
     entry: &ConnectionEntry,
 ) -> Response<Body> {
-    let mut response = match entry.admit(route::priority_of(context, &request)) {
+    let result = match entry.admit(route::priority_of(context, &request)) {
         Ok(()) if priority::claims_reserve(&request) => {
             return route::respond(context, request).await;
         }
-        Ok(()) => route::respond(context, request).await,
-        Err(shortage) => ApiError::too_many(shortage.detail()).with_applied().into_response(),
+        Ok(()) => Ok(route::respond(context, request).await),
+        Err(shortage) => match spare_context(context, &request, entry, shortage) {
+            Ok(spare) => Ok(route::respond(&spare, request).await),
+            Err(refusal) => Err(refusal),
+        },
     };
+    closing(result)
+}
 
-    // An application that leaks a connection with each health check must not fill the reserve.
+/// Refuses a request beyond the limits of applications, unless it gets a spare connection.
+fn spare_context(
+    context: &Context,
+    request: &ApiRequest,
+    entry: &ConnectionEntry,
+    shortage: Shortage,
+) -> Result<Arc<Context>, ApiError> {
+    if route::is_for_holders(request) && entry.take_spare() {
+        Ok(context.with_shortage(shortage))
+    } else {
+        Err(ApiError::too_many(shortage.detail()).with_applied())
+    }
+}
+
+/// Ends a connection beyond the limits with this response. An application that leaks a connection
+/// with each health check must not fill the reserve.
+fn closing(result: ApiResult) -> Response<Body> {
+    let mut response = result.unwrap_or_else(ApiError::into_response);
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }
@@ -380,15 +437,13 @@ fn refuse(mut socket: TcpStream, shortage: Shortage) {
 }
 
 /// Serves the requests of one connection until it closes.
-async fn serve_connection<S>(
+async fn serve_connection(
     contexts: watch::Receiver<Arc<Context>>,
-    socket: S,
+    socket: impl Socket,
     caller: Caller,
     entrance: Entrance,
     entry: ConnectionEntry,
-) where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) {
     let activity = entry.activity.clone();
     let io = MonitoredSocket::new(socket, activity.clone());
     let subject = Arc::new(Subject::of(caller.clone()));

@@ -19,7 +19,7 @@ use crate::host::{Caller, ProcessIdentity};
 use crate::node::{Clock, Consistency};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
-pub(super) const PARAMETERS: &[&str] = &["for", "id", "value", "wait"];
+pub(super) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
@@ -88,7 +88,7 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         context.check_release(&requester, &queue, token).await?;
     }
 
-    let release = context.with_steps(|steps, view| {
+    let release = context.grants.with_steps(|steps, view| {
         let candidate = view.machine.candidate(own, &queue, &identity)?;
         steps.leave(&candidate, arrived)
     });

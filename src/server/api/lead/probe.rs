@@ -10,6 +10,7 @@ use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::read_queue;
+use crate::api::shared::workers::NamedPid;
 use crate::node::{Clock, Consistency};
 
 /// Shorter than the usual timeouts of health checks, so that they get a response.
@@ -56,14 +57,16 @@ pub(crate) async fn check(context: &Context, name: Bytes) -> ApiResult {
     }
 
     match found {
-        Leader::Valid(token) | Leader::Unconfirmed(token) => Ok(leads(node, &queue, token)),
+        Leader::Valid(token) | Leader::Unconfirmed(token) => {
+            Ok(leads(node, &queue, token, &NamedPid::Absent))
+        }
         Leader::NotHere => Err(ApiError::unavailable("no program on this host leads the election")),
     }
 }
 
 fn local_leader(context: &Context, queue: &QueueName) -> Leader {
     let status = context.node.status();
-    context.with_steps(|steps, view| {
+    context.grants.with_steps(|steps, view| {
         let Some(entry) = view.machine.holders(queue).pop() else { return Leader::NotHere };
         let lease = view.machine.lease(entry.lease).expect("a queue entry ends with its lease");
         let is_here = lease.node == status.replica.node;

@@ -23,6 +23,7 @@ use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, use_queue};
 use crate::api::shared::split::check_not_split;
 use crate::api::shared::views::entry_view;
+use crate::api::shared::workers::NamedPid;
 use crate::host::{Caller, Process};
 use crate::node::{Clock, Consistency, Node, Topic};
 
@@ -37,6 +38,7 @@ struct Campaign<'a> {
     candidate: NamedCandidate,
     uid: u32,
     process: Option<Arc<Process>>,
+    pid: NamedPid,
     /// For how long a refused request makes its host a standby.
     ttl: Span,
     permit: AccessPermit,
@@ -68,13 +70,16 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let params = request.params(PARAMETERS)?;
     let candidate = NamedCandidate::of(&request, &params)?;
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
-    let step = step_request(&request.caller, &candidate, &params)?;
+    let mut step = step_request(&request.caller, &candidate, &params)?;
+    let pid = context.workers.named_by(&request.caller, &params)?;
+    step.worker = pid.worker();
     context.check_value(&step.candidacy.value)?;
     let campaign = Campaign {
         context,
         candidate,
         uid: request.caller.uid,
         process: request.caller.process.clone(),
+        pid,
         ttl: step.candidacy.ttl,
         permit,
         timeout: params.timeout()?,
@@ -114,7 +119,7 @@ fn step_request(
         info,
         value: value.clone().unwrap_or_default(),
     };
-    Ok(StepRequest { candidacy, step, arrived: Clock.instant(), value })
+    Ok(StepRequest { candidacy, step, arrived: Clock.instant(), value, worker: None })
 }
 
 impl Campaign<'_> {
@@ -134,7 +139,7 @@ impl Campaign<'_> {
                 if let (Some(_), Some(process)) = (&self.candidate.id, &self.process) {
                     self.context.services.host.shared_ids().granted(token, process);
                 }
-                Ok(leads(node, &self.candidate.queue, token))
+                Ok(leads(node, &self.candidate.queue, token, &self.pid))
             }
             Decision::Refused(reason) if self.wait == Span::ZERO => Err(self.refusal(reason)),
             Decision::Refused(reason) => self.refuse_later(reason).await,
@@ -156,7 +161,10 @@ impl Campaign<'_> {
 
             let now = Clock.instant();
             let left = deadline.since(now);
-            match self.context.with_steps(|steps, view| steps.decide(&mut request, view, now)) {
+            let grants = &self.context.grants;
+            let action = grants.with_steps(|steps, view| steps.decide(&mut request, view, now));
+            self.pid.check_alive(grants)?;
+            match action {
                 StepAction::Grant(token) => return Ok(Decision::Granted(token)),
                 StepAction::Refuse(lease, token) => {
                     return Ok(Decision::Refused(Reason::Queued(lease, token)));
@@ -177,7 +185,7 @@ impl Campaign<'_> {
                         Outcome::Acquired { lease, .. } => joined = Some(lease),
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
-                    self.context.candidate_joined.notify_one();
+                    grants.candidate_joined.notify_one();
 
                     // The report precedes the first step, so that no drain overlooks a leader.
                     applications::list(node, self.uid, &self.candidate.service, left).await?;
@@ -235,7 +243,7 @@ impl Campaign<'_> {
         let node = &self.context.node;
         loop {
             sleep(RENEW_WAITER_EVERY).await;
-            self.context.with_steps(|steps, _| steps.keep_waiting(lease, Clock.instant()));
+            self.context.grants.with_steps(|steps, _| steps.keep_waiting(lease, Clock.instant()));
             let has_ended = node.keepalive(lease, self.timeout).await?.is_none();
             if has_ended || node.view().machine.may_skip_waiters(&self.candidate.queue, token) {
                 return Ok(());
@@ -294,9 +302,15 @@ pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
 }
 
 /// Returns the response for the leader that has this token.
-pub(super) fn leads(node: &Node, queue: &QueueName, token: Token) -> Response<Body> {
+pub(super) fn leads(
+    node: &Node,
+    queue: &QueueName,
+    token: Token,
+    pid: &NamedPid,
+) -> Response<Body> {
     let version = StoreVersion::of(&node.view());
     let revision = version.revision.get();
-    let response = LeadAnswer::new(queue.name.clone(), token.get(), revision);
+    let mut response = LeadAnswer::new(queue.name.clone(), token.get(), revision);
+    (response.watches_pid, response.pid_ignored) = pid.fields();
     json(StatusCode::OK, &response, version)
 }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use quorumd_base::{Feature, LeaseId, SERVICE_REPORT_PREFIX, Span};
 use quorumd_client::messages::{ServiceId, ServiceKind};
-use quorumd_engine::state::{Bind, Condition, Lease, NewLease, Operation, Outcome};
+use quorumd_engine::state::{Bind, Condition, NewLease, Operation, Outcome};
 
 use super::facts::records;
 use crate::node::Node;
@@ -66,11 +66,6 @@ pub(super) fn parse(key: &[u8]) -> Option<(ServiceId, &str)> {
     let (host, rest) = key.split_once('/')?;
     let (_, name) = rest.strip_prefix("standby/")?.split_once('/')?;
     Some((ServiceId { kind: ServiceKind::Election, name: name.to_owned() }, host))
-}
-
-/// Returns true if this is the lease of a marker.
-pub(crate) fn is_marker(lease: &Lease) -> bool {
-    lease.keys.first().is_some_and(|key| parse(key).is_some())
 }
 
 fn prefix(node: &Node) -> String {

@@ -8,20 +8,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use quorumd_base::{Feature, Priority, Span, is_reserved, limits};
-use quorumd_engine::replica::{RequestError, Steps, View};
+use quorumd_engine::replica::{RequestError, View};
 use quorumd_engine::state::{Outcome, QueueKind};
 use serde::Serialize;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
+use super::grants::Grants;
 use super::handovers::Handovers;
 use super::poll_cache::PollCache;
 use super::services::Services;
 use super::usage;
 use super::views::entry_view;
-use crate::api::http::admission::Connections;
+use super::workers::Workers;
+use crate::api::http::admission::{Connections, Shortage};
 use crate::api::http::params::Freshness;
 use crate::api::http::problem::ApiError;
 use crate::api::http::response::{StoreVersion, json};
@@ -89,12 +91,13 @@ pub struct Context {
     pub bound: ReleaseGuards,
     /// True when the daemon stops.
     pub stop: watch::Receiver<bool>,
-    /// Wakes the task that hands over for the candidates of `/v1/lead`.
-    pub candidate_joined: Arc<Notify>,
+    pub grants: Arc<Grants>,
+    pub workers: Arc<Workers>,
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
     pub poll_cache: Arc<PollCache>,
-    steps: Arc<Mutex<Steps>>,
+    /// Why the request has only a spare connection, on which it must not wait.
+    shortage: Option<Shortage>,
     /// The number of open streams of each user.
     streams: Arc<Mutex<BTreeMap<u32, usize>>>,
 }
@@ -127,8 +130,7 @@ impl Context {
         let priority = Priority::Application;
         let node = services.host.node().with_priority(priority);
         let bound = ReleaseGuards::new(services.host.clone());
-        let status = node.status();
-        let steps = Arc::new(Mutex::new(Steps::new(status.replica.node, status.replica.boot)));
+        let grants = Arc::new(Grants::new(&node));
         Self {
             services,
             priority,
@@ -137,19 +139,13 @@ impl Context {
             metrics,
             bound,
             stop,
-            candidate_joined: Arc::default(),
+            workers: Arc::new(Workers::new(grants.clone())),
+            grants,
             handovers: Arc::default(),
             poll_cache: Arc::default(),
-            steps,
+            shortage: None,
             streams: Arc::default(),
         }
-    }
-
-    /// Runs `decide` with the steps that this daemon has granted, and the current state. It must
-    /// not block, because it holds the lock of the view.
-    pub fn with_steps<T>(&self, decide: impl FnOnce(&mut Steps, &View) -> T) -> T {
-        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
-        decide(&mut steps, &self.node.view())
     }
 
     /// Returns the same context with other limits, for later requests.
@@ -165,6 +161,11 @@ impl Context {
         let node = self.node.with_priority(priority);
         let bound = self.bound.with_priority(priority);
         Arc::new(Self { priority, node, bound, ..Self::clone(self) })
+    }
+
+    /// Returns the same context for a request on a spare connection.
+    pub fn with_shortage(&self, shortage: Shortage) -> Arc<Self> {
+        Arc::new(Self { shortage: Some(shortage), ..self.clone() })
     }
 
     /// Lets the status and the metrics show who uses the connections and streams.
@@ -192,6 +193,10 @@ impl Context {
     /// Reserves a stream for a user. Refuses if this node serves too many streams already, or if
     /// this user has too many.
     pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
+        if let Some(shortage) = self.shortage {
+            return Err(ApiError::too_many(shortage.detail()));
+        }
+
         let mut streams = self.streams();
         let own = streams.get(&uid).copied().unwrap_or(0);
         let all = streams.values().sum::<usize>();

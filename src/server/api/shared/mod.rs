@@ -4,16 +4,20 @@
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
 //! - Large requests and responses: `memory/`.
-//! - Reading: `page.rs`, `views.rs`, and `poll_cache.rs` for long polls.
+//! - Reading: `page.rs`, `views.rs`, and `long_poll.rs` with `poll_cache.rs` for long polls.
 //! - Acquiring: `waiter.rs` joins the queue of a lock, election or barrier, and `queue.rs` finds
 //!   and removes a queue entry. The entry's lease comes from `new_lease.rs`, and `bound.rs` ends it
 //!   with the connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
+//! - Steps and timed locks: `grants.rs` has what this daemon has granted, `timed.rs` serves one
+//!   request for a timed lock, and `workers.rs` watches the processes that `pid` names.
 
 pub(super) mod bound;
 pub(super) mod changes;
 pub(super) mod context;
 pub(super) mod counters;
+pub(super) mod grants;
 pub(super) mod handovers;
+pub(super) mod long_poll;
 pub(super) mod memory;
 pub(super) mod new_lease;
 pub(super) mod page;
@@ -25,7 +29,9 @@ pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
 pub(super) mod split;
+pub(super) mod timed;
 mod usage;
 pub(super) mod validity;
 pub(super) mod views;
 pub(super) mod waiter;
+pub(super) mod workers;

@@ -1,0 +1,139 @@
+//! Remembers, on each node, which daemons may have unfinished grants of each timed lock.
+//!
+//! A claim is open until its daemon reports that its grants are over, or until its time to live has
+//! passed since this node applied it. A claim that this node has not applied itself counts as just
+//! made, by an unknown daemon unless the lease says which.
+
+use std::collections::BTreeMap;
+
+use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, mutant};
+
+use crate::state::{Applied, Claim, Command, Lease, LeaseChange, Operation, Outcome, StateMachine};
+
+/// One boot of a node.
+pub(super) type Daemon = (NodeId, Boot);
+
+/// The open claims of all timed locks: the last one of each daemon, the newest last.
+#[derive(Debug, Default)]
+pub(crate) struct OpenClaims {
+    by_lease: BTreeMap<LeaseId, Vec<OpenClaim>>,
+    /// True if the format lets daemons end their grants. Before that, a keepalive through an older
+    /// daemon can promise the whole lease without a claim.
+    has_lapses: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenClaim {
+    /// `None` if it is unknown.
+    daemon: Option<Daemon>,
+    generation: u64,
+    /// No grant under this claim lasts longer, even on the slowest clock.
+    runs_out: Instant,
+    /// When this node sent the claim. `None` if no request may be granted under it.
+    sent: Option<Instant>,
+}
+
+impl OpenClaims {
+    /// Continues with a state that was loaded or installed, or whose format has changed.
+    pub(crate) fn assume_unseen(&mut self, machine: &StateMachine, now: Instant) {
+        self.by_lease.retain(|&lease, _| machine.lease(lease).is_some());
+        for lease in machine.leases().filter(|lease| lease.is_timed) {
+            let last_seen = self.of(lease.id).last().map_or(Claim::NONE_YET, |it| it.generation);
+            let unseen = self.has_lapses.then(|| lease.generation.saturating_sub(last_seen));
+            match (unseen, lease.last_claim) {
+                (Some(0), _) => {}
+                (_, None) => self.open(lease, None, now),
+                (_, Some(last)) => {
+                    if last.follows_others && unseen != Some(1) {
+                        self.open(lease, None, now);
+                    }
+                    self.open(lease, Some((last.node, last.boot)), now);
+                }
+            }
+        }
+        self.has_lapses = Feature::Lapses.is_in(machine.format());
+    }
+
+    /// Follows an applied entry.
+    pub(crate) fn apply(
+        &mut self,
+        command: &Command,
+        applied: &Applied,
+        machine: &StateMachine,
+        now: Instant,
+    ) {
+        if self.has_lapses != Feature::Lapses.is_in(machine.format()) {
+            self.assume_unseen(machine, now);
+        }
+
+        let daemon = Some((command.request.node, command.request.boot));
+        for &change in &applied.leases {
+            match (change, &applied.outcome) {
+                (LeaseChange::Began(id), Outcome::Acquired { ahead: 0, .. }) => {
+                    if let Some(lease) = machine.lease(id).filter(|lease| lease.is_timed) {
+                        self.open(lease, daemon, now);
+                    }
+                }
+                (LeaseChange::Began(_), _) => {}
+                (LeaseChange::Ended(id), _) => _ = self.by_lease.remove(&id),
+            }
+        }
+
+        if let Operation::Forgo { queue, token, generation }
+        | Operation::Lapse { queue, token, generation, .. } = &command.operation
+            && let Some(lease) = machine.entry_lease(queue, *token)
+            && let Some(claims) = self.by_lease.get_mut(&lease.id)
+        {
+            claims.retain(|claim| claim.daemon != daemon || claim.generation > *generation);
+        }
+    }
+
+    fn open(&mut self, lease: &Lease, daemon: Option<Daemon>, now: Instant) {
+        // Most locks never have a second daemon.
+        let claims = self.by_lease.entry(lease.id).or_insert_with(|| Vec::with_capacity(1));
+        claims.retain(|claim| claim.daemon != daemon && claim.runs_out > now);
+        let runs_out = now + lease.ttl;
+        claims.push(OpenClaim { daemon, generation: lease.generation, runs_out, sent: None });
+    }
+
+    /// Notes when this node sent the claim that it has just applied, if the entry was one.
+    pub(crate) fn note_sent(&mut self, lease: LeaseId, sent: Instant) {
+        if let Some(claim) = self.by_lease.get_mut(&lease).and_then(|claims| claims.last_mut()) {
+            claim.sent = Some(sent);
+        }
+    }
+
+    /// Returns from when the lease counts, if this node has written its current generation.
+    pub(super) fn sent(&self, lease: &Lease) -> Option<Instant> {
+        self.current(lease)?.sent
+    }
+
+    /// Returns the time to live that a new claim needs for the earlier grants.
+    pub(super) fn granted_ttl(&self, lease: &Lease, now: Instant) -> Span {
+        match self.current(lease) {
+            Some(OpenClaim { sent: Some(sent), .. }) => lease.ttl.less(now.since(*sent)),
+            Some(claim) if self.has_lapses => claim.runs_out.since(now),
+            _ => lease.ttl,
+        }
+    }
+
+    /// Returns the generation of a daemon's open claim, if the daemon can report its end.
+    pub(super) fn generation_of(&self, daemon: Daemon, lease: LeaseId) -> Option<u64> {
+        let claim = self.of(lease).iter().find(|claim| claim.daemon == Some(daemon))?;
+        self.has_lapses.then_some(claim.generation)
+    }
+
+    /// Returns true if a grant of another daemon may still last.
+    pub(super) fn has_others(&self, daemon: Daemon, lease: LeaseId, now: Instant) -> bool {
+        mutant!(TimedLockIgnoresOthers, return false);
+        self.of(lease).iter().any(|claim| claim.daemon != Some(daemon) && claim.runs_out > now)
+    }
+
+    fn current(&self, lease: &Lease) -> Option<&OpenClaim> {
+        self.of(lease.id).last().filter(|claim| claim.generation == lease.generation)
+    }
+
+    fn of(&self, lease: LeaseId) -> &[OpenClaim] {
+        self.by_lease.get(&lease).map_or(&[], Vec::as_slice)
+    }
+}

@@ -1,0 +1,266 @@
+//! Keeps what one daemon has granted of each timed lock, and decides which releases it owes.
+//!
+//! A release stays due until the log shows that it was applied. That includes the removal of an
+//! entry whose request has failed, and a claim that is applied after its request has given up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, mutant};
+
+use super::Moment;
+use super::claims::Daemon;
+use super::request::{TimedAction, TimedRequest};
+use crate::replica::{View, Worker};
+use crate::state::{Lease, Operation, QueueName, StateMachine};
+
+/// A lock outlasts its granted time by this much, for an extension that is a little late.
+const GRACE: Span = Span::from_millis(750);
+/// How often a daemon looks whether the grants of other daemons are over.
+const LOOK_EVERY: Span = Span::from_millis(50);
+/// How often a daemon looks whether its release or its claim was applied.
+const RETRY_EVERY: Span = Span::from_millis(500);
+/// The same on a node that is behind. It cannot see that, and would fill the log with repetitions.
+const RETRY_BEHIND_EVERY: Span = Span::from_secs(30);
+/// Maximum number of locks that one round looks at, so that it delays no request.
+const ROUND_MAX: usize = 512;
+
+/// The timed locks for which one boot of a daemon has served requests.
+///
+/// - A record stays as long as its lease exists.
+/// - `timers` and `by_worker` have exactly the records that have a timer or a worker.
+#[derive(Debug)]
+pub struct TimedGrants {
+    /// True while this node applies no entries that the others apply.
+    pub is_behind: bool,
+    daemon: Daemon,
+    records: BTreeMap<LeaseId, LockRecord>,
+    timers: BTreeSet<(Instant, LeaseId)>,
+    by_worker: BTreeSet<(Worker, LeaseId)>,
+    /// The number of records at which those of released locks are dropped.
+    prune_at: usize,
+}
+
+#[derive(Debug)]
+struct LockRecord {
+    queue: QueueName,
+    token: Token,
+    open_requests: usize,
+    /// When all grants and their grace are over. `None` if there was no grant.
+    end: Option<Moment>,
+    /// The process of the latest grants, and when the grants before them are over.
+    worker: Option<(Worker, Moment)>,
+    has_exited: bool,
+    /// The generation up to which the entry may be removed, as long as there was no grant.
+    dispensable: Option<u64>,
+    /// The last generation from which a claim was submitted. It can be applied at any later time.
+    claimed: Option<u64>,
+    /// The newest generation for which a release may have been submitted.
+    released: u64,
+    timer: Option<Instant>,
+}
+
+/// What a daemon has to do about a lock.
+enum Duty {
+    LookAgain(Span),
+    None,
+    Release(Box<Operation>),
+}
+
+impl LockRecord {
+    fn duty(&mut self, daemon: Daemon, lease: &Lease, view: &View, now: Moment) -> Duty {
+        if self.open_requests > 0 {
+            return Duty::None;
+        }
+
+        // The two clocks can run apart, so a long time is approached in steps.
+        let left = self.end.map_or(Span::ZERO, |end| now.until(end));
+        if left > Span::ZERO {
+            return Duty::LookAgain(left.min(left.times(3).divided_by(4) + LOOK_EVERY));
+        }
+
+        let queue = self.queue.clone();
+        let token = self.token;
+        if let (None, Some(generation)) = (self.end, self.dispensable)
+            && lease.may_be_forgone(daemon, generation)
+        {
+            self.released = self.released.max(generation);
+            return Duty::Release(Box::new(Operation::Forgo { queue, token, generation }));
+        }
+
+        let Some(generation) = view.claims.generation_of(daemon, lease.id) else {
+            let is_claim_under_way = self.claimed == Some(lease.generation);
+            return if is_claim_under_way { Duty::LookAgain(RETRY_EVERY) } else { Duty::None };
+        };
+        if generation == lease.generation && view.claims.has_others(daemon, lease.id, now.instant) {
+            return Duty::LookAgain(LOOK_EVERY);
+        }
+
+        self.released = self.released.max(generation);
+        let has_exited = self.has_exited;
+        Duty::Release(Box::new(Operation::Lapse { queue, token, generation, has_exited }))
+    }
+}
+
+impl TimedGrants {
+    /// Creates the empty table of one boot.
+    pub fn new(node: NodeId, boot: Boot) -> Self {
+        Self {
+            is_behind: false,
+            daemon: (node, boot),
+            records: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            by_worker: BTreeSet::new(),
+            prune_at: 0,
+        }
+    }
+
+    /// Decides the next action for a request. Each request must end with [`finish`](Self::finish).
+    pub fn decide(&mut self, request: &mut TimedRequest, view: &View, now: Moment) -> TimedAction {
+        self.count(request, &view.machine);
+        let found = request.counted_for.and_then(|id| Some((id, self.records.get_mut(&id)?)));
+        let Some((lease, record)) = found else { return request.decide(view, 0, now) };
+
+        let action = request.decide(view, record.released, now);
+        if let TimedAction::Submit(Operation::Claim(claim), _) = &action {
+            record.claimed = Some(claim.generation);
+        }
+        if let TimedAction::Grant(_, until) = action {
+            let earlier_end = record.end.unwrap_or(now);
+            record.end = Some(earlier_end.or_later(request.arrived.after(until + GRACE)));
+            record.has_exited = false;
+
+            let earlier_worker = record.worker.map(|(worker, _)| worker);
+            if request.worker != earlier_worker {
+                if let Some(worker) = earlier_worker {
+                    self.by_worker.remove(&(worker, lease));
+                }
+                record.worker = request.worker.map(|worker| (worker, earlier_end));
+                self.by_worker.extend(request.worker.map(|worker| (worker, lease)));
+            }
+        }
+        action
+    }
+
+    /// Ends a request, granted or not. Returns the release that is due at once.
+    pub fn finish(
+        &mut self,
+        mut request: TimedRequest,
+        view: &View,
+        now: Moment,
+    ) -> Option<Operation> {
+        self.count(&mut request, &view.machine);
+        let lease = request.counted_for?;
+        self.records.get_mut(&lease)?.open_requests -= 1;
+        self.look_at(lease, view, now)
+    }
+
+    /// Ends the grants of a process that has exited.
+    pub fn worker_exited(&mut self, worker: Worker, now: Moment) {
+        for lease in Vec::from_iter(self.leases_of(worker)) {
+            self.by_worker.remove(&(worker, lease));
+            let record = self.records.get_mut(&lease).expect("the index has only records");
+            record.end = record.worker.take().map(|(_, earlier_end)| earlier_end);
+            mutant!(ExitEndsAllGrants, record.end = Some(now));
+            record.has_exited = true;
+            self.set_timer(lease, Some(now.instant));
+        }
+    }
+
+    /// Returns true if the exit of this process would end a grant.
+    pub fn depends_on(&self, worker: Worker, machine: &StateMachine) -> bool {
+        self.leases_of(worker).any(|lease| machine.lease(lease).is_some())
+    }
+
+    /// Returns for how long this daemon's grants keep a lock, if it has made any.
+    pub fn time_left(&self, lease: LeaseId, now: Moment) -> Option<Span> {
+        Some(self.records.get(&lease)?.end?.since(now))
+    }
+
+    /// Returns the releases to submit.
+    pub fn take_due(&mut self, view: &View, now: Moment) -> Vec<Operation> {
+        let due = self.timers.iter().take_while(|(at, _)| *at <= now.instant).take(ROUND_MAX);
+        let due: Vec<LeaseId> = due.map(|&(_, lease)| lease).collect();
+        due.into_iter().filter_map(|lease| self.look_at(lease, view, now)).collect()
+    }
+
+    /// Returns when to call [`take_due`](Self::take_due) next.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|&(at, _)| at)
+    }
+
+    /// Counts a request among the open ones of its queue entry. A request moves to another entry
+    /// only when the first has ended.
+    fn count(&mut self, request: &mut TimedRequest, machine: &StateMachine) {
+        let (Some(token), Some(lease)) = (request.token, request.lease(machine)) else { return };
+        if request.counted_for.replace(lease.id) == Some(lease.id) {
+            return;
+        }
+
+        self.prune(machine);
+        let record = self.records.entry(lease.id).or_insert_with(|| LockRecord {
+            queue: request.queue.clone(),
+            token,
+            open_requests: 0,
+            end: None,
+            worker: None,
+            has_exited: false,
+            dispensable: None,
+            claimed: None,
+            released: 0,
+            timer: None,
+        });
+        record.open_requests += 1;
+        record.dispensable = record.dispensable.or(request.dispensable_generation(lease));
+    }
+
+    fn look_at(&mut self, id: LeaseId, view: &View, now: Moment) -> Option<Operation> {
+        let Some(lease) = view.machine.lease(id) else {
+            self.remove(id);
+            return None;
+        };
+
+        let (pause, release) = match self.records.get_mut(&id)?.duty(self.daemon, lease, view, now)
+        {
+            Duty::LookAgain(pause) => (Some(pause), None),
+            Duty::None => (None, None),
+            Duty::Release(release) if self.is_behind => (Some(RETRY_BEHIND_EVERY), Some(*release)),
+            Duty::Release(release) => (Some(RETRY_EVERY), Some(*release)),
+        };
+        self.set_timer(id, pause.map(|pause| now.instant + pause));
+        release
+    }
+
+    fn set_timer(&mut self, lease: LeaseId, timer: Option<Instant>) {
+        let Some(record) = self.records.get_mut(&lease) else { return };
+        if let Some(before) = std::mem::replace(&mut record.timer, timer) {
+            self.timers.remove(&(before, lease));
+        }
+        self.timers.extend(timer.map(|at| (at, lease)));
+    }
+
+    /// Drops the records of released locks, whose timers may be hours away, whenever the table has
+    /// doubled.
+    fn prune(&mut self, machine: &StateMachine) {
+        if self.records.len() < self.prune_at {
+            return;
+        }
+
+        let ended = self.records.keys().copied().filter(|&lease| machine.lease(lease).is_none());
+        for lease in Vec::from_iter(ended) {
+            self.remove(lease);
+        }
+        self.prune_at = 2 * self.records.len() + 64;
+    }
+
+    fn remove(&mut self, lease: LeaseId) {
+        self.set_timer(lease, None);
+        if let Some((worker, _)) = self.records.remove(&lease).and_then(|record| record.worker) {
+            self.by_worker.remove(&(worker, lease));
+        }
+    }
+
+    fn leases_of(&self, worker: Worker) -> impl Iterator<Item = LeaseId> {
+        let all = (worker, LeaseId(0))..=(worker, LeaseId(u64::MAX));
+        self.by_worker.range(all).map(|&(_, lease)| lease)
+    }
+}

@@ -1,0 +1,252 @@
+//! Decides the writes of one request for a timed lock, and the time that it is granted.
+
+use quorumd_base::{Instant, LeaseId, Span, Token, WallMillis, limits, mutant};
+
+use super::Moment;
+use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
+use crate::replica::{View, Worker};
+use crate::state::{
+    Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, QueueName, StateMachine,
+    TimedEnd, WaitPolicy,
+};
+
+/// So much of the time that the last write takes counts as waiting. A slower write shortens the
+/// time that is left for the work.
+const WRITE_ALLOWANCE: Span = Span::from_millis(500);
+/// How often the lease of a waiter is renewed.
+const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
+
+/// Returns the time to live that covers a grant.
+fn ttl_for(length: Span) -> Span {
+    ttl_covering(length) + WRITE_ALLOWANCE.times(2)
+}
+
+impl Lease {
+    /// Returns when a timed lock ends. `None` for a waiter, and before format 6.
+    pub fn timed_end(&self) -> Option<TimedEnd> {
+        let claimed = self.last_claim?.at;
+        let after = |span: Span| WallMillis(claimed.0.saturating_add(span.as_millis()));
+        let length = covered_by(self.ttl.less(ttl_for(Span::ZERO)));
+        Some(TimedEnd { ends_at: after(length), expires_at: after(self.ttl) })
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Purpose {
+    Acquire(Box<Acquire>, Option<IdempotencyKey>),
+    Extend,
+    /// Extend the lock by as much as its lease covers.
+    Keepalive,
+}
+
+/// One request, from its arrival to its response.
+#[derive(Clone, Debug)]
+pub struct TimedRequest {
+    /// The process that does all the work under this grant.
+    pub worker: Option<Worker>,
+    pub(super) queue: QueueName,
+    pub(super) token: Option<Token>,
+    pub(super) arrived: Moment,
+    /// The lease among whose open requests `grants.rs` counts this one.
+    pub(super) counted_for: Option<LeaseId>,
+    purpose: Purpose,
+    length: Span,
+    wait_ends: Instant,
+    has_written: bool,
+    /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
+    extra_allowance: Span,
+    renewal_due: Instant,
+    /// The time from the arrival that the last claim keeps for earlier grants.
+    kept: Span,
+}
+
+/// What to do next for a [`TimedRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TimedAction {
+    /// Respond that the caller holds the lock until this long after it sent the request.
+    Grant(Token, Span),
+    /// Respond that the queue entry is gone.
+    NotHeld,
+    /// Respond that the token is from before a restore or a recovery.
+    Outdated,
+    /// Respond that others hold the lock.
+    Refuse,
+    /// Begin to renew the lease, and decide again.
+    Renew(LeaseId),
+    /// Submit the operation, pass its outcome to [`TimedRequest::applied`], and decide again.
+    Submit(Operation, Option<IdempotencyKey>),
+    /// Decide again when the entry with this token stops waiting, or at this time.
+    Wait(Token, Instant),
+}
+
+impl TimedRequest {
+    /// Returns a request for a new lock. It sets the time to live and the wait policy of `acquire`.
+    pub fn new(
+        mut acquire: Acquire,
+        idempotency: Option<IdempotencyKey>,
+        length: Span,
+        wait: Span,
+        arrived: Moment,
+    ) -> Self {
+        acquire.wait_policy = if wait == Span::ZERO { WaitPolicy::Try } else { WaitPolicy::Wait };
+        if let Holder::New(lease) = &mut acquire.holder {
+            lease.ttl = ttl_for(length);
+        }
+
+        let queue = acquire.queue.clone();
+        let purpose = Purpose::Acquire(Box::new(acquire), idempotency);
+        Self { length, wait_ends: arrived.instant + wait, ..Self::with(purpose, queue, arrived) }
+    }
+
+    /// Turns this into a request that extends the lock with this token.
+    pub fn extending(self, token: Token) -> Self {
+        Self { purpose: Purpose::Extend, token: Some(token), ..self }
+    }
+
+    /// Returns the extension for which a keepalive of the lock's lease stands.
+    pub fn keepalive(queue: QueueName, token: Token, arrived: Moment) -> Self {
+        Self { token: Some(token), ..Self::with(Purpose::Keepalive, queue, arrived) }
+    }
+
+    fn with(purpose: Purpose, queue: QueueName, arrived: Moment) -> Self {
+        Self {
+            worker: None,
+            queue,
+            token: None,
+            arrived,
+            counted_for: None,
+            purpose,
+            length: Span::ZERO,
+            wait_ends: arrived.instant,
+            has_written: false,
+            extra_allowance: Span::ZERO,
+            renewal_due: arrived.instant + RENEW_WAITER_EVERY,
+            kept: Span::ZERO,
+        }
+    }
+
+    /// Returns the lock.
+    pub fn queue(&self) -> &QueueName {
+        &self.queue
+    }
+
+    /// Returns true if the request extends a lock.
+    pub fn is_extension(&self) -> bool {
+        !matches!(self.purpose, Purpose::Acquire(..))
+    }
+
+    /// Takes the outcome of a submitted operation.
+    pub fn applied(&mut self, outcome: &Outcome) {
+        if let Outcome::Acquired { token, .. } = outcome {
+            self.token = Some(*token);
+            self.has_written = true;
+        }
+    }
+
+    pub(super) fn lease<'a>(&self, machine: &'a StateMachine) -> Option<&'a Lease> {
+        machine.entry_lease(&self.queue, self.token?).filter(|lease| lease.is_timed)
+    }
+
+    /// Returns the generation up to which the entry may be removed if this daemon grants nothing.
+    pub(super) fn dispensable_generation(&self, lease: &Lease) -> Option<u64> {
+        match &self.purpose {
+            // Before format 6, the first claim could be that of a retry through another daemon.
+            Purpose::Acquire(_, Some(_)) if lease.idempotency.is_none() => Some(Claim::NONE_YET),
+            Purpose::Acquire(..) => Some(Claim::FIRST),
+            Purpose::Extend | Purpose::Keepalive => None,
+        }
+    }
+
+    /// Decides the next action. A release may be under way for the generations up to `released`.
+    pub(super) fn decide(&mut self, view: &View, released: u64, now: Moment) -> TimedAction {
+        let machine = &view.machine;
+        let (Some(token), Some(lease)) = (self.token, self.lease(machine)) else {
+            return self.enter(machine, now.instant);
+        };
+        if machine.is_waiting(&self.queue, token) {
+            return self.wait(lease.id, token, now.instant);
+        }
+
+        let queue = self.queue.clone();
+        let is_first_grant = lease.generation == Claim::NONE_YET && !self.is_extension();
+        if machine.is_outdated(token) {
+            if !is_first_grant {
+                return TimedAction::Outdated;
+            }
+            // The waiter enters again, for a token that databases accept.
+            self.token = None;
+            let forgo = Operation::Forgo { queue, token, generation: Claim::NONE_YET };
+            return TimedAction::Submit(forgo, None);
+        }
+
+        // An outcome that an idempotency key has repeated says nothing about the present.
+        if let Some(sent) = view.claims.sent(lease)
+            && self.has_written
+            && sent >= self.arrived.instant
+            && lease.generation > released
+        {
+            match self.grant(lease, sent, now) {
+                Some(until) => return TimedAction::Grant(token, until),
+                None => self.extra_allowance = now.instant.since(sent),
+            }
+        }
+
+        let granted = if is_first_grant {
+            Span::ZERO
+        } else if matches!(self.purpose, Purpose::Keepalive) {
+            lease.ttl
+        } else {
+            view.claims.granted_ttl(lease, now.instant)
+        };
+        mutant!(ExtensionShortensLock, let granted = Span::ZERO);
+        self.kept = now.since(self.arrived) + covered_by(granted);
+        let ttl = ttl_for(self.length + self.extra_allowance).max(granted).min(limits::TTL_MAX);
+        let claim = Claim { queue, token, generation: lease.generation, ttl };
+        TimedAction::Submit(Operation::Claim(claim), None)
+    }
+
+    /// Enters the queue, also again: a waiter's entry expires while its host is paused or cut off.
+    fn enter(&self, machine: &StateMachine, now: Instant) -> TimedAction {
+        let Purpose::Acquire(acquire, key) = &self.purpose else { return TimedAction::NotHeld };
+        let may_enter = match (self.token, key) {
+            (None, _) => true,
+            (Some(_), None) => now < self.wait_ends,
+            // The key still names the entry that has ended only if that may have been granted.
+            (Some(ended), Some(key)) => {
+                let outcome = machine.idempotent_outcome(key);
+                !matches!(outcome, Some(Outcome::Acquired { token, .. }) if token == ended)
+            }
+        };
+
+        if may_enter {
+            TimedAction::Submit(Operation::AcquireTimed(Acquire::clone(acquire)), key.clone())
+        } else {
+            TimedAction::NotHeld
+        }
+    }
+
+    fn wait(&mut self, lease: LeaseId, token: Token, now: Instant) -> TimedAction {
+        if self.is_extension() {
+            TimedAction::NotHeld
+        } else if now >= self.wait_ends {
+            TimedAction::Refuse
+        } else if now >= self.renewal_due {
+            self.renewal_due = now + RENEW_WAITER_EVERY;
+            TimedAction::Renew(lease)
+        } else {
+            TimedAction::Wait(token, self.wait_ends.min(self.renewal_due))
+        }
+    }
+
+    /// Returns the time to grant, if the lease covers it and some of it is left. The past needs no
+    /// margin, because it is measured on the caller's own clocks.
+    fn grant(&self, lease: &Lease, sent: Instant, now: Moment) -> Option<Span> {
+        let waited = now.since(self.arrived);
+        let lateness = now.instant.since(sent + WRITE_ALLOWANCE + self.extra_allowance);
+        let needed = self.length.less(lateness);
+        let covered = on_slowest_clock((sent + reliable_part(lease.ttl)).since(now.instant));
+
+        let left = needed.max(self.kept.less(waited)).min(covered);
+        (left >= needed && left > Span::ZERO).then_some(waited + left)
+    }
+}

@@ -1,0 +1,385 @@
+//! Tests timed locks on three replicas, with clocks that the test advances.
+
+use std::collections::BTreeMap;
+
+use quorumd_base::{Instant, NodeId, Span, Token};
+use quorumd_testkit::caught_by;
+
+use super::claims::OpenClaims;
+use crate::replica::tests::cluster::{Cluster, timed_lock};
+use crate::replica::{Moment, TimedAction, TimedGrants, TimedRequest, Worker};
+use crate::state::{IdempotencyKey, Operation, Outcome};
+
+const TIMEOUT: Span = Span::from_secs(5);
+const TICK: Span = Span::from_millis(50);
+const HERE: NodeId = NodeId(1);
+const THERE: NodeId = NodeId(2);
+
+struct Scene {
+    cluster: Cluster,
+    /// The daemons that have not failed.
+    daemons: BTreeMap<NodeId, TimedGrants>,
+    /// The rate of the slewed clock on `HERE`, in tenths.
+    rate: u64,
+    key: Option<IdempotencyKey>,
+}
+
+/// A request with the node that serves it.
+type Request = (NodeId, TimedRequest);
+
+impl Scene {
+    fn new() -> Self {
+        let cluster = Cluster::upgraded().0;
+        let daemon = |node| (node, TimedGrants::new(node, cluster.replicas[&node].status().boot));
+        Self { daemons: [HERE, THERE].map(daemon).into(), cluster, rate: 10, key: None }
+    }
+
+    fn now(&self, node: NodeId) -> Moment {
+        let instant = self.cluster.now;
+        let rate = if node == HERE { self.rate } else { 10 };
+        Moment { instant, slewed: Instant::from_micros(instant.as_micros() * rate / 10) }
+    }
+
+    fn request(&self, node: NodeId, seconds: u64, wait: u64) -> Request {
+        let [length, wait] = [seconds, wait].map(Span::from_secs);
+        (node, TimedRequest::new(timed_lock("l"), self.key.clone(), length, wait, self.now(node)))
+    }
+
+    fn extension(&self, node: NodeId, seconds: u64, token: Token) -> Request {
+        (node, self.request(node, seconds, 0).1.extending(token))
+    }
+
+    fn submit(&mut self, node: NodeId, write: Operation, key: Option<IdempotencyKey>) -> Outcome {
+        let ticket = self.cluster.submit_as(node, write, key, TIMEOUT);
+        self.cluster.settle();
+        self.cluster.answer(node, ticket).unwrap().clone().unwrap()
+    }
+
+    fn release(&mut self, token: Token) {
+        let release = Operation::Release { queue: timed_lock("l").queue, token, by: None };
+        self.submit(THERE, release, None);
+    }
+
+    fn decide(&mut self, (node, request): &mut Request) -> TimedAction {
+        let now = self.now(*node);
+        self.daemons.get_mut(node).unwrap().decide(
+            request,
+            &self.cluster.replicas[node].view(),
+            now,
+        )
+    }
+
+    fn finish(&mut self, (node, request): Request) -> Option<Operation> {
+        let now = self.now(node);
+        let view = self.cluster.replicas[&node].view();
+        self.daemons.get_mut(&node).unwrap().finish(request, &view, now)
+    }
+
+    /// Serves a request until it has its response or waits.
+    fn serve(&mut self, request: &mut Request) -> TimedAction {
+        for _ in 0..5 {
+            match self.decide(request) {
+                TimedAction::Submit(write, key) => {
+                    request.1.applied(&self.submit(request.0, write, key))
+                }
+                TimedAction::Renew(lease) => {
+                    self.cluster.keepalive(request.0, lease, TIMEOUT);
+                    self.cluster.settle();
+                }
+                other => return other,
+            }
+        }
+        panic!("the request makes no progress");
+    }
+
+    /// Returns the token, and the caller's deadline.
+    fn granted(&mut self, mut request: Request) -> (Token, Moment) {
+        let action = self.serve(&mut request);
+        let TimedAction::Grant(token, until) = action else { panic!("{action:?}") };
+        let deadline = request.1.arrived.after(until);
+        assert_eq!(self.finish(request), None);
+        (token, deadline)
+    }
+
+    /// Returns a request on `HERE` whose turn has just come.
+    fn after_waiting(&mut self, length: u64, seconds: u64) -> Request {
+        let key = self.key.take();
+        let (token, _) = self.granted(self.request(THERE, 600, 0));
+        self.key = key;
+        let mut waiter = self.request(HERE, length, 300);
+        for _ in 0..seconds {
+            assert!(matches!(self.serve(&mut waiter), TimedAction::Wait(..)));
+            self.after(1);
+        }
+        self.release(token);
+        waiter
+    }
+
+    /// Returns the length of the queue after one round of each daemon.
+    fn tick(&mut self) -> usize {
+        self.cluster.advance(TICK);
+        for node in Vec::from_iter(self.daemons.keys().copied()) {
+            let now = self.now(node);
+            let daemon = self.daemons.get_mut(&node).unwrap();
+            let releases = daemon.take_due(&self.cluster.replicas[&node].view(), now);
+            for release in releases {
+                self.submit(node, release, None);
+            }
+        }
+        self.cluster.replicas[&HERE].view().machine.queue_length(&timed_lock("l").queue)
+    }
+
+    fn after(&mut self, seconds: u64) -> usize {
+        (0..seconds * 20).fold(0, |_, _| self.tick())
+    }
+
+    /// Checks that the lock ends in the second half of the second after a caller's deadline.
+    #[track_caller]
+    fn ends_after(&mut self, node: NodeId, deadline: Moment) {
+        while self.tick() > 0 {}
+        let now = self.now(node);
+        let late = now.instant.since(deadline.instant).min(now.slewed.since(deadline.slewed));
+        assert!((500..1_000).contains(&late.as_millis()), "{late:?}");
+    }
+
+    /// Lets a node know only the state, as after a snapshot.
+    fn forget_entries(&mut self, node: NodeId) {
+        let shared = self.cluster.replicas[&node].shared_view();
+        let view = &mut *shared.write().unwrap();
+        view.claims = OpenClaims::default();
+        view.claims.assume_unseen(&view.machine, self.cluster.now);
+    }
+
+    fn exit(&mut self, worker: Worker) {
+        let now = self.now(HERE);
+        self.daemons.get_mut(&HERE).unwrap().worker_exited(worker, now);
+    }
+}
+
+fn by(worker: Option<Worker>, (node, mut request): Request) -> Request {
+    request.worker = worker;
+    (node, request)
+}
+
+fn key() -> Option<IdempotencyKey> {
+    Some(IdempotencyKey::new(7, "k"))
+}
+
+#[test]
+fn a_free_lock_costs_one_write_and_ends_on_time() {
+    let mut scene = Scene::new();
+    let applied = |scene: &Scene| scene.cluster.replicas[&HERE].view().machine.applied_index();
+    let before = applied(&scene);
+    let (_, deadline) = scene.granted(scene.request(HERE, 50, 0));
+    assert_eq!(applied(&scene), before.next());
+    scene.ends_after(HERE, deadline);
+}
+
+#[test]
+fn a_lock_ends_on_time_after_any_wait_on_any_clock() {
+    for (rate, length, waited) in [(9, 1, 50), (9, 20, 1), (10, 5, 1), (10, 1, 50), (11, 20, 20)] {
+        let mut scene = Scene { rate, ..Scene::new() };
+        let waiter = scene.after_waiting(length, waited);
+        let (_, deadline) = scene.granted(waiter);
+        scene.ends_after(HERE, deadline);
+    }
+}
+
+caught_by!(TimedLockIgnoresWait, a_lock_ends_on_time_after_any_wait_on_any_clock());
+
+#[test]
+fn without_its_daemon_a_lock_has_a_margin_that_does_not_depend_on_the_wait() {
+    for (length, waited) in [(5, 1), (5, 50), (20, 50)] {
+        let mut scene = Scene::new();
+        let waiter = scene.after_waiting(length, waited);
+        scene.granted(waiter);
+        scene.daemons.clear();
+        assert_eq!([scene.after(length * 6 / 5), scene.after(2)], [1, 0]);
+    }
+}
+
+#[test]
+fn an_extension_through_any_host_returns_no_earlier_deadline_and_ends_on_time() {
+    let extensions = [(HERE, 1), (THERE, 30), (THERE, 1), (HERE, 40), (THERE, 1)];
+    for count in 1..=extensions.len() {
+        let mut scene = Scene::new();
+        let (token, mut deadline) = scene.granted(scene.request(HERE, 30, 0));
+        for &(node, length) in &extensions[..count] {
+            scene.after(1);
+            let (_, next) = scene.granted(scene.extension(node, length, token));
+            assert!(next.instant >= deadline.instant, "{length} through {node}");
+            deadline = next;
+        }
+        scene.ends_after(HERE, deadline);
+        assert_eq!(scene.serve(&mut scene.extension(HERE, 1, token)), TimedAction::NotHeld);
+    }
+}
+
+caught_by!(
+    ExtensionShortensLock,
+    an_extension_through_any_host_returns_no_earlier_deadline_and_ends_on_time()
+);
+
+#[test]
+fn an_extension_elsewhere_keeps_the_grant_of_a_host_whose_clock_is_slow() {
+    let mut scene = Scene { rate: 9, ..Scene::new() };
+    let (token, deadline) = scene.granted(scene.request(HERE, 60, 0));
+    scene.granted(scene.extension(THERE, 1, token));
+    scene.ends_after(HERE, deadline);
+}
+
+caught_by!(
+    TimedLockIgnoresOthers,
+    an_extension_elsewhere_keeps_the_grant_of_a_host_whose_clock_is_slow()
+);
+
+#[test]
+fn a_node_that_has_only_the_state_waits_for_all_earlier_daemons() {
+    let mut scene = Scene { rate: 9, ..Scene::new() };
+    let (token, deadline) = scene.granted(scene.request(HERE, 20, 0));
+    scene.forget_entries(THERE);
+    scene.granted(scene.extension(THERE, 1, token));
+    scene.ends_after(HERE, deadline);
+
+    let (token, _) = scene.granted(scene.request(HERE, 20, 0));
+    scene.granted(scene.extension(THERE, 1, token));
+    scene.forget_entries(THERE);
+    assert_eq!([scene.after(22), scene.after(4)], [1, 0]);
+}
+
+#[test]
+fn a_failed_daemon_delays_the_end_only_as_long_as_its_own_grant_may_last() {
+    let mut scene = Scene::new();
+    let (token, _) = scene.granted(scene.request(HERE, 10, 0));
+    scene.daemons.remove(&HERE);
+    let (_, deadline) = scene.granted(scene.extension(THERE, 20, token));
+    scene.ends_after(THERE, deadline);
+}
+
+#[test]
+fn a_keepalive_extends_the_lock_by_the_same_time_again() {
+    let mut scene = Scene::new();
+    let (token, mut deadline) = scene.granted(scene.request(HERE, 10, 0));
+    for node in [HERE, THERE, THERE, HERE] {
+        scene.after(8);
+        let keepalive = TimedRequest::keepalive(timed_lock("l").queue, token, scene.now(node));
+        deadline = scene.granted((node, keepalive)).1;
+        assert_eq!(deadline.since(scene.now(node)).as_millis(), 10_833);
+    }
+    scene.ends_after(HERE, deadline);
+}
+
+#[test]
+fn an_exit_ends_only_the_grants_that_have_named_the_process() {
+    let own = Some(Worker(1));
+    for (node, first) in [(HERE, own), (HERE, None), (HERE, Some(Worker(2))), (THERE, None)] {
+        let mut scene = Scene::new();
+        let (token, deadline) = scene.granted(by(first, scene.request(node, 10, 0)));
+        scene.granted(by(own, scene.extension(HERE, 3_600, token)));
+        scene.exit(Worker(1));
+        if first == own {
+            assert_eq!(scene.tick(), 0);
+        } else {
+            scene.ends_after(HERE, deadline);
+        }
+    }
+
+    for node in [HERE, THERE] {
+        let mut scene = Scene::new();
+        let (token, _) = scene.granted(by(own, scene.request(HERE, 5, 0)));
+        let (_, deadline) = scene.granted(scene.extension(node, 10, token));
+        scene.exit(Worker(1));
+        scene.ends_after(HERE, deadline);
+    }
+}
+
+caught_by!(ExitEndsAllGrants, an_exit_ends_only_the_grants_that_have_named_the_process());
+
+#[test]
+fn waiters_of_a_dead_host_leave_together_and_cannot_be_extended() {
+    let mut scene = Scene::new();
+    scene.granted(scene.request(HERE, 1, 0));
+    let waits = [(); 5].map(|()| scene.serve(&mut scene.request(THERE, 3_600, 300)));
+    assert_eq!(scene.after(3), 5);
+
+    let TimedAction::Wait(second, _) = waits[1] else { panic!("{waits:?}") };
+    let mut extension = scene.extension(HERE, 1, second);
+    assert_eq!(scene.serve(&mut extension), TimedAction::NotHeld);
+    assert_eq!(scene.finish(extension), None);
+    assert_eq!(scene.after(8), 0);
+}
+
+#[test]
+fn a_waiter_whose_entry_has_expired_enters_again_within_its_wait() {
+    for (wait, key, enters_again) in [(60, None, true), (10, None, false), (60, key(), true)] {
+        let mut scene = Scene::new();
+        scene.granted(scene.request(THERE, 600, 0));
+        scene.key = key;
+        let mut waiter = scene.request(HERE, 5, wait);
+        assert!(matches!(scene.serve(&mut waiter), TimedAction::Wait(..)));
+        assert_eq!(scene.after(11), 1);
+
+        let action = scene.serve(&mut waiter);
+        assert_eq!(action != TimedAction::NotHeld, enters_again, "{action:?}");
+        assert_eq!(scene.after(1), 1 + usize::from(enters_again));
+    }
+}
+
+#[test]
+fn a_claim_that_is_applied_after_its_request_has_failed_is_released_and_can_be_retried() {
+    for key in [None, key()] {
+        let mut scene = Scene { key, ..Scene::new() };
+        let mut waiter = scene.after_waiting(3_600, 1);
+        let TimedAction::Submit(claim, _) = scene.decide(&mut waiter) else { panic!() };
+        assert!(scene.finish(waiter).is_some(), "this release is lost");
+        scene.submit(HERE, claim, None);
+        assert_eq!(scene.after(1), 0);
+
+        let (token, _) = scene.granted(scene.request(THERE, 3_600, 0));
+        scene.release(token);
+        let retry = scene.serve(&mut scene.request(HERE, 3_600, 0));
+        assert_eq!(retry == TimedAction::NotHeld, scene.key.is_some());
+    }
+}
+
+#[test]
+fn a_late_release_of_a_failed_request_spares_its_retry() {
+    for node in [HERE, THERE] {
+        let mut scene = Scene { key: key(), ..Scene::new() };
+        let waiter = scene.after_waiting(10, 1);
+        let late = scene.finish(waiter).unwrap();
+        let (_, deadline) = scene.granted(scene.request(node, 10, 0));
+        scene.submit(HERE, late, None);
+        scene.ends_after(node, deadline);
+        assert_eq!(scene.serve(&mut scene.request(node, 10, 0)), TimedAction::NotHeld);
+    }
+}
+
+#[test]
+fn an_extension_that_is_applied_after_it_has_failed_extends_nothing() {
+    for node in [HERE, THERE] {
+        let mut scene = Scene::new();
+        let (token, deadline) = scene.granted(scene.request(HERE, 10, 0));
+        let mut extension = scene.extension(node, 600, token);
+        let TimedAction::Submit(claim, _) = scene.decide(&mut extension) else { panic!() };
+        assert_eq!(scene.finish(extension), None);
+        scene.after(2);
+        scene.submit(node, claim, None);
+        if node == HERE {
+            scene.forget_entries(node);
+        }
+        scene.ends_after(HERE, deadline);
+    }
+}
+
+#[test]
+fn a_lock_that_is_shorter_than_a_write_is_granted() {
+    let mut scene = Scene::new();
+    let mut request = scene.request(HERE, 1, 0);
+    for _ in 0..2 {
+        let TimedAction::Submit(write, _) = scene.decide(&mut request) else { panic!() };
+        request.1.applied(&scene.submit(HERE, write, None));
+        scene.after(2);
+    }
+    assert!(matches!(scene.decide(&mut request), TimedAction::Grant(..)));
+}

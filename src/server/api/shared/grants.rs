@@ -1,0 +1,110 @@
+//! Shares the steps and timed locks that this daemon has granted between requests and background
+//! tasks, and submits the releases of timed locks. `replica/leases/` makes the decisions.
+
+use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
+
+use quorumd_base::{Priority, Span, limits};
+use quorumd_engine::replica::{Moment, Steps, TimedGrants, View, Worker};
+use quorumd_engine::state::Operation;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use crate::node::{Clock, Node};
+
+/// The time that an operation gets to reach the leader.
+const SENT_WITHIN: Span = Span::from_millis(500);
+
+/// What this daemon has granted for a stated time.
+pub struct Grants {
+    /// Wakes the task that hands over for the candidates of `/v1/lead`, if it is idle.
+    pub candidate_joined: Notify,
+    /// Wakes that task at once.
+    pub candidate_exited: Notify,
+    earlier_deadline: Notify,
+    node: Node,
+    steps: Mutex<Steps>,
+    locks: Mutex<TimedGrants>,
+}
+
+impl Grants {
+    pub fn new(node: &Node) -> Self {
+        let own = &node.status().replica;
+        Self {
+            candidate_joined: Notify::new(),
+            candidate_exited: Notify::new(),
+            earlier_deadline: Notify::new(),
+            node: node.with_priority(Priority::System),
+            steps: Mutex::new(Steps::new(own.node, own.boot)),
+            locks: Mutex::new(TimedGrants::new(own.node, own.boot)),
+        }
+    }
+
+    /// Runs `decide` with the steps and the current state. It must not block, because it holds the
+    /// lock of the view.
+    pub fn with_steps<T>(&self, decide: impl FnOnce(&mut Steps, &View) -> T) -> T {
+        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        decide(&mut steps, &self.node.view())
+    }
+
+    /// Like [`with_steps`](Self::with_steps), for the timed locks.
+    pub fn with_locks<T>(&self, decide: impl FnOnce(&mut TimedGrants, &View, Moment) -> T) -> T {
+        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = locks.next_deadline();
+        let result = decide(&mut locks, &self.node.view(), Clock.moment());
+
+        if locks.next_deadline().is_some_and(|after| before.is_none_or(|before| after < before)) {
+            self.earlier_deadline.notify_one();
+        }
+        result
+    }
+
+    /// Ends the grants that have named a process.
+    pub fn worker_exited(&self, worker: Worker) {
+        self.with_locks(|locks, _, now| locks.worker_exited(worker, now));
+        if self.with_steps(|steps, _| steps.worker_exited(worker)) {
+            self.candidate_exited.notify_one();
+        }
+    }
+
+    /// Returns true if the exit of a process would end anything.
+    pub fn depends_on(&self, worker: Worker) -> bool {
+        self.with_locks(|locks, view, _| locks.depends_on(worker, &view.machine))
+            || self.with_steps(|steps, _| steps.depends_on(worker))
+    }
+
+    /// Ends timed locks. Runs as long as the API is served.
+    pub async fn end_locks(&self) -> Infallible {
+        loop {
+            let is_behind = self.is_behind();
+            let releases = self.with_locks(|locks, view, now| {
+                locks.is_behind = is_behind;
+                locks.take_due(view, now)
+            });
+            self.submit_all(releases).await;
+
+            let woken = self.earlier_deadline.notified();
+            match self.with_locks(|locks, _, now| Some(locks.next_deadline()?.since(now.instant))) {
+                Some(pause) => _ = tokio::time::timeout(pause.as_duration(), woken).await,
+                None => woken.await,
+            }
+        }
+    }
+
+    /// Submits the operations of one round. One that fails is due again in a later round.
+    pub async fn submit_all(&self, operations: Vec<Operation>) {
+        // A host that is behind never learns the outcomes, and waiting would delay its releases.
+        let timeout = if self.is_behind() { SENT_WITHIN } else { limits::TIMEOUT_DEFAULT };
+
+        let mut submissions = JoinSet::new();
+        for operation in operations {
+            let node = self.node.clone();
+            submissions.spawn(async move { node.submit(operation, None, timeout).await });
+        }
+        submissions.join_all().await;
+    }
+
+    fn is_behind(&self) -> bool {
+        self.node.status().replica.why_behind().is_some()
+    }
+}

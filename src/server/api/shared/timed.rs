@@ -1,0 +1,178 @@
+//! Serves one request that acquires or extends a timed lock, including a keepalive of its lease.
+//!
+//! `replica/leases/timed/` makes the decisions.
+
+use std::sync::Arc;
+
+use quorumd_base::{Instant, LeaseId, Span, Token, limits};
+use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
+use quorumd_engine::state::{IdempotencyKey, Operation, Outcome, QueueKind, QueueName, Refusal};
+use tokio::sync::oneshot;
+
+use super::context::Context;
+use super::permit::{AccessPermit, Requester};
+use super::views::entry_view;
+use super::workers::NamedPid;
+use crate::api::http::problem::ApiError;
+use crate::node::{Clock, Topic};
+
+const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
+                        extended: release it, and acquire it again";
+
+/// The token and the time from the arrival of the request, or `None` if the queue entry is gone.
+type Granted = Result<Option<(Token, Span)>, ApiError>;
+
+/// One request, from its first write to its response.
+struct Attempt {
+    context: Arc<Context>,
+    queue: QueueName,
+    pid: NamedPid,
+    permit: AccessPermit,
+    timeout: Span,
+    /// Is closed when the caller has disconnected.
+    caller: oneshot::Sender<Granted>,
+}
+
+pub async fn serve(
+    context: &Arc<Context>,
+    mut request: TimedRequest,
+    pid: NamedPid,
+    permit: AccessPermit,
+    timeout: Span,
+) -> Granted {
+    request.worker = pid.worker();
+    let queue = request.queue().clone();
+
+    // The task outlives a caller that disconnects during a write, and cleans up after it.
+    let (caller, response) = oneshot::channel();
+    let attempt = Attempt { context: context.clone(), queue, pid, permit, timeout, caller };
+    tokio::spawn(attempt.run(request));
+    response.await.unwrap_or_else(|_| Err(RequestError::OutcomeUnknown.into()))
+}
+
+/// Extends the timed lock that has this lease, because a renewal alone would not keep its daemon
+/// from ending it. Returns for how long it is valid, or `None` if no timed lock has the lease.
+///
+/// The caller has renewed the lease, so this node has applied its claims.
+pub async fn extend_renewed(
+    context: &Arc<Context>,
+    lease: LeaseId,
+    permit: AccessPermit,
+    timeout: Span,
+) -> Result<Option<Span>, ApiError> {
+    let Some((queue, token)) = context.node.view().machine.timed_lock_of(lease) else {
+        return Ok(None);
+    };
+
+    let arrived = Clock.moment();
+    let request = TimedRequest::keepalive(queue, token, arrived);
+    let granted = serve(context, request, NamedPid::Absent, permit, timeout).await?;
+    Ok(granted.map(|(_, until)| (arrived.instant + until).since(Clock.instant())))
+}
+
+impl Attempt {
+    async fn run(mut self, mut request: TimedRequest) {
+        let result = self.serve(&mut request).await;
+        let Self { context, timeout, caller, .. } = self;
+
+        // A refused caller has left the queue by the time that it reads the response. If this
+        // release fails, `Grants::end_locks` repeats it.
+        let release =
+            context.grants.with_locks(|locks, view, now| locks.finish(request, view, now));
+        if let Some(release) = release {
+            let _ = context.node.submit(release, None, timeout).await;
+        }
+        let _ = caller.send(result);
+    }
+
+    async fn serve(&mut self, request: &mut TimedRequest) -> Granted {
+        let node = self.context.node.clone();
+        let started = Clock.instant();
+        let mut deadline = started + self.timeout;
+        loop {
+            if self.caller.is_closed() {
+                return Ok(None);
+            }
+            // The lock would be granted without this node knowing, and block all others.
+            if let Some(error) = node.status().replica.why_behind() {
+                return Err(error.into());
+            }
+
+            let now = Clock.instant();
+            let grants = &self.context.grants;
+            let action = grants.with_locks(|locks, view, now| locks.decide(request, view, now));
+            self.pid.check_alive(grants)?;
+            match action {
+                TimedAction::Grant(token, until) => {
+                    if !request.is_extension() {
+                        let waited = now.since(started).as_duration();
+                        self.context.metrics.held(QueueKind::Lock, waited);
+                    }
+                    return Ok(Some((token, until)));
+                }
+                TimedAction::NotHeld => return Ok(None),
+                TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
+                TimedAction::Refuse => return Err(self.refusal()),
+                TimedAction::Submit(..) if now >= deadline => {
+                    return Err(RequestError::OutcomeUnknown.into());
+                }
+                TimedAction::Submit(operation, idempotency) => {
+                    request
+                        .applied(&self.submit(operation, idempotency, deadline.since(now)).await?);
+                }
+                // The wait goes on meanwhile, so that it ends in time even without a leader.
+                TimedAction::Renew(lease) => {
+                    let node = node.clone();
+                    tokio::spawn(
+                        async move { node.keepalive(lease, limits::TIMEOUT_DEFAULT).await },
+                    );
+                }
+                TimedAction::Wait(token, until) => {
+                    self.wait(token, until).await?;
+                    deadline = Clock.instant() + self.timeout;
+                }
+            }
+        }
+    }
+
+    async fn submit(
+        &self,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> Result<Outcome, ApiError> {
+        let requester =
+            Requester { idempotency: idempotency.as_ref(), ..self.permit.requester(timeout) };
+        let outcome = self.context.submit(&requester, None, operation).await;
+        match outcome.map_err(|error| self.context.name_reservation(&self.permit, error))? {
+            // The entry has changed meanwhile, which the next decision sees.
+            outcome @ Outcome::Refused(Refusal::NotHeld) => Ok(outcome),
+            outcome => self.context.accepted_outcome(outcome),
+        }
+    }
+
+    async fn wait(&mut self, token: Token, until: Instant) -> Result<(), ApiError> {
+        let node = &self.context.node;
+        let mut turn = node.follow(Topic::Turn(self.queue.clone(), token));
+        if !node.view().machine.is_waiting(&self.queue, token) {
+            return Ok(());
+        }
+
+        tokio::select! {
+            biased;
+            () = self.caller.closed() => Ok(()),
+            () = self.context.must_end(&self.permit) => Err(self.context.ending(&self.permit).0),
+            () = turn.changed() => Ok(()),
+            () = tokio::time::sleep(until.since(Clock.instant()).as_duration()) => Ok(()),
+        }
+    }
+
+    fn refusal(&self) -> ApiError {
+        let status = self.context.node.status();
+        let view = self.context.node.view();
+        let holders = view.machine.holders(&self.queue);
+        ApiError::lock_held(
+            holders.iter().map(|it| entry_view(&view, &status, QueueKind::Lock, it)).collect(),
+        )
+    }
+}

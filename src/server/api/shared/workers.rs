@@ -1,0 +1,154 @@
+//! Watches the processes that steps and timed locks name in `pid`, and reports their exits.
+//!
+//! Only an exit that the kernel has reported ends a grant. Nothing here is stored, so the grants
+//! of an earlier daemon last their time.
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorumd_engine::replica::Worker;
+use quorumd_support::os::watch_readable;
+use tokio::io::unix::AsyncFd;
+
+use super::grants::Grants;
+use crate::api::http::params::Params;
+use crate::api::http::problem::ApiError;
+use crate::host::{Caller, Process, is_reserved_file};
+
+/// How often a watch looks whether it is still needed.
+const CHECK_EVERY: Duration = Duration::from_secs(30);
+const NO_FILES: &str = "the daemon has too many open files";
+
+/// The watched processes, by their ids in the daemon's PID namespace.
+pub struct Workers {
+    grants: Arc<Grants>,
+    watches: Mutex<HashMap<u32, Arc<Watch>>>,
+    numbers_used: AtomicU64,
+}
+
+/// The watch of one process. It lasts while a request has it, or a grant depends on it.
+pub struct Watch {
+    worker: Worker,
+    process: Arc<Process>,
+    /// The id of the process in its own PID namespace.
+    own_pid: u32,
+    has_exited: AtomicBool,
+}
+
+/// What has become of the `pid` of a request.
+#[derive(Clone)]
+pub enum NamedPid {
+    Absent,
+    /// The grant lasts its time, for this reason.
+    Ignored(&'static str),
+    Watched(Arc<Watch>),
+}
+
+impl NamedPid {
+    pub fn worker(&self) -> Option<Worker> {
+        match self {
+            Self::Absent | Self::Ignored(_) => None,
+            Self::Watched(watch) => Some(watch.worker),
+        }
+    }
+
+    /// Returns `watches_pid` and `pid_ignored` for the response.
+    pub fn fields(&self) -> (Option<bool>, Option<String>) {
+        match self {
+            Self::Absent => (None, None),
+            Self::Ignored(reason) => (Some(false), Some((*reason).to_owned())),
+            Self::Watched(_) => (Some(true), None),
+        }
+    }
+
+    /// Fails if the process has exited. This must follow each decision, which may have bound a
+    /// grant to the process after its exit was reported.
+    pub fn check_alive(&self, grants: &Grants) -> Result<(), ApiError> {
+        match self {
+            Self::Watched(watch) if watch.has_exited.load(Ordering::SeqCst) => {
+                grants.worker_exited(watch.worker);
+                Err(ApiError::conflict(format!("\"pid\": process {} has exited", watch.own_pid)))
+            }
+            Self::Absent | Self::Ignored(_) | Self::Watched(_) => Ok(()),
+        }
+    }
+}
+
+impl Workers {
+    pub fn new(grants: Arc<Grants>) -> Self {
+        Self { grants, watches: Mutex::default(), numbers_used: AtomicU64::new(0) }
+    }
+
+    /// Watches the process that a request names. Fails only if `pid` is not a number.
+    pub fn named_by(
+        self: &Arc<Self>,
+        caller: &Caller,
+        params: &Params<'_>,
+    ) -> Result<NamedPid, ApiError> {
+        let Some(pid) = params.number("pid")? else { return Ok(NamedPid::Absent) };
+        let pid = u32::try_from(pid).unwrap_or(u32::MAX);
+        Ok(self.watch(caller, pid).map_or_else(NamedPid::Ignored, NamedPid::Watched))
+    }
+
+    fn watch(self: &Arc<Self>, caller: &Caller, pid: u32) -> Result<Arc<Watch>, &'static str> {
+        // A caller that names itself again needs no look into /proc.
+        let own = caller.process.as_ref().and_then(|own| find(&self.watches(), own));
+        if let Some(watch) = own.filter(|watch| watch.own_pid == pid) {
+            return Ok(watch);
+        }
+
+        let process = caller.self_or_ancestor(pid)?;
+        let mut watches = self.watches();
+        if let Some(watch) = find(&watches, &process) {
+            return Ok(watch);
+        }
+
+        let pidfd = process.as_fd().try_clone_to_owned().ok().filter(|it| !is_reserved_file(it));
+        let pidfd = pidfd.and_then(|pidfd| watch_readable(pidfd).ok()).ok_or(NO_FILES)?;
+        let worker = Worker(self.numbers_used.fetch_add(1, Ordering::Relaxed));
+        let watch = Arc::new(Watch { worker, process, own_pid: pid, has_exited: false.into() });
+        watches.insert(watch.process.pid(), watch.clone());
+        tokio::spawn(self.clone().follow(watch.clone(), pidfd));
+        Ok(watch)
+    }
+
+    async fn follow(self: Arc<Self>, watch: Arc<Watch>, pidfd: AsyncFd<OwnedFd>) {
+        let mut watches = loop {
+            match tokio::time::timeout(CHECK_EVERY, pidfd.readable()).await {
+                Ok(Ok(_)) => {
+                    watch.has_exited.store(true, Ordering::SeqCst);
+                    self.grants.worker_exited(watch.worker);
+                    break self.watches();
+                }
+                // The runtime stops.
+                Ok(Err(_)) => return,
+                Err(_) => {
+                    // The table and this task have one reference each, and so has each request.
+                    let watches = self.watches();
+                    if Arc::strong_count(&watch) <= 2 && !self.grants.depends_on(watch.worker) {
+                        break watches;
+                    }
+                }
+            }
+        };
+
+        // A later process may have the same id by now.
+        let pid = watch.process.pid();
+        if watches.get(&pid).is_some_and(|listed| listed.worker == watch.worker) {
+            watches.remove(&pid);
+        }
+    }
+
+    fn watches(&self) -> MutexGuard<'_, HashMap<u32, Arc<Watch>>> {
+        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the watch of a process. Two living processes with one id are the same.
+fn find(watches: &HashMap<u32, Arc<Watch>>, process: &Process) -> Option<Arc<Watch>> {
+    let watch = watches.get(&process.pid())?;
+    (watch.process.is_alive() && process.is_alive()).then(|| watch.clone())
+}
