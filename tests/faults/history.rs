@@ -83,6 +83,19 @@ pub enum Event {
         sent: Time,
         revision: u64,
     },
+    MortalGrant(MortalGrant),
+    /// A further [`MortalGrant`] for this queue entry is about to be requested.
+    Extending {
+        name: String,
+        token: u64,
+    },
+    /// The daemon that granted this token was `sent` a write, and then a read of the queue.
+    Probed {
+        name: String,
+        token: u64,
+        sent: Time,
+        found: Found,
+    },
     /// A holder no longer relies on its lock or its steps, and is about to release them.
     Releasing {
         lock: String,
@@ -137,6 +150,10 @@ pub enum Event {
     Ending {
         process: u32,
     },
+    /// This process no longer exists.
+    Exited {
+        process: u32,
+    },
     /// A program has panicked, or a daemon has failed although its disk had space.
     Crashed {
         detail: String,
@@ -160,6 +177,29 @@ pub enum Event {
     Healed,
     /// Text for the timeline.
     Note(String),
+}
+
+/// A step or a timed lock of `clients/mortals.py`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct MortalGrant {
+    pub name: String,
+    pub token: u64,
+    /// The caller relies on the grant until this time, or the end of `process`.
+    pub until: Time,
+    /// When `until_ms` has passed for the daemon too. `None` for steps, and before format 6.
+    pub over_by: Option<Time>,
+    /// The `pid` of the request, if the daemon watches it.
+    pub process: Option<u32>,
+}
+
+/// What a probe has learned about a queue entry.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Found {
+    Held,
+    Ended,
+    /// The write or the read has failed.
+    Failure,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

@@ -25,6 +25,7 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
     ("KeepaliveWithoutQuorum", 60, "Isolate,Partition", "validity_exclusive,work_exclusive"),
     ("NewLeaderShortensLeases", 60, "Isolate,PowerCut", "validity_exclusive"),
     ("LostLeaseRenewed", 60, "Isolate", "progress"),
+    ("ExitEndsAllGrants", 60, "StepDate", "steps_exclusive"),
     // Faults of commit 138b8c2.
     ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
     ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),

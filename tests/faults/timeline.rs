@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use crate::checks::{Violation, exclusion, resources};
-use crate::history::{Event, Record, Response, SECOND, Time};
+use crate::checks::{Violation, exclusion, mortals, resources};
+use crate::history::{Event, MortalGrant, Record, Response, SECOND, Time};
 use crate::machine::programs::LOCKS;
 
 /// Returns one line for each event that helps to understand a violation.
@@ -21,6 +21,11 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
             {
                 format!("process {pid} holds {lock} with token {token}")
             }
+            Event::MortalGrant(MortalGrant { name, token, until, process, .. }) => {
+                let left = seconds(until - at);
+                format!("is granted {name} with token {token} for {left} s, with pid {process:?}")
+            }
+            Event::Exited { process } => format!("process {process} has exited"),
             Event::Releasing { lock, token } => format!("releases {lock} with token {token}"),
             Event::HasAddress { .. } if std::mem::replace(&mut address_host, host) != host => {
                 "has the virtual IP".to_owned()
@@ -86,12 +91,14 @@ pub fn summary(history: &[Record]) -> String {
     }
     let (holds, count) = (holds.len(), faults.values().sum::<usize>());
     let leaders = leaders.len();
+    let handovers = mortals::handovers(history).filter(|(_, left)| *left > 0).count();
     let (refused, lives) =
         (exclusion::refused_writes(history), resources::long_lives(history).len());
     format!(
         "{operations} operations, {changes} watched changes, {holds} holds, {timed} grants of \
-         timed locks, {steps} steps of {leaders} leaders, {refused} writes with old tokens, \
-         {lives} processes old enough to show leaks, {count} faults {faults:?}"
+         timed locks, {steps} steps of {leaders} leaders, {handovers} early handovers, \
+         {refused} writes with old tokens, {lives} processes old enough to show leaks, \
+         {count} faults {faults:?}"
     )
 }
 

@@ -7,7 +7,7 @@ use crate::history::{Record, SECOND};
 use crate::machine::programs::{LOCKS, SLOW_ELECTION, STEP_ELECTIONS};
 
 /// Each event has its time in seconds, and the number of its host and process.
-fn history(events: &[(i64, u32, Value)]) -> Vec<Record> {
+pub fn history(events: &[(i64, u32, Value)]) -> Vec<Record> {
     let records = [(0, 0, json!("upgraded"))].into_iter().chain(events.iter().cloned());
     let records = records.map(|(seconds, pid, event)| {
         let event = serde_json::from_value(event).unwrap();
@@ -19,7 +19,7 @@ fn history(events: &[(i64, u32, Value)]) -> Vec<Record> {
 }
 
 /// Returns the checks that fail.
-fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
+pub fn failing(events: &[(i64, u32, Value)]) -> Vec<&'static str> {
     check(&history(events)).iter().map(|violation| violation.check).collect()
 }
 
@@ -43,7 +43,7 @@ fn read(value: &str) -> (Value, Value) {
     (json!("read"), json!({"found": value}))
 }
 
-const NONE: [&str; 0] = [];
+pub const NONE: [&str; 0] = [];
 
 #[test]
 fn a_read_must_see_the_last_write_or_an_unknown_one() {

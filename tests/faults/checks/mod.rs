@@ -5,6 +5,8 @@ mod checks_test;
 pub mod exclusion;
 mod linearizable;
 mod losses;
+pub mod mortals;
+mod mortals_test;
 pub mod progress;
 pub mod resources;
 mod restores;
@@ -70,6 +72,7 @@ pub fn check(history: &[Record]) -> Vec<Violation> {
     violations.extend(watches::check(history, &operations, &losses));
     violations.extend(exclusion::check(history, &losses));
     violations.extend(steps::check(history, &losses));
+    violations.extend(mortals::check(history, &losses));
     violations.extend(restores::check(history, &operations));
     violations.extend(resources::check(history));
     violations.sort_by_key(|violation| violation.at);

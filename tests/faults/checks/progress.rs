@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::operations;
+use super::{mortals, operations};
 use crate::history::{Event, Record, Response};
-use crate::machine::programs::{ELECTION, LOCKS, SLOW_ELECTION, STEP_ELECTIONS, Version};
+use crate::machine::programs::{
+    ELECTION, LOCKS, MORTAL_QUEUES, SLOW_ELECTION, STEP_ELECTIONS, Version,
+};
 
 /// Returns what has not happened since the faults ended. `hosts` are the healthy ones.
 pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSet<String> {
@@ -17,6 +19,12 @@ pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSe
     if !version.is_first_release {
         missing.extend(STEP_ELECTIONS.map(holder));
         missing.extend(unserved(history).into_iter().map(str::to_owned));
+
+        let handover = |name| format!("a handover of {name} from a watched process");
+        missing.extend(MORTAL_QUEUES.map(handover));
+        for (name, _) in mortals::handovers(&history[healed..]) {
+            missing.remove(&handover(name));
+        }
     }
     for host in hosts {
         missing.extend(["http", "etcd", "rust", "python"].map(|client| write(client, host)));

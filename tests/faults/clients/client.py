@@ -4,27 +4,17 @@ It records the events of ../history.rs, as registers.rs and holders.rs do.
 """
 
 import contextlib
-import json
 import os
 import random
 import sys
 import threading
 import time
 
+from history import now, record
+
 import quorumd
 
-HISTORY = os.open(os.environ["FAULTS_HISTORY"], os.O_WRONLY | os.O_APPEND)
 LONG_LOCKS = ["long-a", "long-b", "long-c"]
-
-
-def now() -> int:
-    return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW) // 1000
-
-
-def record(kind: str, **fields: object) -> None:
-    host, event = os.environ["FAULTS_HOST"], {kind: fields}
-    line = json.dumps({"at": now(), "host": host, "pid": os.getpid(), "event": event})
-    os.write(HISTORY, f"\n{line}".encode())
 
 
 def use_registers(client: quorumd.Client) -> None:

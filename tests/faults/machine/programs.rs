@@ -22,6 +22,8 @@ pub const ELECTION: &str = "election";
 pub const STEP_ELECTIONS: [&str; 2] = ["steps-by-process", "steps-by-id"];
 /// The election of `POST /v1/lead` in which every lease ends before its candidate calls again.
 pub const SLOW_ELECTION: &str = "slow-steps";
+/// The timed lock and the election whose callers send `pid`, fork and die.
+pub const MORTAL_QUEUES: [&str; 2] = ["mortal-lock", "mortal-steps"];
 
 /// Elections use the default times. The log and the history are short, so that a host that was away
 /// needs a snapshot, and that memory stays the same.
@@ -41,6 +43,8 @@ pub enum Program {
     Holders,
     /// Uses keys and locks with the Python package: `clients/client.py`.
     Python,
+    /// Starts callers that send `pid`, fork and die: `clients/mortals.py`.
+    Mortals,
     Lock,
     Job,
     Service,
@@ -97,11 +101,12 @@ pub fn write_configuration(home: &Path) {
 
 impl Program {
     /// The programs of a run under random faults.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Daemon,
         Self::Keys,
         Self::Holders,
         Self::Python,
+        Self::Mortals,
         Self::Lock,
         Self::Job,
         Self::Service,
@@ -119,6 +124,10 @@ impl Program {
             let shell = words(&format!("-- env {signals}=TERM sh -c \"$@\";exit sh"));
             [shell, clients::command_line("work", lock)].concat()
         };
+        let python = |script: &str, names: &[&str]| {
+            let script = repository("tests/faults/clients").join(script).display().to_string();
+            [vec!["python3".to_owned(), script], words(&names.join(" "))].concat()
+        };
         match self {
             Self::Daemon => {
                 [vec![version.path("quorumd")], words("run --config disk/etc/quorumd.yaml")]
@@ -126,10 +135,8 @@ impl Program {
             }
             Self::Keys => clients::command_line("keys", ""),
             Self::Holders => clients::command_line("holders", ""),
-            Self::Python => {
-                let script = repository("tests/faults/clients/client.py").display().to_string();
-                [vec!["python3".to_owned(), script], LOCKS.map(str::to_owned).into()].concat()
-            }
+            Self::Python => python("client.py", &LOCKS),
+            Self::Mortals => python("mortals.py", &MORTAL_QUEUES),
             Self::Lock => {
                 let queues = [("lock", LOCKS[0]), ("lock", LOCKS[1]), ("elect", ELECTION)];
                 let (verb, name) = queues[start % queues.len()];

@@ -1,0 +1,185 @@
+//! Checks that a grant lasts until its time or the exit of its `pid`, and that its queue entry then
+//! ends: at once after the exit, and within a second after the time of a lock.
+//!
+//! An entry can end on time only while the granting daemon runs and can write. So lateness is
+//! counted in writes through that daemon, which a busy machine delays as much as the release.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::losses::Losses;
+use super::{Violation, steps};
+use crate::history::{Event, Found, MortalGrant, Record, SECOND, Time};
+use crate::timeline::seconds;
+
+/// A timed lock ends within this time after `until_ms`.
+const GRACE: Time = SECOND;
+/// "At once" after an exit. The benchmark measures the milliseconds.
+const AT_ONCE: Time = SECOND / 2;
+/// So many probes in a row may overtake a release.
+const LATE_PROBES_MAX: usize = 3;
+/// A daemon counts as healthy while its successful probes are at most this far apart.
+const PROBE_GAP_MAX: Time = 3 * SECOND;
+/// The time that a daemon gets to repeat a release, once it is healthy again.
+const TIME_TO_REPEAT: Time = 5 * SECOND;
+/// A grant can be recorded after the end of its process. An older end belongs to a reused id.
+const RECORD_DELAY_MAX: Time = 60 * SECOND;
+
+/// When processes were about to be killed, and when they were seen to have exited.
+#[derive(Default)]
+struct Deaths {
+    announced: BTreeSet<(u32, Time)>,
+    seen: BTreeSet<(u32, Time)>,
+}
+
+/// The span in which a grant must end.
+#[derive(Clone, Copy)]
+struct End {
+    earliest: Time,
+    /// `Time::MAX` if it is left to the lease.
+    by_time: Time,
+    /// `Time::MAX` unless the exit of `process` must end it.
+    by_exit: Time,
+    process: Option<u32>,
+}
+
+impl End {
+    /// Returns the end of the span, and the name of the guarantee that sets it.
+    fn latest(&self) -> (Time, &'static str) {
+        (self.by_time, "ends_on_time").min((self.by_exit, "ends_at_exit"))
+    }
+}
+
+/// What is known about a queue entry so far.
+#[derive(Default)]
+struct Entry {
+    ends: Vec<End>,
+    /// An extension has had no response, so it may have been granted.
+    is_in_doubt: bool,
+    /// The first and the last of the current series of successful probes.
+    healthy: Option<(Time, Time)>,
+    late_probes: usize,
+}
+
+pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
+    let deaths = Deaths::of(history);
+    [check_exclusion(history, &deaths, losses), check_ends(history, &deaths)].concat()
+}
+
+/// Returns each handover from a watched process: the queue, and the time that its grant had left.
+pub fn handovers(history: &[Record]) -> impl Iterator<Item = (&str, Time)> {
+    let mut last_grants = BTreeMap::new();
+    grants(history).filter_map(move |(record, grant)| {
+        let last = last_grants.insert(&grant.name, grant)?;
+        let is_handover = last.process.is_some() && last.token < grant.token;
+        is_handover.then_some((grant.name.as_str(), last.until - record.at))
+    })
+}
+
+fn grants(history: &[Record]) -> impl Iterator<Item = (&Record, &MortalGrant)> {
+    history.iter().filter_map(|record| match &record.event {
+        Event::MortalGrant(grant) => Some((record, grant)),
+        _ => None,
+    })
+}
+
+/// Each grant is as exclusive as a step that ends with its process.
+fn check_exclusion(history: &[Record], deaths: &Deaths, losses: &Losses) -> Vec<Violation> {
+    let as_steps = grants(history).map(|(record, grant)| {
+        let event = Event::Step {
+            election: grant.name.clone(),
+            candidate: record.host.clone(),
+            token: grant.token,
+            until: deaths.end_of(grant, record.at).earliest,
+        };
+        Record { event, ..record.clone() }
+    });
+    steps::check(&as_steps.collect::<Vec<_>>(), losses)
+}
+
+fn check_ends(history: &[Record], deaths: &Deaths) -> Vec<Violation> {
+    let mut entries: BTreeMap<(&String, u64), Entry> = BTreeMap::new();
+    let mut violations = Vec::new();
+    for Record { at, host, event, .. } in history {
+        match event {
+            Event::Extending { name, token } => {
+                entries.entry((name, *token)).or_default().is_in_doubt = true;
+            }
+            Event::MortalGrant(grant) => {
+                let entry = entries.entry((&grant.name, grant.token)).or_default();
+                entry.granted(deaths.end_of(grant, *at), *at);
+            }
+            Event::Probed { name, token, sent, found } => {
+                let entry = entries.entry((name, *token)).or_default();
+                if let Some((latest, check)) = entry.probed(*sent, *at, *found) {
+                    let late = seconds(sent - latest);
+                    let detail =
+                        format!("{host} keeps {name} with token {token} {late} s too long");
+                    violations.push(Violation { at: *at, check, detail });
+                }
+            }
+            _ => {}
+        }
+    }
+    violations
+}
+
+impl Entry {
+    fn granted(&mut self, end: End, at: Time) {
+        // A grant lasts its time if a later request has named another process, or none.
+        for earlier in self.ends.iter_mut().filter(|earlier| earlier.process != end.process) {
+            earlier.by_exit = Time::MAX;
+        }
+        // The first grant is a write, so it shows as much health as a probe.
+        if self.ends.is_empty() {
+            self.healthy = Some((at, at));
+        }
+
+        self.ends.push(end);
+        self.is_in_doubt = false;
+    }
+
+    /// Returns the end that the entry has missed, if this probe is the one that proves it.
+    fn probed(&mut self, sent: Time, at: Time, found: Found) -> Option<(Time, &'static str)> {
+        let series = self.healthy.filter(|(_, last)| at - last <= PROBE_GAP_MAX);
+        let since = series.map_or(at, |(first, _)| first);
+        self.healthy = (found != Found::Failure).then_some((since, at));
+
+        let earliest = self.ends.iter().map(|end| end.earliest).max()?;
+        let (latest, check) = self.ends.iter().map(End::latest).max()?;
+        let may_have_lost_release = since > earliest && sent < since + TIME_TO_REPEAT;
+        let is_excused = self.is_in_doubt || may_have_lost_release;
+        let is_late = found == Found::Held && sent >= latest && !is_excused;
+
+        self.late_probes = if is_late { self.late_probes + 1 } else { 0 };
+        (self.late_probes == LATE_PROBES_MAX + 1).then_some((latest, check))
+    }
+}
+
+impl Deaths {
+    fn of(history: &[Record]) -> Self {
+        let mut deaths = Self::default();
+        for record in history {
+            match record.event {
+                Event::Ending { process } => deaths.announced.extend([(process, record.at)]),
+                Event::Exited { process } => deaths.seen.extend([(process, record.at)]),
+                _ => {}
+            }
+        }
+        deaths
+    }
+
+    fn end_of(&self, grant: &MortalGrant, granted: Time) -> End {
+        let find = |deaths: &BTreeSet<(u32, Time)>| {
+            let process = grant.process?;
+            let span = (process, granted - RECORD_DELAY_MAX)..=(process, Time::MAX);
+            deaths.range(span).next().map(|(_, at)| *at)
+        };
+        let earliest = grant.until.min(find(&self.announced).unwrap_or(Time::MAX));
+        let by_time = grant.over_by.map_or(Time::MAX, |over| over + GRACE);
+
+        // A step that is over no longer needs its process to be watched.
+        let exited = find(&self.seen).filter(|exited| *exited < grant.until);
+        let by_exit = exited.map_or(Time::MAX, |exited| exited.max(granted) + AT_ONCE);
+        End { earliest, by_time, by_exit, process: grant.process }
+    }
+}
