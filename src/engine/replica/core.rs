@@ -272,6 +272,7 @@ impl Replica {
         self.route_lease_times(at);
         self.request_read_index(at);
 
+        self.request_age_pages(at);
         self.probe_lag(at);
         self.advance_snapshots(at);
     }
@@ -496,6 +497,8 @@ impl Replica {
             return;
         }
         match message {
+            PeerMessage::AgesPage(page) => self.receive_age_page(from, &page),
+            PeerMessage::AgesRequest(request) => self.send_age_page(from, request),
             PeerMessage::Digest(report) => self.receive_digest(from, report),
             PeerMessage::HistoryLost { index } => self.receive_history_lost(from, index),
             PeerMessage::Unfit { reason } => self.receive_unfit_report(now, from, reason),
