@@ -38,6 +38,7 @@ mod kv;
 mod kv_list;
 mod lead;
 mod lease;
+mod lease_list;
 #[cfg(test)]
 mod load_test;
 mod lock;

@@ -49,7 +49,7 @@ fn a_killed_holder_or_leader_hands_over() {
         drop(process);
         until_granted(&cluster.nodes[1], target);
     }
-    assert_eq!(cluster.nodes[2].get("/v1/locks/x").json()["history"][0]["reason"], "exited");
+    assert_eq!(cluster.nodes[2].get("/v1/locks/x").json()["history"][0]["end"], "exited");
 }
 
 #[test]

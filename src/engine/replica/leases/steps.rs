@@ -111,6 +111,8 @@ struct Binding {
     worker: Worker,
     /// Until then, the steps before these requests keep the queue entry.
     others_stay_until: Instant,
+    /// When those steps end.
+    others_end: Option<Instant>,
     has_exited: bool,
 }
 
@@ -123,11 +125,16 @@ impl StepRecord {
         if self.worker() != worker {
             if let Some(exited) = self.binding.filter(|binding| binding.has_exited) {
                 self.stays_until = exited.others_stay_until;
+                self.end = exited.others_end;
             }
             let others_stay_until = self.stays_until;
             mutant!(ExitEndsAllGrants, let others_stay_until = Instant::ZERO);
-            self.binding =
-                worker.map(|worker| Binding { worker, others_stay_until, has_exited: false });
+            self.binding = worker.map(|worker| Binding {
+                worker,
+                others_stay_until,
+                others_end: self.end,
+                has_exited: false,
+            });
         }
     }
 

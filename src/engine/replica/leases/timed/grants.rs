@@ -19,7 +19,8 @@ const GRACE: Span = Span::from_millis(750);
 const LOOK_EVERY: Span = Span::from_millis(50);
 /// How often a daemon looks whether its release or its claim was applied.
 const RETRY_EVERY: Span = Span::from_millis(500);
-/// The same on a node that is behind. It cannot see that, and would fill the log with repetitions.
+/// How often a node that is behind repeats a release. It never sees one applied, and would fill the
+/// log with them.
 const RETRY_BEHIND_EVERY: Span = Span::from_secs(30);
 /// Maximum number of locks that one round looks at, so that it delays no request.
 const ROUND_MAX: usize = 512;
@@ -56,6 +57,7 @@ struct LockRecord {
     claimed: Option<u64>,
     /// The newest generation for which a release may have been submitted.
     released: u64,
+    release_sent: Option<Instant>,
     timer: Option<Instant>,
 }
 
@@ -207,6 +209,7 @@ impl TimedGrants {
             dispensable: None,
             claimed: None,
             released: 0,
+            release_sent: None,
             timer: None,
         });
         record.open_requests += 1;
@@ -219,12 +222,17 @@ impl TimedGrants {
             return None;
         };
 
-        let (pause, release) = match self.records.get_mut(&id)?.duty(self.daemon, lease, view, now)
-        {
+        let record = self.records.get_mut(&id)?;
+        let was_just_sent =
+            record.release_sent.is_some_and(|at| now.instant < at + RETRY_BEHIND_EVERY);
+        let (pause, release) = match record.duty(self.daemon, lease, view, now) {
             Duty::LookAgain(pause) => (Some(pause), None),
             Duty::None => (None, None),
-            Duty::Release(release) if self.is_behind => (Some(RETRY_BEHIND_EVERY), Some(*release)),
-            Duty::Release(release) => (Some(RETRY_EVERY), Some(*release)),
+            Duty::Release(_) if self.is_behind && was_just_sent => (Some(RETRY_EVERY), None),
+            Duty::Release(release) => {
+                record.release_sent = Some(now.instant);
+                (Some(RETRY_EVERY), Some(*release))
+            }
         };
         self.set_timer(id, pause.map(|pause| now.instant + pause));
         release

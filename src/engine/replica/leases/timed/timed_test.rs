@@ -343,6 +343,17 @@ fn a_claim_that_is_applied_after_its_request_has_failed_is_released_and_can_be_r
 }
 
 #[test]
+fn a_node_that_is_behind_repeats_a_release_when_it_has_caught_up() {
+    let mut scene = Scene::new();
+    let waiter = scene.after_waiting(3_600, 1);
+    assert!(scene.finish(waiter).is_some(), "this release is lost");
+    for is_behind in [true, false] {
+        scene.daemons.get_mut(&HERE).unwrap().is_behind = is_behind;
+        assert_eq!(scene.after(1), usize::from(is_behind));
+    }
+}
+
+#[test]
 fn a_late_release_of_a_failed_request_spares_its_retry() {
     for node in [HERE, THERE] {
         let mut scene = Scene { key: key(), ..Scene::new() };
