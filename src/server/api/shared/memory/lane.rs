@@ -63,6 +63,8 @@ impl Room {
     /// Replaces `bytes` by an equal copy that has room already, and frees this room in the lane.
     /// One change wakes many readers, and those that are frozen must not fill the lane.
     pub(super) fn deduplicate(self, consumer: Consumer, bytes: Bytes) -> (Self, Bytes) {
+        // The etcd-compatible API has no long polls, and keeps its released limits.
+        let Consumer::Process { uid, pid } = consumer else { return (self, bytes) };
         let (content, of_share) = match self {
             Self::InLane { lane, of_lane, of_share } if bytes.len() >= LARGE_BYTES => {
                 (lane.content(bytes, of_lane), of_share)
@@ -70,7 +72,7 @@ impl Room {
             other => return (other, bytes),
         };
 
-        let _of_share = if let Consumer::Process { uid, pid: None } = consumer {
+        let _of_share = if pid.is_none() {
             let mut of_users = content.of_users.lock().unwrap_or_else(PoisonError::into_inner);
             of_users.entry(uid).or_insert(of_share);
             None
