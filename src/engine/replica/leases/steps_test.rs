@@ -396,5 +396,5 @@ fn the_steps_of_a_dead_process_do_not_outlast_its_successor() {
     host.request("a", 8).unwrap();
     assert_eq!(host.hand_over("a", PAUSED), Handover::At(host.cluster.now + Span::from_secs(9)));
     host.pass(13);
-    assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
+    assert_eq!(host.queue_length(), 0);
 }
