@@ -175,7 +175,7 @@ fn members_restart_while_dns_hangs_even_with_a_damaged_file_or_a_new_ip() {
 
     lan.hosts.iter_mut().for_each(Node::until_ready);
     lan.until_linked(1);
-    lan.until_members_have(0, "10.77.0.14:7400");
+    lan.until_members_have(1, "10.77.0.14:7400");
 
     // `doctor` reaches the members where the links do.
     let cluster = lan.hosts[1].get("/v1/cluster").json();
