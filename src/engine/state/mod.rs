@@ -93,6 +93,7 @@ pub use idempotency::Remembered;
 pub use invariants::check;
 pub use keys::author::{Author, Cause};
 pub use keys::coordination::is_coordination;
+pub use keys::prefix_log::{ChangePage, ChangedKey, DiffReader, FormerState, LogReader};
 pub use keys::query::{Page, PageReader, QueryError, RangeContent, RangeQuery};
 pub use keys::retained::KeyChange;
 pub use machine::StateMachine;

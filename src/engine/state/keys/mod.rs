@@ -11,6 +11,7 @@
 pub(super) mod author;
 pub(super) mod compact;
 pub(super) mod coordination;
+pub(super) mod prefix_log;
 pub(super) mod query;
 mod reallocate;
 pub(super) mod retained;

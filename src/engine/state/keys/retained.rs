@@ -12,6 +12,7 @@
 //! the retained versions of the key that has gone longest without a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use quorumd_base::{Feature, Revision, is_reserved, limits};
@@ -30,6 +31,12 @@ pub struct KeyChange {
     pub record: Option<Record>,
     /// Who made the change. `None` if it was made in format 1.
     pub author: Option<Author>,
+}
+
+impl Version {
+    pub(super) fn change(&self, key: &Bytes) -> KeyChange {
+        KeyChange { revision: self.revision, record: self.record(key), author: self.author }
+    }
 }
 
 /// The retained versions of all keys.
@@ -98,6 +105,21 @@ impl RetainedVersions {
             .flat_map(|(key, retained)| retained.versions.iter().map(move |it| (key, it)))
     }
 
+    /// Returns the selected keys after `start_after` with their versions, in key order.
+    pub(super) fn scan<'a>(
+        &'a self,
+        selection: &'a Selection,
+        start_after: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Bytes, &'a [Version])> {
+        let start = &selection.start()[..];
+        let low = match start_after {
+            Some(after) if after >= start => Bound::Excluded(after),
+            _ => Bound::Included(start),
+        };
+        let keys = self.map.range::<[u8], _>((low, Bound::Unbounded));
+        keys.take_while(|(key, _)| selection.reaches(key)).map(|(key, it)| (key, &it.versions[..]))
+    }
+
     /// Adds to the retained versions of a key, and drops the oldest if there are too many.
     pub(crate) fn extend(&mut self, key: &Bytes, next: Trimmed, unsaved: &mut UnsavedRows) {
         let retained =
@@ -155,17 +177,26 @@ impl StateMachine {
             self.retained.map.get(key).into_iter().flat_map(|retained| &retained.versions);
         let history = self.keys.history(key).into_iter().flat_map(|(_, it)| it.versions());
         let versions = retained.chain(history).rev().skip_while(move |it| it.revision > last);
-        versions.map(|it| KeyChange {
-            revision: it.revision,
-            record: it.record(key),
-            author: it.author,
-        })
+        versions.map(|it| it.change(key))
+    }
+
+    /// Returns true if keys that were deleted after `revision` have probably lost their whole log.
+    /// Evictions are not recorded, but they leave a nearly full pool that has only newer keys.
+    pub fn has_evicted_after(&self, revision: Revision) -> bool {
+        let has_evicted = |pool: &Pool| {
+            pool.bytes > limits::TRAIL_POOL_BYTES_MAX / 4 * 3
+                && pool.keys.first().is_some_and(|(until, _)| *until > revision)
+        };
+        let Pools { deleted, large, changed: _ } = &self.retained.pools;
+        let may_retain_nothing =
+            revision < self.epoch_revision || !Feature::RetainedVersions.is_in(self.format);
+        revision < self.compact_revision
+            && (may_retain_nothing || has_evicted(deleted) || has_evicted(large))
     }
 
     /// Returns true if one of the selected keys has a log, even if the key was deleted.
     pub fn remembers(&self, selection: &Selection) -> bool {
-        let first_retained = self.retained.map.range(selection.start().clone()..).next();
-        first_retained.is_some_and(|(key, _)| selection.reaches(key))
+        self.retained.scan(selection, None).next().is_some()
             || self.keys.scan(selection, None).next().is_some()
     }
 

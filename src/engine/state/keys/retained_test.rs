@@ -1,5 +1,6 @@
 //! Compares the logs of keys with lists of all their changes, and tests the budgets of trails.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -10,8 +11,9 @@ use quorumd_base::{
 
 use crate::state::invariants::check_same;
 use crate::state::{
-    Author, BackupRecord, Bind, Cause, Command, Condition, EpochStart, NewLease, Operation,
-    Outcome, Row, RowKey, Selection, Stamp, StateMachine, Txn, TxnOperation, check,
+    Author, BackupRecord, Bind, Cause, Command, Condition, DiffReader, EpochStart, FormerState,
+    LogReader, NewLease, Operation, Outcome, Row, RowKey, Selection, Stamp, StateMachine, Txn,
+    TxnOperation, check,
 };
 
 type Change = (Revision, Option<Bytes>, Option<Author>);
@@ -36,7 +38,8 @@ impl Store {
             let index = self.machine.applied_index().next();
             let floor = Sequence(index.get());
             let request = RequestId { node, boot: Boot(1), sequence: floor };
-            let command = Command { request, floor, idempotency: None, uid, operation };
+            let command =
+                Command { request, floor, idempotency: None, agent: None, uid, operation };
             let stamp = Stamp { log: WallMillis(index.get()), wall: Some(at) };
             let applied = self.machine.apply(index, Term(1), stamp, &command);
             let Some(rest) = applied.rest else { return applied.outcome };
@@ -71,6 +74,30 @@ impl Store {
         let key = key.into();
         let log = self.machine.key_log(&key, self.machine.revision());
         log.map(|it| (it.revision, it.record.map(|record| record.value), it.author)).collect()
+    }
+
+    /// Reads the log of all keys in pages, and calls `between` between the steps.
+    fn whole_log(&mut self, limit: usize, between: fn(&mut Self)) -> Vec<(Revision, Bytes)> {
+        let mut log: Vec<(Revision, Bytes)> = Vec::new();
+        loop {
+            let (last, after) = log.last().cloned().unwrap_or((Revision(u64::MAX), Bytes::new()));
+            let mut reader = LogReader::new(Bytes::new(), last, after, limit);
+            while !reader.step(&self.machine) {
+                between(self);
+            }
+            let page = reader.into_page();
+            log.extend(page.items.into_iter().map(|(key, change)| (change.revision, key)));
+            if !page.more {
+                return log;
+            }
+        }
+    }
+
+    /// Returns `None` if the key has not changed since that revision.
+    fn former(&self, key: &'static str, since: Revision) -> Option<FormerState> {
+        let mut reader = DiffReader::new(key.into(), since, None, 1);
+        while !reader.step(&self.machine) {}
+        reader.into_page().0.items.pop().map(|changed| changed.former)
     }
 
     fn restart(&mut self) {
@@ -188,6 +215,13 @@ fn logs_of_keys_agree_with_the_model() {
                 model.keep(key, if has_trails { limits::TRAIL_VERSIONS_MAX } else { 0 });
                 assert_eq!(model.store.log(key), model.logs[key], "seed {seed}, step {step}");
             }
+
+            let mut all = Vec::new();
+            for (key, log) in &model.logs {
+                all.extend(log.iter().map(|change| (change.0, Bytes::from(*key))));
+            }
+            all.sort_by_key(|(revision, _)| Reverse(*revision));
+            assert_eq!(model.store.whole_log(4, |_| {}), all, "seed {seed}, step {step}");
         }
         check(&model.store.machine);
     }
@@ -250,4 +284,43 @@ fn a_version_that_comes_and_goes_between_two_saves_frees_its_memory_at_once() {
     let changes = store.machine.clone().take_unsaved().changes();
     assert!(changes.iter().all(|change| change.row.is_some()), "nothing was saved before");
     store.restart();
+}
+
+#[test]
+fn a_compaction_between_two_steps_hides_and_repeats_no_change() {
+    let mut store = Store::new(Some(Epoch(1)));
+    let count = limits::LIST_STEP_KEYS + 1_500;
+    for number in 0..count {
+        store.put(format!("k{number}"), "", None);
+    }
+    store.delete("k");
+    let log = store.whole_log(limits::LIST_KEYS_MAX, |_| {});
+    assert_eq!(log.len(), 2 * count);
+    assert!(store.whole_log(limits::LIST_KEYS_MAX, Store::compact) == log);
+}
+
+/// An undo would delete such a key, although it existed at that revision.
+#[test]
+fn a_key_that_has_lost_its_deletion_does_not_pass_for_a_new_one() {
+    let mut store = Store::new(Some(Epoch(1)));
+    store.put("busy", "old", None);
+    store.put("evicted", "old", None);
+    let before = store.machine.revision();
+    store.delete("");
+    for _ in 0..=limits::TRAIL_VERSIONS_MAX {
+        store.put("busy", "new", None);
+    }
+    store.put("new", "", None);
+    store.compact();
+    assert_eq!(store.former("busy", before), Some(FormerState::Lost));
+    assert_eq!(store.former("new", before), Some(FormerState::Absent));
+    assert!(matches!(store.former("evicted", before), Some(FormerState::Set(_))));
+
+    for number in 0..=limits::TRAIL_POOL_BYTES_MAX / 60_000 {
+        store.put(format!("k{number}"), vec![0_u8; 60_000], None);
+    }
+    store.delete("k");
+    store.compact();
+    store.put("evicted", "new", None);
+    assert_eq!(store.former("evicted", before), Some(FormerState::Lost));
 }
