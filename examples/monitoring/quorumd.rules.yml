@@ -11,13 +11,35 @@ groups:
           summary: "The daemon at {{ $labels.instance }} is not responding"
           runbook: docs/troubleshooting.md#quorumddown
 
-      # Covers no_leader.
-      - alert: QuorumdNoLeader
-        expr: quorumd_raft_leader_known == 0
+      # The alert refers to itself, so that it lasts even if service discovery drops all targets.
+      - alert: QuorumdClusterDown
+        expr: >-
+          group by (job) (up{job="quorumd"} or up{job="quorumd"} offset 5m
+          or ALERTS{alertname="QuorumdClusterDown"})
+          unless on (job) quorumd_ready == 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no leader, so its clients cannot write"
+          summary: "No daemon is ready, so nobody can write, and services stop"
+          runbook: docs/troubleshooting.md#quorumdclusterdown
+
+      # Covers history_lost, split_cluster.
+      - alert: QuorumdSplitBrain
+        expr: group by (job, code) (quorumd_problems{code=~"history_lost|split_cluster"})
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Hosts have stopped serving because of the problem {{ $labels.code }}"
+          runbook: docs/troubleshooting.md#quorumdsplitbrain
+
+      # Covers no_leader, service_stopped.
+      - alert: QuorumdNoLeader
+        expr: >-
+          quorumd_raft_leader_known == 0 unless on (job, instance) quorumd_problems{code="removed"}
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader, so its writes fail and its services stop"
           runbook: docs/troubleshooting.md#quorumdnoleader
 
       # Covers behind, not_ready.
@@ -63,10 +85,16 @@ groups:
           summary: "The p99 disk write latency of {{ $labels.instance }} is {{ $value }} s"
           runbook: docs/troubleshooting.md#quorumddiskslow
 
+      # Requests have failed between the last two scrapes, or on and off for over five minutes. An
+      # average alone would page for a short burst, long after it.
       - alert: QuorumdRequestsFail
         expr: >-
-          sum by (job, instance, code) (rate(quorumd_requests_total{code=~"503|504"}[5m])) > 0.1
-        for: 5m
+          sum by (job, instance, code) (
+          (irate(quorumd_requests_total{code=~"503|504"}[5m]) > 0
+          or rate(quorumd_requests_total{code=~"503|504"}[1m])
+          and rate(quorumd_requests_total{code=~"503|504"}[2m] offset 5m) > 0)
+          and quorumd_requests_total{code=~"503|504", path!="/readyz"}) > 0.1
+        for: 1m
         labels: {severity: page}
         annotations:
           summary: "Requests at {{ $labels.instance }} fail with status {{ $labels.code }}"
@@ -215,6 +243,7 @@ groups:
           count by (job, code) (quorumd_problems{
           code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
           code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
+          code!~"history_lost|service_stopped|split_cluster",
           code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",
           code!~"reports_nearly_full|service_down|service_flapping|service_no_standby",
           code!~"service_outdated|service_unmanaged|store_nearly_full|work_not_done"})

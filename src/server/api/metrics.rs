@@ -1,6 +1,7 @@
 //! Handles `GET /metrics`. `telemetry/` renders the metrics of the node.
 
 use http::HeaderValue;
+use http::header::ACCEPT;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
@@ -13,11 +14,10 @@ use super::status::own_status;
 use super::{headroom, health, services};
 use crate::enroll::has_left;
 use crate::node::NodeStatus;
-use crate::telemetry::{METRICS_CONTENT_TYPE, render};
+use crate::telemetry::{METRICS_CONTENT_TYPE, render, text_format};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
-pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
-    let media_type = HeaderValue::from_static(METRICS_CONTENT_TYPE);
+pub(super) async fn metrics(context: &Context, request: ApiRequest) -> ApiResult {
     let node = &context.node;
     let observations = Observations::of(&context.services).await;
     let mut status = NodeStatus::clone(&node.status());
@@ -59,5 +59,12 @@ pub(super) async fn metrics(context: &Context, _: ApiRequest) -> ApiResult {
             registry.register(name, help, ConstGauge::new(value as u64));
         }
     });
-    Ok(text(body, media_type))
+
+    let accept = request.parts.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    let (body, media_type) = if accept.is_some_and(text_format::prefers_openmetrics) {
+        (body, METRICS_CONTENT_TYPE)
+    } else {
+        (text_format::from_openmetrics(&body), text_format::CONTENT_TYPE)
+    };
+    Ok(text(body, HeaderValue::from_static(media_type)))
 }

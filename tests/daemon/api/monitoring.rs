@@ -9,7 +9,7 @@ use crate::ctl::cli::expect_success;
 use crate::support::harness::{
     Cluster, Options, Port, Process, has, program, repository, test_directory, wait_until,
 };
-use crate::support::http::{Stream, get, put};
+use crate::support::http::{Stream, ask, get, put};
 
 /// Starts a cluster whose nodes serve their metrics on these ports.
 fn cluster_with_metrics(options: &Options) -> (Cluster, Vec<Port>) {
@@ -60,6 +60,48 @@ fn metrics_port_answers_only_metrics() {
     ] {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         assert_eq!(curl(&arguments).1, expected, "{arguments:?}");
+    }
+}
+
+#[track_caller]
+fn expect_approval(promtool: &mut Command) {
+    let output = promtool.output().unwrap();
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
+#[test]
+fn promtool_accepts_the_metrics_and_openmetrics_is_sent_on_request() {
+    if !has(&["promtool"]) {
+        return;
+    }
+    let cluster = Cluster::start();
+    let socket = cluster.socket(cluster.leader());
+    Stream::open(socket, "POST /v1/locks/l", &[], b"{}").until("state", "held");
+    put(socket, "/v1/reports/job/a%22b%5C", r#"{"state": "unfit", "since_ms": 1}"#).expect(200);
+    let scrape = |accept: &str| ask(socket, "GET /metrics", &[("Accept", accept)], b"").expect(200);
+
+    let file = cluster.directory.path().join("metrics");
+    let second_choice = "application/openmetrics-text; q=0.5, text/plain";
+    for accept in ["*/*", "text/plain;version=0.0.4", second_choice] {
+        let response = scrape(accept);
+        fs::write(&file, response.text()).unwrap();
+        let input = fs::File::open(&file).unwrap();
+        expect_approval(Command::new("promtool").args(["check", "metrics"]).stdin(input));
+        assert!(response.header("content-type").unwrap().starts_with("text/plain"));
+        assert!(response.text().contains("quorumd_service_problem{"));
+    }
+
+    let response = scrape("application/openmetrics-text;version=1.0.0,text/plain;q=0.5,*/*;q=0.1");
+    assert!(response.header("content-type").unwrap().contains("openmetrics"));
+    assert!(response.text().contains("# TYPE quorumd_build info"));
+}
+
+#[test]
+fn alerts_page_exactly_while_something_is_down() {
+    if has(&["promtool"]) {
+        let cases = repository("tests/daemon/api/alerts.yml");
+        expect_approval(Command::new("promtool").args(["test", "rules"]).arg(cases));
     }
 }
 
@@ -162,8 +204,7 @@ fn prometheus_reads_the_examples() {
         return;
     }
     let rules = repository("examples/monitoring/quorumd.rules.yml");
-    let checked = Command::new("promtool").args(["check", "rules"]).arg(&rules).output().unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    expect_approval(Command::new("promtool").args(["check", "rules"]).arg(&rules));
 
     // A cluster is healthy only on a fast disk. On one that other programs keep busy, a single
     // slow fsync rightly fires `QuorumdDiskSlow` for five minutes.

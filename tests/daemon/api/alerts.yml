@@ -1,0 +1,270 @@
+# Cases for `promtool test rules`. There are four samples per minute. Unless a case says otherwise,
+# its fault begins at 5m and is over at 20m.
+rule_files: [../../../examples/monitoring/quorumd.rules.yml]
+evaluation_interval: 15s
+tests:
+  - name: one daemon is down
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: &zero_meanwhile 1+0x19 0+0x59 1+0x20
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: &gone_meanwhile 1+0x19 stale _x59 1+0x20
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'up{job="quorumd",instance="q2"}'
+        values: &always 1+0x100
+      - series: 'quorumd_ready{job="quorumd",instance="q2"}'
+        values: *always
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q2"}'
+        values: *always
+      - series: 'up{job="quorumd",instance="q3"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q3"}'
+        values: *always
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q3"}'
+        values: *always
+    promql_expr_test:
+      - expr: &tickets >-
+          group by (alertname) (ALERTS{alertstate="firing",severity="ticket"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="QuorumdDown"}', value: 1}
+      - expr: *tickets
+        eval_time: 20m
+        exp_samples: []
+      - expr: &all_pages_so_far >-
+          group by (alertname) (last_over_time(ALERTS{alertstate="firing",severity="page"}[1h]))
+        eval_time: 25m
+        exp_samples: []
+
+  - name: most daemons are down
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'up{job="quorumd",instance="q2"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_ready{job="quorumd",instance="q2"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q2"}'
+        values: *gone_meanwhile
+      - series: 'up{job="quorumd",instance="q3"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q3"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q3"}'
+        values: *zero_meanwhile
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: &pages >-
+          group by (alertname) (ALERTS{alertstate="firing",severity="page"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+          - {labels: '{alertname="QuorumdNoLeader"}', value: 1}
+      - expr: *pages
+        eval_time: 19m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+          - {labels: '{alertname="QuorumdNoLeader"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: all daemons are down, and one returns too early to help
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'up{job="quorumd",instance="q2"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_ready{job="quorumd",instance="q2"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q2"}'
+        values: *gone_meanwhile
+      - series: 'up{job="quorumd",instance="q3"}'
+        values: 1+0x19 0+0x57 1+0x22
+      - series: 'quorumd_ready{job="quorumd",instance="q3"}'
+        values: 1+0x19 stale _x57 0 0 1+0x20
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q3"}'
+        values: 1+0x19 stale _x57 0 0 1+0x20
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+      - expr: *pages
+        eval_time: 19m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: service discovery drops the daemons that are down
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *gone_meanwhile
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+      - expr: *pages
+        eval_time: 19m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdClusterDown"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: a removed member keeps running
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'up{job="quorumd",instance="q2"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q2"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q2"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_problems{job="quorumd",instance="q2",code="removed"}'
+        values: &only_meanwhile _x20 1+0x59 stale
+      - series: 'quorumd_requests_total{job="quorumd",instance="q2",code="503",path="/readyz"}'
+        values: 0+15x100
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 25m
+        exp_samples: []
+
+  - name: a service is down
+    interval: 15s
+    input_series:
+      - series: 'up{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_raft_leader_known{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",problem="down"}'
+        values: *only_meanwhile
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdServiceDown"}', value: 1}
+      - expr: *pages
+        eval_time: 19m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdServiceDown"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: the cluster has lost writes
+    interval: 15s
+    input_series:
+      - series: 'quorumd_problems{job="quorumd",instance="q1",code="history_lost"}'
+        values: *only_meanwhile
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdSplitBrain"}', value: 1}
+      - expr: *pages
+        eval_time: 19m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdSplitBrain"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: requests fail from 5m to 7m
+    interval: 15s
+    input_series:
+      - series: 'quorumd_requests_total{job="quorumd",instance="q1",code="503"}'
+        values: 0+0x19 0+15x8 120+0x60
+    promql_expr_test:
+      - expr: *pages
+        eval_time: 6m15s
+        exp_samples:
+          - {labels: '{alertname="QuorumdRequestsFail"}', value: 1}
+      - expr: *pages
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="QuorumdRequestsFail"}', value: 1}
+      - expr: *pages
+        eval_time: 7m15s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 10m45s
+        exp_samples: []
+
+  - name: many requests fail during one election
+    interval: 15s
+    input_series:
+      - series: 'quorumd_requests_total{job="quorumd",instance="q1",code="503"}'
+        values: 0+0x19 5000 9000+0x60
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 20m
+        exp_samples: []
+
+  - name: requests fail until the daemon stops
+    interval: 15s
+    input_series:
+      - series: 'quorumd_requests_total{job="quorumd",instance="q1",code="503"}'
+        values: 0+0x19 0+15x2 stale
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 20m
+        exp_samples: []
+
+  - name: requests fail every 30 s from the start
+    interval: 15s
+    input_series:
+      - series: 'quorumd_requests_total{job="quorumd",instance="q1",code="503"}'
+        values: >-
+          0+0x1 30+0x1 60+0x1 90+0x1 120+0x1 150+0x1 180+0x1 210+0x1 240+0x1 270+0x1
+          300+0x1 330+0x1 360+0x1 390+0x1 420+0x1 450+0x1 480+0x1 510+0x1 540+0x1 570+0x1 570+0x20
+    promql_expr_test:
+      - expr: *pages
+        eval_time: 9m45s
+        exp_samples:
+          - {labels: '{alertname="QuorumdRequestsFail"}', value: 1}
+      - expr: *pages
+        eval_time: 10m30s
+        exp_samples: []
