@@ -72,6 +72,8 @@ features! {
     Lapses = 6,
     /// During a move, a candidate skips the silent waiters of its own host.
     SkipsDuringMove = 6,
+    /// A command can name an agent's host, which then owns what the command creates.
+    Agents = 6,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -104,6 +106,10 @@ features! {
     DepartedServices = 5,
     /// The record of an ephemeral learner says that it has stopped, and how long it was silent.
     LearnerAbsences = 6,
+    /// The operation `Audit` describes an administrator's action for the voters' journals.
+    Audit = 6,
+    /// The names of removed members are stored in reserved keys.
+    FormerMembers = 6,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.
@@ -139,6 +145,8 @@ features! {
     HistoryChecks = 6,
     /// The ages of leases that do not fit in a vote or a keepalive response follow in pages.
     AgePages = 6,
+    /// The leader tells all members which of them have a fault.
+    Concerns = 6,
 }
 
 impl Feature {

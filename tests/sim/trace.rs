@@ -86,6 +86,7 @@ pub fn brief(message: &PeerMessage) -> String {
         PeerMessage::Ping { .. } | PeerMessage::Pong { .. } => format!("{message:?}"),
         PeerMessage::AgesPage(page) => format!("{} ages", page.ages.len()),
         PeerMessage::AgesRequest(request) => format!("wants the ages after {:?}", request.after),
+        PeerMessage::Concerns { concerns, .. } => format!("reports {concerns:?}"),
         PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::Unfit { reason } => format!("unfit to lead: {reason:?}"),

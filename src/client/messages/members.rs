@@ -44,7 +44,8 @@ pub struct MemberView {
     /// response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub matched_index: Option<u64>,
-    /// True if the member responded to the leader recently. Only in the leader's response.
+    /// True if the member responded to the leader recently. Other nodes than the leader set it only
+    /// in their status, and only to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<bool>,
 }

@@ -77,7 +77,7 @@ pub struct StorageView {
     pub raft_bytes: u64,
     /// Size of the state file in bytes.
     pub state_bytes: u64,
-    /// Free space on the disk of the data directory, in bytes.
+    /// Free space on the disk of the data directory, in bytes. 2^53 - 1 if it reports no size.
     pub free_bytes: u64,
     /// Writes are refused if less than this number of bytes is free on the disk.
     pub reserve_bytes: u64,
@@ -89,6 +89,12 @@ pub struct StorageView {
     pub log_bytes: u64,
     /// Duration of the last write to the log file, in milliseconds, rounded down.
     pub last_write_ms: u64,
+}
+
+impl StorageView {
+    /// The `free_bytes` of a file system without a size: the largest safe integer in JSON.
+    #[doc(hidden)]
+    pub const UNMEASURED: u64 = (1 << 53) - 1;
 }
 
 /// A certificate that a node uses.

@@ -5,7 +5,7 @@ use quorumd_client::{ClusterAnswer, ClusterMemberView, MemberRole, StatusAnswer}
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::escaped;
 
-use super::node::{role_name, size};
+use super::node::{free_space, role_name};
 use crate::output::table;
 use crate::session::Session;
 
@@ -58,7 +58,7 @@ fn row(member: &ClusterMemberView, status: &StatusAnswer, newest: u64) -> Vec<St
         role_name(status.role).to_owned(),
         text(&status.version),
         newest.saturating_sub(status.applied_index).to_string(),
-        size(status.storage.free_bytes),
+        free_space(&status.storage),
         own.map_or("?".to_owned(), |own| {
             let left = own.not_after_ms.saturating_sub(status.time_ms);
             format!("{} days", left / (24 * 60 * 60 * 1_000))

@@ -3,7 +3,8 @@
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use quorumd_client::messages::health::{HealthCode, HealthProblem, Severity, problems};
+use quorumd_client::messages::StorageView;
+use quorumd_client::messages::health::{HealthCode, HealthProblem, Platform, Severity, problems};
 use quorumd_client::{
     Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
 };
@@ -35,6 +36,10 @@ struct Status {
 pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let client = &session.client;
     let node = client.status().await?;
+    if client.is_behind_agent() {
+        return agent_status(session, node);
+    }
+
     let local = ReadOptions::local();
     let (addresses, paused, all) =
         tokio::join!(locations(client), Paused::all(client), client.services(&local));
@@ -45,13 +50,33 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let has_tables = services_page.is_some() || addresses_page.is_some();
     let warning =
         (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());
-    let problems = problems(&node, all.as_ref().map_or(&[], |all| &all.services));
+    let mut problems = problems(&node, all.as_ref().map_or(&[], |all| &all.services));
+    let platform = Platform::detect();
+    problems.iter_mut().for_each(|problem| problem.remedy = platform.adapt(&problem.remedy));
     let parts = [warning, services_page, Some(status_page(&node, &problems)), addresses_page];
     let mut parts: Vec<String> = parts.into_iter().flatten().collect();
     let (services, drained) = all.ok().map(|all| (all.services, all.drained)).unzip();
     let status = Status { node, addresses, paused: paused.ok(), services, drained, problems };
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
+    Ok(SUCCESS)
+}
+
+/// Prints what an agent may know, which includes no members and no services.
+fn agent_status(session: &Session, node: StatusAnswer) -> Result<u8, Failure> {
+    let ready = if node.ready { "ready" } else { "not ready" };
+    let rows = [
+        ("node", format!("{}, agent, {ready}", node.node)),
+        ("cluster", format!("{} ({})", node.cluster, node.cluster_id)),
+        ("version", format!("{} on its member", node.version)),
+        ("store", format!("revision {}", node.revision)),
+    ];
+    let page = table(&rows.map(|(name, text)| vec![format!("{name}:"), text]));
+
+    let problems = problems(&node, &[]);
+    let status =
+        Status { node, addresses: None, paused: None, services: None, drained: None, problems };
+    session.output.print(&status, page)?;
     Ok(SUCCESS)
 }
 
@@ -115,6 +140,13 @@ pub(crate) fn size(bytes: u64) -> String {
     if unit == 1 { format!("{bytes} B") } else { format!("{}.{tenths} {name}", bytes / unit) }
 }
 
+pub(crate) fn free_space(storage: &StorageView) -> String {
+    match storage.free_bytes {
+        StorageView::UNMEASURED.. => "unknown".to_owned(),
+        bytes => size(bytes),
+    }
+}
+
 fn status_page(status: &StatusAnswer, problems: &[HealthProblem]) -> String {
     let leader = status.leader.as_deref().unwrap_or("none known");
     let ready = match status.state {
@@ -124,11 +156,15 @@ fn status_page(status: &StatusAnswer, problems: &[HealthProblem]) -> String {
         _ => "not ready",
     };
     let uptime = DurationText(Duration::from_secs(status.uptime_ms / 1_000));
+    let version = match status.state {
+        NodeState::Starting | NodeState::WaitingToBeAdded => status.version.clone(),
+        _ => format!("{}, up {uptime}", status.version),
+    };
     let storage = &status.storage;
     let rows = [
         ("node", format!("{}, {}, {ready}", status.node, role_name(status.role))),
         ("cluster", format!("{} ({})", status.cluster, status.cluster_id)),
-        ("version", format!("{}, up {uptime}", status.version)),
+        ("version", version),
         ("leader", format!("{leader}, term {}", status.term)),
         ("log", format!("applied {} of {} committed", status.applied_index, status.commit_index)),
         (
@@ -149,7 +185,7 @@ fn status_page(status: &StatusAnswer, problems: &[HealthProblem]) -> String {
                 storage.data_dir,
                 size(storage.raft_bytes),
                 size(storage.state_bytes),
-                size(storage.free_bytes),
+                free_space(storage),
                 storage.last_write_ms,
             ),
         ),

@@ -36,7 +36,7 @@ use super::overview::{Overview, preview};
 use super::overview_reader::OverviewReader;
 use super::own_records::describe;
 use crate::commands::cluster::problem_codes;
-use crate::commands::node::size;
+use crate::commands::node::free_space;
 use crate::http_server::serve;
 use crate::session::Session;
 
@@ -240,7 +240,7 @@ impl MemberDetails {
         Self {
             name: status.node.clone(),
             version: status.version.clone(),
-            free_disk: size(status.storage.free_bytes),
+            free_disk: free_space(&status.storage),
             certificate_ms: own.map(|own| own.not_after_ms.saturating_sub(status.time_ms)),
             problems: problem_codes(status).collect(),
         }

@@ -25,11 +25,11 @@ use super::members::Members;
 use super::members::own_membership::OwnMembership;
 use super::members::upgrade::Format;
 use super::output::LogWrites;
-use super::requests::PendingRequests;
 use super::requests::admission::Admission;
 use super::requests::callers::Callers;
 use super::requests::reads::Reads;
 use super::requests::routing::Retries;
+use super::requests::{PendingRequests, Submitter};
 use super::retention::Retention;
 use super::snapshots::checkpoint::Checkpoint;
 use super::snapshots::receiver::Receiver;
@@ -39,7 +39,7 @@ use super::{
     Ticket, UnavailableReason, View,
 };
 use crate::raft::{Body, Message, Raft, Role};
-use crate::state::{IdempotencyKey, Operation, Outcome};
+use crate::state::{Operation, Outcome};
 use crate::wire::{ForwardRefusal, PeerMessage, Unfitness};
 
 /// The ticket of the read by which the replica finds out whether it has caught up. The owner
@@ -183,9 +183,15 @@ impl Replica {
             }
             Event::Saved => self.checkpoint.saved(),
             Event::Snapshot(done) => self.snapshot_done(at, done),
-            Event::Submit { ticket, operation, idempotency, uid, priority, deadline } => {
+            Event::Submit { ticket, operation, idempotency, agent, uid, priority, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.submit(ticket, operation, idempotency, uid, priority, at);
+                    self.submit(
+                        ticket,
+                        operation,
+                        Submitter { idempotency, uid, agent },
+                        priority,
+                        at,
+                    );
                 }
             }
             Event::Timeout => {}
@@ -443,16 +449,15 @@ impl Replica {
         &mut self,
         ticket: Ticket,
         operation: Operation,
-        idempotency: Option<IdempotencyKey>,
-        uid: Option<u32>,
+        mut submitter: Submitter,
         priority: Priority,
         now: Instant,
     ) {
-        let uid = if Feature::Authors.is_in(self.format.current) { uid } else { None };
+        submitter.uid = submitter.uid.filter(|_| Feature::Authors.is_in(self.format.current));
         // The others would apply the write, and this node would not learn its outcome.
         let submitted = match self.falls_behind() {
             Some(reason) if !needs_no_outcome(&operation) => Err(RequestError::Unavailable(reason)),
-            _ => self.requests.submit(ticket, operation, idempotency, uid, priority, now),
+            _ => self.requests.submit(ticket, operation, submitter, priority, now),
         };
         if let Err(error) = submitted {
             self.respond(ticket, Err(error));
@@ -528,8 +533,8 @@ impl Replica {
             PeerMessage::MembersAnswer(response) => {
                 self.receive_change_reply(response.context, response.reply);
             }
-            // Only the code that dials needs them.
-            PeerMessage::Addresses { .. } => {}
+            // Only the daemon needs them, to dial and to report its health.
+            PeerMessage::Addresses { .. } | PeerMessage::Concerns { .. } => {}
             PeerMessage::Ping { context } => self.receive_ping(now, from, context),
             PeerMessage::Pong { context, latency } => self.receive_pong(from, context, latency),
             PeerMessage::Snapshot(message) => self.snapshot_message(now, from, message),

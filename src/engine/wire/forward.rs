@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorumd_base::{Index, LeaseId, Priority, Sequence, Span, Term, limits};
 
 use super::codec::{codes, message};
-use super::{DigestReport, LearnerChange, MembersAnswer, MembersRequest, SnapshotMessage};
+use super::{Concern, DigestReport, LearnerChange, MembersAnswer, MembersRequest, SnapshotMessage};
 use crate::raft::{Member, Message};
 
 /// A message from one replica to another. The transport knows the sender.
@@ -26,6 +26,13 @@ pub enum PeerMessage {
     AgesPage(AgesPage),
     /// Requests further ages of leases, between a leader and a voter. Format 6.
     AgesRequest(AgesRequest),
+    /// From the leader, the faults of all members; to the leader, those of the sender. Format 6.
+    Concerns {
+        /// The sender's term.
+        term: Term,
+        /// The faults, which replace those of the sender's previous message.
+        concerns: Vec<Concern>,
+    },
     /// The digest of the sender's state, which the receiver compares with its own.
     Digest(DigestReport),
     /// Requests from the sender's clients, for the leader to append.

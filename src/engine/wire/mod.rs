@@ -35,6 +35,7 @@ mod backup;
 mod backup_test;
 mod codec;
 mod command;
+mod concern;
 mod entry;
 mod error;
 mod forward;
@@ -65,6 +66,7 @@ pub use backup::{
     BOLT_MAGIC, BOLT_PAGE_BYTES, BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter,
 };
 pub use command::{decode_command, decode_stamp, decode_stamped, encode_command, stamp_command};
+pub use concern::{Concern, ConcernKind};
 pub use entry::{
     decode_entry_batch, decode_genesis, decode_hard_state, decode_membership, encode_entry_batch,
     encode_genesis, encode_hard_state, encode_membership,

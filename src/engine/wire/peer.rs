@@ -9,7 +9,7 @@ use quorumd_base::{Index, limits, mutant};
 use super::codec::{Reader, codes, message, one_of, read_part, write_part};
 use super::entry::{assert_consecutive, set_indexes};
 use super::frame::write_frame;
-use super::{LearnerChange, PeerMessage, WireError};
+use super::{Concern, LearnerChange, PeerMessage, WireError};
 use crate::raft::{AppendRejection, Body, Campaign, Message};
 
 /// Describes the content of each kind of frame: a message in parentheses, or a list of fields as in
@@ -72,6 +72,7 @@ frames! {
     0x22 HistoryLost { 1 index },
     0x23 AgesRequest(message),
     0x24 AgesPage(message),
+    0x25 Concerns { 1 term, 2 concerns: 0..=Concern::PER_MESSAGE_MAX },
     0x30 Members(message),
     0x31 MembersAnswer(message),
 }

@@ -345,7 +345,13 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let age = LeaseAge { lease: LeaseId(7), generation: 2, age: Span::from_secs(1), parent: None };
     let page = super::AgesPage { request, members: Some(index), ages: vec![age] };
     line("frame", &encode_frame(&PeerMessage::AgesPage(page)));
+    let concerns = vec![super::Concern { kind: super::ConcernKind::Silent, member: "b".into() }];
+    line("frame", &encode_frame(&PeerMessage::Concerns { term, concerns }));
     lapses(line);
+
+    let operation = Operation::Audit { action: "a".to_owned() };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {
@@ -356,6 +362,7 @@ fn lapses(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Lapse { queue, token, generation: 2, has_exited: true };
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+    line("command-v1", &encode_command(&Command { agent: Some(NodeId(77)), ..command }));
 
     let mut lease = lease_record(3, Span::from_secs(9), Bind::None, None);
     lease.is_timed = true;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -22,15 +22,15 @@ use super::health::symptoms::Observations;
 use super::http::problem::ApiResult;
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
-use super::services::behind;
+use super::services::{behind, departed};
 use super::shared::context::Context;
 use super::shared::handovers::Handover;
 use super::shared::services::Services;
 use super::shared::views::member_views;
-use super::status::{own_status, status_of};
+use super::status::status_of;
 use crate::enroll::has_left;
 use crate::enroll::member_status::{self, NoStatus};
-use crate::node::{Node, NodeStatus};
+use crate::node::Node;
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
@@ -38,22 +38,38 @@ const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
 /// A leader names so many silent members, which keeps its status short enough.
 const SILENT_MAX: usize = 100;
 
-/// What a leader adds to its status for other members. Older versions ignore it.
+/// What a node adds to its status for other members. Older versions ignore it.
 #[derive(Default, Serialize, Deserialize)]
-struct Silences {
+struct Extras {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     silent_ms: BTreeMap<String, u64>,
+    /// The fingerprint of its rules, if it serves agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    agent_rules: Option<String>,
 }
 
-fn silences(status: &NodeStatus) -> Silences {
+fn extras(services: &Services) -> Extras {
+    let status = services.host.node().status();
+    let agent_rules = services.serves_agents.then(|| services.host.access().agents_fingerprint());
     let silent = status.silences().map(|(member, time)| (member.name.clone(), time.as_millis()));
-    Silences { silent_ms: silent.take(SILENT_MAX).collect() }
+    Extras { silent_ms: silent.take(SILENT_MAX).collect(), agent_rules }
 }
 
 /// `GET /v1/cluster`. The members are queried at the same time. If the caller disconnects, the
 /// remaining ones are not queried.
 pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult {
     let time_limit = request.params(&[])?.timeout()?.as_duration();
+    let (response, _) = survey(context, time_limit).await;
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// Returns true if this node serves agents, or a member that responds in time.
+pub(super) async fn serves_agents(context: &Context, time_limit: Duration) -> bool {
+    context.services.serves_agents || survey(context, time_limit).await.1
+}
+
+/// Returns the status of all members, and whether one of them serves agents.
+async fn survey(context: &Context, time_limit: Duration) -> (FullClusterAnswer, bool) {
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
 
@@ -61,10 +77,12 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let mut requests = JoinSet::new();
     for member in member_views(&status) {
         if member.incarnation == Incarnation(status.replica.node.get()) {
-            let own =
-                shorten(own_status(&context.services, &Observations::of(&context.services).await));
-            let silences = silences(&status);
-            requests.spawn(async { (view(member, Ok((own, 0))), silences, false) });
+            // Nothing relayed is included, because each member speaks for itself here.
+            let mut own = status_of(&context.services, &Observations::of(&context.services).await);
+            own.notes.extend(departed::notes(&context.node));
+            let own = shorten(own);
+            let extras = extras(&context.services);
+            requests.spawn(async { (view(member, Ok((own, 0))), extras, false) });
             continue;
         }
 
@@ -82,11 +100,11 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
             let response = timeout(time_limit, request).await;
             let response = response.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()));
             match response {
-                Ok((status, difference, silences)) => {
-                    (view(member, Ok((status, difference))), silences, false)
+                Ok((status, difference, extras)) => {
+                    (view(member, Ok((status, difference))), extras, false)
                 }
                 Err(NoStatus { reason, has_lost_data }) => {
-                    (view(member, Err(reason)), Silences::default(), has_lost_data)
+                    (view(member, Err(reason)), Extras::default(), has_lost_data)
                 }
             }
         });
@@ -95,6 +113,8 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     // The responses are in the order in which they arrived.
     let mut responses = requests.join_all().await;
     responses.sort_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
+    compare_agent_rules(&mut responses);
+    let serves_agents = responses.iter().any(|(_, extras, _)| extras.agent_rules.is_some());
 
     let silent = status.replica.members.iter().filter_map(|member| {
         let silent_ms = responses.iter().find_map(|(_, it, _)| it.silent_ms.get(&member.name));
@@ -108,8 +128,30 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     let silent = silent.collect();
     let members = responses.into_iter().map(|(member, ..)| member).collect();
     let cluster = ClusterAnswer { node: status.name.clone(), members };
-    let response = FullClusterAnswer::new(cluster, silent);
-    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+    (FullClusterAnswer::new(cluster, silent), serves_agents)
+}
+
+/// Gives a problem to the members that serve agents, if their rules differ.
+fn compare_agent_rules(responses: &mut [(ClusterMemberView, Extras, bool)]) {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for (member, extras, _) in &*responses {
+        if let Some(rules) = &extras.agent_rules {
+            groups.entry(rules).or_default().push(&member.name);
+        }
+    }
+    if groups.len() < 2 {
+        return;
+    }
+
+    let mut groups = Vec::from_iter(groups.values().map(|names| names.join(", ")));
+    groups.sort();
+    let note = HealthCode::AgentRulesDiffer.note(format!(
+        "`agents.rules` differ between ({}): give all of them the same rules",
+        groups.join(") and (")
+    ));
+    for (member, ..) in responses.iter_mut().filter(|(_, it, _)| it.agent_rules.is_some()) {
+        member.status.iter_mut().for_each(|status| status.health.push(note.clone()));
+    }
 }
 
 /// Returns the name of a member if its daemon responds now.
@@ -128,7 +170,7 @@ pub(super) async fn name_if_responding(context: &Context, node: NodeId) -> Optio
 async fn request_status(
     node: &Node,
     member: &MemberView,
-) -> Result<(StatusAnswer, i64, Silences), NoStatus> {
+) -> Result<(StatusAnswer, i64, Extras), NoStatus> {
     let before = millis_since_1970(SystemTime::now());
     let text = member_status::request(node, &member.name, &member.address).await?;
     let after = millis_since_1970(SystemTime::now());
@@ -180,14 +222,14 @@ pub async fn status_for_member(services: &Services) -> Bytes {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         handovers: Vec<Handover>,
         #[serde(flatten)]
-        silences: Silences,
+        extras: Extras,
     }
 
     let observations = Observations::of(services).await;
     let handovers = behind::handovers(services.host.node());
-    let silences = silences(&services.host.node().status());
+    let extras = extras(services);
     let status = shorten(status_of(services, &observations));
-    let mut response = Response { status, handovers, silences };
+    let mut response = Response { status, handovers, extras };
     loop {
         let json = serde_json::to_vec(&response).expect("the types of the API can be serialized");
         if json.len() <= STATUS_BYTES_MAX || response.handovers.is_empty() {

@@ -14,8 +14,8 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
-use super::health::check_ready;
 use super::health::symptoms::{self, Observations};
+use super::health::{check_ready, relay};
 use super::holder_notes;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -66,6 +66,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
 pub(super) fn own_status(services: &Services, observations: &Observations) -> StatusAnswer {
     let mut view = status_of(services, observations);
     view.notes.extend(departed::notes(services.host.node()));
+    relay::add_to(&mut view, services.host.node());
     view
 }
 
@@ -124,7 +125,7 @@ fn status_view(node: &Node, status: &NodeStatus) -> StatusAnswer {
             data_dir: status.storage.data_dir.clone(),
             raft_bytes: status.storage.raft_bytes,
             state_bytes: status.storage.state_bytes,
-            free_bytes: status.storage.free_bytes,
+            free_bytes: status.storage.free_bytes.min(StorageView::UNMEASURED),
             reserve_bytes: status.storage.reserve_bytes,
             live_bytes: status.live_bytes,
             history_bytes: status.history_bytes,

@@ -242,6 +242,7 @@ impl Reloader {
     ) -> Result<Vec<String>, String> {
         let path = self.path.clone();
         let checked_files = blocking(move || check::check_files(&path)).await;
+        host.set_awaiting_restart(Vec::new());
         let result = match checked_files {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
@@ -261,8 +262,9 @@ impl Reloader {
         let CheckedFiles { config, credentials, token, warnings } = checked_files;
         let empty_access = empty_access(&warnings);
 
-        let mut errors: Vec<String> = needs_restart(&self.config, &config)
-            .into_iter()
+        let awaiting_restart = needs_restart(&self.config, &config);
+        let mut errors: Vec<String> = awaiting_restart
+            .iter()
             .map(|setting| {
                 format!(
                     "`{setting}` has changed: restart the daemon, or restore the previous value"
@@ -290,6 +292,9 @@ impl Reloader {
             errors.extend(check_open_files(config.limits.connections).err());
         }
 
+        if errors.len() == awaiting_restart.len() {
+            host.set_awaiting_restart(awaiting_restart);
+        }
         if !errors.is_empty() {
             return Err(errors.join("\n"));
         }
@@ -312,9 +317,8 @@ impl Reloader {
         }
         self.options.send_replace(config.api_options());
         self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
-        host.set_access(
-            AccessRules::new(&config.access_options()).with_empty_section(empty_access),
-        );
+        let rules = AccessRules::new(&config.access_options()).with_agents(&config.agents.rules);
+        host.set_access(rules.with_empty_section(empty_access));
 
         self.config = config;
         Ok(changed)
@@ -385,6 +389,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<&'static str> {
         ("socket.group", old.socket.group != new.socket.group),
         ("http.listen", http(old) != http(new)),
         ("http.auth", is_by_user(old) != is_by_user(new)),
+        ("agents.listen", old.agents.listen != new.agents.listen),
         ("etcd.listen", old.etcd != new.etcd),
         ("metrics.listen", old.metrics != new.metrics),
         ("raft.election_timeout", old.election_timeout != new.election_timeout),
@@ -419,6 +424,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
     config.http.clone_from(&new.http);
     config.metrics_elections.clone_from(&new.metrics_elections);
     config.access.clone_from(&new.access);
+    config.agents.rules.clone_from(&new.agents.rules);
     config.limits.clone_from(&new.limits);
     config.log.level = new.log.level;
     config.shutdown_grace = new.shutdown_grace;
@@ -429,6 +435,7 @@ fn with_reloadable_settings(old: &Config, new: &Config) -> Config {
 fn changed_settings(old: &Config, new: &Config) -> Vec<String> {
     [
         ("access", old.access_options() != new.access_options()),
+        ("agents.rules", old.agents.rules != new.agents.rules),
         ("bootstrap", old.bootstrap != new.bootstrap),
         ("ca", old.authority != new.authority),
         ("tls", old.tls != new.tls),

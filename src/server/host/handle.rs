@@ -26,6 +26,7 @@ struct HostInner {
     refusals: RefusalLog,
     shared_ids: SharedIds,
     usage: UsageSource,
+    awaiting_restart: watch::Sender<Vec<&'static str>>,
 }
 
 impl Host {
@@ -37,7 +38,18 @@ impl Host {
         let refusals = RefusalLog::default();
         let usage = UsageSource::default();
         let shared_ids = SharedIds::default();
-        Self { shared: Arc::new(HostInner { node, bindings, access, refusals, shared_ids, usage }) }
+        let awaiting_restart = watch::Sender::default();
+        Self {
+            shared: Arc::new(HostInner {
+                node,
+                bindings,
+                access,
+                refusals,
+                shared_ids,
+                usage,
+                awaiting_restart,
+            }),
+        }
     }
 
     /// Returns the node.
@@ -69,6 +81,16 @@ impl Host {
     /// Returns a receiver for new access rules.
     pub fn access_changes(&self) -> watch::Receiver<Arc<AccessRules>> {
         self.shared.access.subscribe()
+    }
+
+    /// Returns the changed settings that need a restart, if nothing else prevents a reload.
+    pub(crate) fn awaiting_restart(&self) -> Vec<&'static str> {
+        self.shared.awaiting_restart.borrow().clone()
+    }
+
+    /// Replaces those settings.
+    pub(crate) fn set_awaiting_restart(&self, settings: Vec<&'static str>) {
+        self.shared.awaiting_restart.send_replace(settings);
     }
 
     /// Sets the function that counts the connections and streams. Later calls do nothing.

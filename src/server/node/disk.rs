@@ -35,12 +35,18 @@ pub(super) const SHRINK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Maximum number of bytes that are allocated ahead for the log: some 30,000 small writes.
 const SPARE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Stands for unlimited space, and leaves room for sums.
+const FREE_BYTES_MAX: u64 = 1 << 62;
 
 /// Returns the free bytes that an unprivileged process may use on the file system of `path`
 /// (statvfs(3), `f_bavail`).
 pub fn free_bytes(path: &Path) -> std::io::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    // ramfs, an unlimited tmpfs and some FUSE file systems have no size, which is not a full disk.
+    if stat.f_blocks == 0 {
+        return Ok(FREE_BYTES_MAX);
+    }
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize).min(FREE_BYTES_MAX))
 }
 
 /// A threshold with hysteresis: it is reached below `bytes`, and left only when a quarter more is

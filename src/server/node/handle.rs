@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
-use quorumd_base::{Index, Instant, LeaseId, Priority, Revision, Span, Token, limits};
+use quorumd_base::{Index, Instant, LeaseId, NodeId, Priority, Revision, Span, Token, limits};
 use quorumd_engine::replica::{
     Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
 };
@@ -38,6 +38,8 @@ pub struct Node {
     pub(super) shared: Arc<NodeInner>,
     /// The priority of this handle's requests. The daemon's own handles have the highest.
     pub(super) priority: Priority,
+    /// The host of the agent whose writes this handle submits.
+    pub(super) agent: Option<NodeId>,
 }
 
 /// The data that the handles and the node's threads share.
@@ -51,6 +53,7 @@ pub(super) struct NodeInner {
     pub(super) timings: Timings,
     pub(super) draining: AtomicBool,
     pub(super) polls: Mutex<Polls>,
+    pub(super) concerns: super::concerns::ReceivedConcerns,
     pub(super) introducer: Introducer,
     pub(super) tickets: AtomicU64,
     pub(super) ended: watch::Sender<Option<Arc<Ended>>>,
@@ -75,7 +78,17 @@ impl Drop for Abandon<'_> {
 impl Node {
     /// Returns a handle whose requests have this priority.
     pub(crate) fn with_priority(&self, priority: Priority) -> Self {
-        Self { shared: self.shared.clone(), priority }
+        Self { priority, ..self.clone() }
+    }
+
+    /// Returns a handle that submits for the host of an agent.
+    pub(crate) fn for_agent(&self, agent: NodeId) -> Self {
+        Self { agent: Some(agent), ..self.clone() }
+    }
+
+    /// Returns the host that owns the leases which this handle creates.
+    pub(crate) fn owner(&self) -> NodeId {
+        self.agent.unwrap_or_else(|| self.status().replica.node)
     }
 
     /// Applies `operation` once. Resolves when this node's own replica has applied it.
@@ -102,8 +115,15 @@ impl Node {
         let start = Clock.instant();
         let deadline = start + timeout.min(limits::TIMEOUT_MAX);
         let priority = self.priority;
-        let event =
-            |ticket| Event::Submit { ticket, operation, idempotency, uid, priority, deadline };
+        let event = |ticket| Event::Submit {
+            ticket,
+            operation,
+            idempotency,
+            agent: self.agent,
+            uid,
+            priority,
+            deadline,
+        };
         let response = self.request(event).await;
         if response.is_ok() {
             observe(&self.shared.timings.commit, Clock.instant().since(start));

@@ -14,10 +14,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorumd_base::{Priority, limits};
+use quorumd_base::{Priority, Term, limits};
 use quorumd_engine::replica::{Event, RequestError, Ticket, UnavailableReason};
 use quorumd_engine::state::Outcome;
-use quorumd_engine::wire::MembersReply;
+use quorumd_engine::wire::{Concern, MembersReply};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
@@ -38,6 +38,8 @@ pub(super) enum Mail {
     CheckThreads(oneshot::Sender<()>),
     /// Return unused memory, and let the writer thread return unused space of `raft.log`.
     Shrink { log_bytes_min: u64 },
+    /// Send these faults of members: see `concerns.rs`.
+    Concerns(Term, Vec<Concern>),
     /// Begin the planned pass of `defragment.rs`.
     Defragment,
     /// Stop when no request can complete any more, at the latest after `LAST_REQUESTS_WAIT`.

@@ -11,6 +11,8 @@
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
 //! | address tasks (`addresses.rs`) | `peer-ips` | announcements | with the callers' runtime |
 //! | tasks of `listed_addresses.rs`, `last_contact.rs` | one file | a timer | likewise |
+//! | task of `former_members.rs` | the names it has seen | the status | likewise |
+//! | `audit` thread (`audit.rs`) | `audited` | logged actions | after the replica thread |
 //! | `disk` thread (`disk.rs`) | nothing | a timer | after the replica thread |
 //! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
 //! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
@@ -25,9 +27,12 @@
 //! (Rebello et al., USENIX ATC 2020).
 
 mod addresses;
+pub(crate) mod agent_names;
 mod alarm;
+mod audit;
 mod bootstrap;
 mod clock;
+mod concerns;
 mod consensus_thread;
 mod courier;
 mod defragment;
@@ -39,6 +44,7 @@ mod encounters;
 mod error;
 #[cfg(test)]
 mod failed_disk_test;
+mod former_members;
 mod handle;
 mod heap;
 mod housekeeping;
@@ -77,6 +83,7 @@ pub(crate) use housekeeping::sleep_at_most;
 pub(crate) use introduce::Responder;
 pub use introduce::{Introduced, IntroductionError};
 pub(crate) use ip_file::saved_ips;
+pub(crate) use quorumd_engine::wire::{Concern, ConcernKind};
 pub use start::Options;
 pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub use status::{NodeStatus, StorageStatus};

@@ -11,7 +11,7 @@ use std::sync::{Arc, PoisonError};
 use quorumd_base::{Instant, NodeId, Span, log};
 use quorumd_engine::raft::{Member, PersistToken};
 use quorumd_engine::replica::{
-    Action, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
+    Action, AuditRecord, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
 };
 use quorumd_engine::wire::PeerMessage;
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use super::alarm::Alarm;
+use super::audit::Auditor;
 use super::courier::Responses;
 use super::defragment::Defragmenter;
 use super::disk_wait::DiskWait;
@@ -93,6 +94,7 @@ pub(super) struct Runner {
     pub(super) defragmenter: Defragmenter,
     pub(super) pauses: Pauses,
     pub(super) round_trips: RoundTrips,
+    pub(super) auditor: Auditor,
     /// Set by `Mail::Stop`: until when the last requests may complete.
     pub(super) stop_by: Option<Instant>,
     /// The disk thread ends when this is dropped.
@@ -194,6 +196,9 @@ impl Runner {
             Inbound::Message { from, message: PeerMessage::Addresses { own, voters, ips } } => {
                 return self.receive_addresses(from, &own, &voters, &ips);
             }
+            Inbound::Message { from, message: PeerMessage::Concerns { term, concerns } } => {
+                return self.receive_concerns(from, term, concerns);
+            }
             Inbound::Message { from, message } => {
                 self.round_trips.received(from, &message, now.instant);
                 Event::PeerMessage { from, message }
@@ -201,6 +206,7 @@ impl Runner {
             Inbound::Up { peer, .. } => {
                 self.round_trips.reconnected(peer);
                 self.announce_addresses([peer]);
+                self.shared.concerns.forget(peer);
                 Event::PeerUp { peer }
             }
         };
@@ -230,6 +236,7 @@ impl Runner {
                 self.send_to_saver(Work::Shrink);
                 self.send_to_writer(Write::Shrink { bytes_min: log_bytes_min });
             }
+            Mail::Concerns(term, concerns) => self.send_concerns(term, &concerns),
             Mail::Defragment => self.defragmenter.begin_pass(now.instant),
             Mail::Stop => {
                 self.stop_by.get_or_insert(now.instant + LAST_REQUESTS_WAIT);
@@ -277,6 +284,7 @@ impl Runner {
                 }
             }
             Action::Published(published) => {
+                published.audit.iter().for_each(|record| self.audit(record));
                 if published.status {
                     self.update_contacts();
                     self.refresh_status();
@@ -307,6 +315,22 @@ impl Runner {
             }
         }
         Ok(())
+    }
+
+    /// Must precede the refresh of the status, which still names the members that have just left.
+    fn audit(&self, record: &AuditRecord) {
+        let status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        let membership = self.replica.raft().membership();
+        let name_of = |node: NodeId| match membership.members().get(&node) {
+            Some(member) => member.name.clone(),
+            None => status.recorded_name(&view.machine, node).unwrap_or_else(|| node.to_string()),
+        };
+
+        let own = status.replica.node;
+        if membership.is_voter(own) || status.replica.membership.is_voter(own) {
+            self.auditor.write(record, &name_of);
+        }
     }
 
     fn send_to_writer(&self, write: Write) {

@@ -13,6 +13,7 @@ use quorumd_engine::watch::MessageCache;
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
+use super::audit::Auditor;
 use super::consensus_thread::ConsensusThread;
 use super::defragment::Defragmenter;
 use super::disk::DiskMonitor;
@@ -53,6 +54,7 @@ pub(super) fn spawn(
     let (mailbox, inbox) = Mailbox::new();
     let gauges = measure(&options.data_dir);
     let facts = facts(&options);
+    let (auditor, save_audited) = Auditor::open(&options.data_dir, stores.identity.node);
     let shared = share(&mailbox, &facts, &gauges, &replica, introducer);
 
     let (running, stopped) = mpsc::channel();
@@ -92,6 +94,7 @@ pub(super) fn spawn(
         mailbox,
     };
     let saver = supervise("saver", &shared, move || saver.run());
+    let audit = supervise("audit", &shared, save_audited);
 
     let runner = Runner {
         replica,
@@ -111,11 +114,12 @@ pub(super) fn spawn(
         defragmenter: Defragmenter::new(stores.saved_bytes),
         pauses: Pauses::default(),
         round_trips: RoundTrips::default(),
+        auditor,
         stop_by: None,
         _running: running,
     };
-    finish_when_stopped(vec![consensus.run(runner), writer, saver], &shared);
-    Node { shared, priority: Priority::System }
+    finish_when_stopped(vec![consensus.run(runner), writer, saver, audit], &shared);
+    Node { shared, priority: Priority::System, agent: None }
 }
 
 /// Returns the unused memory of the callers' threads, of whichever one runs this task.
@@ -166,6 +170,7 @@ fn share(
         timings: Timings::default(),
         draining: AtomicBool::new(false),
         polls: Mutex::default(),
+        concerns: Default::default(),
         introducer,
         tickets: AtomicU64::new(0),
         ended: watch::Sender::new(None),

@@ -81,6 +81,22 @@ fn until_writes_succeed(cluster: &Cluster, key: &str) {
     cluster.until_states_agree();
 }
 
+#[test]
+fn a_file_system_without_a_size_is_not_full() {
+    if !in_namespaces(&[]) {
+        return;
+    }
+    let directory = test_directory();
+    let disk = SmallDisk::mount(directory.path().join("d"), "0");
+    let options = Options { data: Some(disk.0.clone()), size: Some(1), ..Options::default() };
+    let cluster = Cluster::with(&options);
+    cluster.nodes[0].put("a", "x").expect(201);
+
+    let page = quorumctl(cluster.socket(0)).arg("status").output().unwrap().stdout;
+    let page = String::from_utf8(page).unwrap();
+    assert!(page.contains("free unknown") && !page.contains("disk_low"), "{page}");
+}
+
 /// If the free space falls below the reserve, every node refuses writes before anything fails.
 #[test]
 fn writes_are_refused_below_the_reserve() {
@@ -219,9 +235,9 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
         assert!(answer.expect(503).text().contains("the disk of this host is full"));
     }
     full.get("/v1/kv/small?consistency=local").expect(200);
-    wait_until("the leader says so too", || {
-        let mut all = cluster.nodes.iter().filter_map(Node::status);
-        all.find(|status| has_note(status, "voter_cannot_write"))
+    wait_until("the other voters say so too", || {
+        let says = |node: &Node| has_note(&node.status().unwrap(), "voter_cannot_write");
+        cluster.nodes[1..].iter().all(says).then_some(())
     });
     disk.free();
     until_writes_succeed(&cluster, "again");

@@ -1,6 +1,7 @@
-//! Checks that every view reports a lasting fault, and that a planned restart logs no warning.
+//! Checks that every view of every host reports a lasting fault, and a planned restart no warning.
 
 use std::fs;
+use std::thread::scope;
 
 use serde_json::Value;
 
@@ -51,34 +52,38 @@ impl<'a> Views<'a> {
 
     fn compare(&self, fault: Fault, victim: &Host) -> Result<(), String> {
         use Fault::*;
-        let leads =
-            |host: &Host| query(host, "/v1/status").is_some_and(|it| it["role"] == "leader");
-        let leader = self.cluster.hosts.iter().find(|host| leads(host)).ok_or("nobody leads");
-
-        match fault {
-            DeadDaemon | PowerCut | CannotSend => self.all_show(leader?, &["peer_unreachable"])?,
-            Isolate | CannotReceive | PulledCable => {
-                self.all_show(leader?, &["peer_unreachable"])?;
-                self.all_show(victim, &["no_leader"])?;
+        // What the victim must show, and what all other hosts must.
+        let (own, others): (&[&str], &[&str]) = match fault {
+            DeadDaemon | PowerCut => (&[], &["peer_unreachable"]),
+            Isolate | CannotSend | CannotReceive | PulledCable => {
                 let list = query(victim, "/v1/services?consistency=local").unwrap_or_default();
                 if entries(&list["services"]).any(|service| service["state"] != "unknown") {
                     return Err(format!("{} claims to know: {list}", victim.name));
                 }
+                (&["no_leader"], &["peer_unreachable"])
             }
-            FullDisk => self.all_show(victim, &["disk_full"])?,
-            HungDisk => self.all_show(victim, &["behind", "not_ready"])?,
-            BesideRunaway => self.all_show(leader?, &["store_nearly_full"])?,
+            FullDisk => (&["disk_full"], &["voter_cannot_write", "member_behind"]),
+            HungDisk => (&["behind", "not_ready"], &["voter_cannot_write", "member_behind"]),
+            BesideRunaway => (&["store_nearly_full"], &["store_nearly_full"]),
             // These leave all daemons working. `judge.rs` checks the list of services.
             _ => return Ok(()),
-        }
+        };
 
-        match run(leader?, "quorumctl", "doctor") {
-            Err(Some(4)) => Ok(()),
-            other => Err(format!("doctor ends with {other:?}")),
-        }
+        // Each `doctor` waits for the victim, so all hosts are checked at the same time.
+        scope(|scope| {
+            let mut checks = Vec::new();
+            for host in &self.cluster.hosts {
+                let codes = if host.index == victim.index { own } else { others };
+                if !codes.is_empty() {
+                    checks.push(scope.spawn(move || self.all_show(host, codes)));
+                }
+            }
+            checks.into_iter().try_for_each(|check| check.join().unwrap())
+        })
     }
 
-    /// Checks that the status, the metrics and the log of a host have one of these problems.
+    /// Checks that the status, the metrics and the log of a host have one of these problems, and
+    /// that its `doctor` finds something.
     fn all_show(&self, host: &Host, codes: &[&str]) -> Result<(), String> {
         let status = run(host, "quorumctl", "status --output json").unwrap_or_default();
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
@@ -94,7 +99,11 @@ impl<'a> Views<'a> {
                 return Err(format!("{codes:?} is missing from the {view} of {}", host.name));
             }
         }
-        Ok(())
+
+        match run(host, "quorumctl", "doctor") {
+            Err(Some(4)) => Ok(()),
+            other => Err(format!("doctor on {} ends with {other:?}", host.name)),
+        }
     }
 
     fn warnings(&self, host: &Host) -> Vec<String> {

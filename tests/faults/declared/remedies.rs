@@ -160,7 +160,7 @@ impl Operator<'_> {
         let mut remedies = Vec::new();
         for (index, report) in reports.iter().enumerate() {
             let (name, is_voter) = (&cluster.hosts[index].name, index < FIRST_VOTERS);
-            if has_lost_history(report.as_ref()) {
+            if has_lost_history(report.as_ref()) && says(index, &format!("directory of {name} ")) {
                 // An operator may look at any host.
                 let names_it = |it: &Report| it.doctor.contains(HistoryLost.kind().reason);
                 let all_name_it = reports.iter().all(|it| it.as_ref().is_some_and(names_it));

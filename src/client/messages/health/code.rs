@@ -70,6 +70,8 @@ codes! {
         "the programs that the rule was meant for have no access";
     AddressConflict = "address_conflict", Critical, Any, "quorumctl services NAME",
         "clients may reach the wrong machine";
+    AgentRulesDiffer = "agent_rules_differ", Warning, There, "quorumctl reload",
+        "an agent's rights depend on its member, and a revoked token may still work";
     Behind = "behind", Warning, There, "journalctl -u quorumd -n 50",
         "its watches, files and local reads are out of date, and it is no standby";
     CaExpires = "ca_expires", Warning, Any, "quorumctl ca rotate",
@@ -115,10 +117,12 @@ codes! {
         "at the limit, applications cannot acquire locks or leases";
     LimitNearlyReached = "limit_nearly_reached", Warning, Any, "quorumctl list --keys-only",
         "at the limit, its users cannot write; delete data, or raise it";
+    MemberBehind = "member_behind", Warning, Any, "quorumctl doctor",
+        "programs on that host may read stale data, and it is no standby";
     MemberFile = "member_file", Warning, Any, "quorumctl members",
         "if it loses its data, the host could bootstrap a second cluster";
     NoLeader = "no_leader", Critical, Any, "quorumctl status --cluster",
-        "no client can write or acquire a lock";
+        "no client can write or acquire a lock, and services stop when their leases run out";
     NotReady = "not_ready", Warning, There, "journalctl -u quorumd -n 50",
         "programs on that host may read stale data";
     OutdatedToken = "outdated_token", Notice, There, "quorumctl status",
@@ -130,11 +134,13 @@ codes! {
     RebootOverdue = "reboot_overdue", Warning, Any, "quorumctl reboot list",
         "the host keeps its slot, so other hosts cannot reboot";
     ReloadFailed = "reload_failed", Warning, There, "quorumd check",
-        "the daemon could not start again with these files";
+        "the changes are not in force, and an invalid file would prevent the next start";
     Removed = "removed", Warning, There, "systemctl disable --now quorumd.socket quorumd.service",
         "programs on that host cannot use the cluster";
     ReportsNearlyFull = "reports_nearly_full", Warning, Any, "quorumctl services remove NAME",
         "at the limit, that user's new services and jobs cannot be listed";
+    RestartNeeded = "restart_needed", Warning, There, "systemctl restart quorumd",
+        "the files are valid, but none of their changes is in force until then";
     SecondCluster = "second_cluster", Warning, Any, "quorumctl members",
         "programs that reach different clusters can hold the same lock";
     SecretOutdated = "secret_outdated", Warning, Any, "quorumctl ca status",
@@ -151,6 +157,8 @@ codes! {
          services and hosts from the list";
     ServiceOutdated = "service_outdated", Warning, Any, "quorumctl services NAME",
         "a host may act on outdated settings or data";
+    ServiceStopped = "service_stopped", Critical, Any, "quorumctl status --cluster",
+        "it runs nowhere, unless another of its hosts can reach a majority of the voters";
     ServiceUnmanaged = "service_unmanaged", Warning, Any, "quorumctl services NAME",
         "it does not fail over";
     SharedId = "shared_id", Notice, There, "quorumctl status",
@@ -209,6 +217,7 @@ impl HealthCode {
             ],
             // Without a leader, a node cannot tell whether it is the one that is partitioned.
             Self::PeerUnreachable => &[Self::HistoryLost, Self::VoterReplaced, Self::NoLeader],
+            Self::ReloadFailed => &[Self::RestartNeeded],
             Self::Removed => &[Self::CannotRejoin],
             _ => &[],
         }

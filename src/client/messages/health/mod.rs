@@ -4,12 +4,15 @@
 //! `doctor`, `top` and `ui`. The arguments are released responses, so older members are judged too.
 
 mod code;
+mod platform;
 
 use serde::Serialize;
 
 pub use self::code::{HealthCode, Kind, RunOn, Severity};
+pub use self::platform::Platform;
 use super::{
-    CandidateState, HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceView, StatusAnswer,
+    CandidateState, HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceState, ServiceView,
+    StatusAnswer,
 };
 
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
@@ -76,6 +79,10 @@ pub fn problems(status: &StatusAnswer, services: &[ServiceView]) -> Vec<HealthPr
 }
 
 fn of_service(view: &ServiceView) -> Option<HealthProblem> {
+    if let Some(detail) = view.stopped_here() {
+        return Some(HealthProblem::of_service(HealthCode::ServiceStopped, &view.id(), detail));
+    }
+
     let problem = view.problem.as_ref()?;
     let code = match problem.code {
         ServiceProblemCode::Down => HealthCode::ServiceDown,
@@ -122,6 +129,13 @@ impl HealthProblem {
 }
 
 impl ServiceView {
+    /// Says why it has stopped on an outdated host, which knows the state of no other candidate.
+    #[doc(hidden)]
+    pub fn stopped_here(&self) -> Option<&str> {
+        let own = self.candidates.iter().find(|it| it.state == CandidateState::Unfit)?;
+        (self.state == ServiceState::Unknown).then_some(own.detail.as_str())
+    }
+
     /// Returns true if the problem of this service would end with the return of `host`.
     #[doc(hidden)]
     pub fn lacks_standby_on(&self, host: &str) -> bool {

@@ -8,6 +8,7 @@ use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_client::messages::health::Platform;
 use quorumd_client::{
     Client, ClusterAnswer, ClusterMemberView, Code, Error, MemberRole, NodeState, ReadOptions,
     StatusAnswer,
@@ -57,7 +58,8 @@ struct Report<'a> {
 impl Doctor {
     pub async fn run(self, session: &Session) -> Result<u8, Failure> {
         let facts = collect(&session.client, &self.config).await?;
-        let findings = findings(&facts);
+        let platform = Platform::detect();
+        let findings = Vec::from_iter(findings(&facts).into_iter().map(|it| it.on(platform)));
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
         let mut notes = notes::collect(&session.client, &facts.services).await;

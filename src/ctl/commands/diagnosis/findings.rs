@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use quorumd_base::Span;
 use quorumd_client::messages::SilentMember;
-use quorumd_client::messages::health::{HealthCode, HealthProblem, RunOn, Severity, problems};
+use quorumd_client::messages::health::{
+    HealthCode, HealthProblem, Platform, RunOn, Severity, problems,
+};
 use quorumd_client::{
     ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceView, StatusAnswer,
 };
@@ -61,6 +63,11 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
+    /// Returns the finding with a command that exists on this platform.
+    pub(crate) fn on(self, platform: Platform) -> Self {
+        Self { command: platform.adapt(&self.command), ..self }
+    }
+
     /// Returns the finding as text for people.
     pub(crate) fn page(&self) -> String {
         let place = match self.hosts.as_slice() {
@@ -171,7 +178,8 @@ fn errors(facts: &Facts) -> Vec<Finding> {
     check.lines.iter().map(finding).collect()
 }
 
-const NO_MAJORITY: &str = "without a majority of the voters, nobody can write; if their addresses \
+const NO_MAJORITY: &str = "without a majority of the voters, nobody can write, and services stop \
+                           when their leases run out; if the voters' addresses \
                            have changed, correct `listen` and `members` in quorumd.yaml (or \
                            `voters`) on each host and restart the daemons; only if they cannot \
                            return, see \"Quorum lost for good\" in docs/operations/recovery.md";

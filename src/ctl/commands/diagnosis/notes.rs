@@ -52,7 +52,8 @@ fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {
 
 fn notes(view: &ServiceView, needed: &NeededTtls) -> Vec<String> {
     let id = view.id();
-    let mut notes = Vec::from_iter(view.note.clone());
+    // A stop without a leader is a finding.
+    let mut notes = Vec::from_iter(view.note.clone().filter(|_| view.stopped_here().is_none()));
 
     // The report of a removed member stays in the store.
     let is_candidate = |host: &str| view.candidates.iter().any(|it| it.host == host);

@@ -2,7 +2,7 @@
 //! does that for the metrics and the journal.
 
 use quorumd_client::ServiceView;
-use quorumd_client::messages::health::{HealthCode, Severity, problems};
+use quorumd_client::messages::health::{HealthCode, Platform, Severity, problems};
 use serde_json::json;
 
 use super::findings::{Facts, findings};
@@ -33,6 +33,10 @@ fn cluster_with(code: HealthCode) -> Facts {
         }
         HealthCode::ServiceNoStandby => service["problem"] = problem("no_standby"),
         HealthCode::ServiceOutdated => service["problem"] = problem("failed"),
+        HealthCode::ServiceStopped => {
+            service["state"] = "unknown".into();
+            service["candidates"] = json!([{"host": "n1", "state": "unfit", "detail": "it is so"}]);
+        }
         HealthCode::ServiceUnmanaged => {
             service["problem"] = problem("failed");
             service["note"] = "unmanaged since yesterday".into();
@@ -75,6 +79,15 @@ fn every_view_shows_every_problem_once() {
         assert_eq!(page.matches(&problem.detail).count(), 1, "{page}");
         assert_eq!(page.contains("health: ok"), is_notice, "{page}");
         assert!(MANUAL.contains(&format!("`{}`", code.kind().name)), "{code:?} is not documented");
+    }
+}
+
+#[test]
+fn no_remedy_needs_systemd_in_a_container() {
+    for finding in HealthCode::ALL.iter().flat_map(|code| findings(&cluster_with(*code))) {
+        assert_eq!(finding.clone().on(Platform::Systemd), finding);
+        let page = finding.on(Platform::Container).page();
+        assert!(!page.contains("systemctl") && !page.contains("journalctl"), "{page}");
     }
 }
 

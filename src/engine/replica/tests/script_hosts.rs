@@ -549,6 +549,7 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
     match message {
         PeerMessage::AgesPage(page) => format!("{} ages", page.ages.len()),
         PeerMessage::AgesRequest(request) => format!("wants the ages after {:?}", request.after),
+        PeerMessage::Concerns { concerns, .. } => format!("reports {concerns:?}"),
         PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")

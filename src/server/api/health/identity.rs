@@ -29,17 +29,19 @@ fn lost_history(status: &NodeStatus) -> Option<String> {
     let own = replica.lost_entry.map(|_| &status.name);
     let peers: Vec<&String> = status.links.iter().filter(has_lost).map(|it| &it.name).collect();
     let name = own.or(peers.first().copied())?;
-    let others = match peers.len() {
-        0 | 1 => String::new(),
-        count => format!(" (like {} more)", count - 1),
-    };
-    Some(format!(
+    Some(two_histories(name, peers.len().saturating_sub(1)))
+}
+
+/// Describes the lost writes of the member `name`, and of so many `others`.
+pub(super) fn two_histories(name: &str, others: usize) -> String {
+    let others = if others == 0 { String::new() } else { format!(" (like {others} more)") };
+    format!(
         "the cluster has two histories, as after volumes were restored from snapshots: \
          {name}{others} has writes that a leader lacks, and serves nothing; to keep the writes \
          from before the restore, stop all daemons and run `quorumd recover --force-new-cluster` \
          on a host that was not restored; or, if the other hosts have a leader, empty the data \
          directory of {name} and replace that member; {GUIDE}"
-    ))
+    )
 }
 
 /// Says so if this node has no leader, because it refuses most voters for their old data.

@@ -1,6 +1,6 @@
 //! Logs a warning for each problem that lasts, and for each failover.
 //!
-//! Every host logs its own problems. Only the leader logs those of services, which all hosts know.
+//! Every host logs the problems of hosts. Only the leader logs those of services.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::log::{info, warn};
-use quorumd_client::messages::health::{HealthCode, HealthProblem, problems};
+use quorumd_client::messages::health::{HealthCode, HealthProblem, Platform, problems};
 use quorumd_engine::replica::Role;
 use quorumd_support::os::millis_since_1970;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::relay;
 use super::symptoms::Observations;
 use crate::api::services;
 use crate::api::shared::context::Context;
@@ -55,7 +56,8 @@ impl Journal {
     fn check(mut self, services: &Services, observations: &Observations) -> Self {
         let node = services.host.node();
         if node.status().replica.role != Role::Leader {
-            let status = status_of(services, observations);
+            let mut status = status_of(services, observations);
+            relay::add_to(&mut status, node);
             self.logged_until_ms = status.time_ms;
             self.seen.retain(|(code, service, _), _| {
                 service.is_none() && *code != HealthCode::ServiceDeparted
@@ -115,6 +117,7 @@ fn log(problem: &HealthProblem) {
     let HealthProblem { code, severity, detail, reason, remedy, symptoms, .. } = problem;
     let details = [detail].into_iter().chain(symptoms.iter().map(|symptom| &symptom.detail));
     let detail = details.cloned().collect::<Vec<_>>().join("; ");
+    let remedy = Platform::detect().adapt(remedy);
     warn!(code = code.kind().name, %severity, detail, reason, remedy, "a problem persists");
 }
 

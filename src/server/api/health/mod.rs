@@ -1,9 +1,11 @@
 //! Handles `/healthz` and `/readyz`, and shows problems in the metrics and in the journal.
 //!
-//! `symptoms.rs` observes this host, and `client/messages/health/` makes the list of problems.
+//! `symptoms.rs` observes this host, `relay.rs` adds the faults of other members, and
+//! `client/messages/health/` makes the list of problems.
 
 mod identity;
 pub(super) mod journal;
+pub(super) mod relay;
 mod supervisors;
 pub(super) mod symptoms;
 

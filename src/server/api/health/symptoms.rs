@@ -62,11 +62,15 @@ pub(in crate::api) fn of_host(
     notes.extend(unknown.map(|detail| HealthCode::AccessUnknown.note(detail)));
 
     notes.extend(split_block(host.node()).map(|detail| HealthCode::SplitCluster.note(detail)));
-    notes.extend(reload_refused.borrow().as_ref().map(|reasons| {
+    if let Some(reasons) = &*reload_refused.borrow() {
         let reasons = reasons.replace('\n', "; ");
         let detail = format!("configuration not reloaded, still using the previous one: {reasons}");
-        HealthCode::ReloadFailed.note(detail)
-    }));
+        notes.push(HealthCode::ReloadFailed.note(detail));
+        if let settings @ [_, ..] = &host.awaiting_restart()[..] {
+            let detail = format!("the change of `{}` needs a restart", settings.join("`, `"));
+            notes.push(HealthCode::RestartNeeded.note(detail));
+        }
+    }
     notes
 }
 
@@ -121,7 +125,8 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     }
 
     if status.replica.leader.is_none() {
-        let detail = "no leader is known: writes and linearizable reads wait, local reads work";
+        let detail = "no leader is known: writes and linearizable reads wait, local reads work, \
+                      and services stop on this host";
         note(HealthCode::NoLeader, detail.to_owned());
     }
     if let Some(reason) = why_not_ready(status) {
@@ -147,8 +152,7 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
         note(HealthCode::DiskLow, detail);
     }
     for member in status.replica.cannot_write.iter().filter_map(|it| node_name(status, *it)) {
-        let detail = format!("the voter {member} cannot write, because its disk is full or hangs");
-        note(HealthCode::VoterCannotWrite, detail);
+        note(HealthCode::VoterCannotWrite, cannot_write(&member));
     }
 
     for certificate in &status.certificates {
@@ -165,6 +169,10 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let unreachable = unreachable_peers(node, status);
     notes.extend(unreachable.iter().map(|it| HealthCode::PeerUnreachable.note(it)));
     notes
+}
+
+pub(super) fn cannot_write(voter: &str) -> String {
+    format!("the voter {voter} cannot write, because its disk is full or hangs")
 }
 
 fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<String> {

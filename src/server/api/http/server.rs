@@ -34,11 +34,12 @@ use super::request::ApiRequest;
 use super::stream::Body;
 use super::{metrics_port, priority, route};
 use crate::api::health::journal::log_problems;
+use crate::api::health::relay::relay_concerns;
 use crate::api::services::behind;
 use crate::api::shared::context::{Context, Options};
 use crate::api::shared::counters::RequestMetrics;
 use crate::api::shared::services::Services;
-use crate::api::{etcd, lead};
+use crate::api::{AgentPort, etcd, lead};
 use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;
 
@@ -54,6 +55,8 @@ pub struct Listeners {
     pub metrics: Option<TcpListener>,
     /// A loopback port with the API of etcd.
     pub etcd: Option<TcpListener>,
+    /// The port for agents.
+    pub agents: Option<AgentPort>,
 }
 
 /// The socket through which a connection arrived. It determines who the caller is, and which
@@ -144,13 +147,13 @@ fn refusal(detail: &str) -> String {
 }
 
 /// Serves the API until `stop` resolves. Then it ends all streams with a message, completes the
-/// current requests, and closes the remaining connections after the grace period. Fails only if the
-/// loopback listener has no address.
+/// current requests, and closes the remaining connections after the grace period. Fails only if a
+/// listener cannot be used.
 ///
 /// New `options` apply to all later requests.
 pub async fn serve(
     services: Services,
-    listeners: Listeners,
+    mut listeners: Listeners,
     mut options: watch::Receiver<Options>,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
@@ -169,6 +172,8 @@ pub async fn serve(
     let contexts =
         watch::Sender::new(Arc::new(Context::new(services, initial_options, metrics, stopped)));
 
+    let agents = listeners.agents.take().map(|it| it.start(contexts.subscribe())).transpose()?;
+
     // Only `accepting` ever ends. The background work is dropped with it.
     {
         let context = contexts.borrow().with_priority(Priority::System);
@@ -180,6 +185,7 @@ pub async fn serve(
             never = apply_options(&contexts, options.clone()) => match never {},
             never = behind::attend(context.clone()) => match never {},
             never = log_problems(context.clone()) => match never {},
+            never = relay_concerns(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
             never = lead::hand_over(context.clone()) => match never {},
         }
@@ -193,6 +199,9 @@ pub async fn serve(
     if tokio::time::timeout(grace, connections.wait_until_empty()).await.is_err() {
         connections.command(CloseCommand::Kill);
         connections.wait_until_empty().await;
+    }
+    if let Some(agents) = agents {
+        agents.await?;
     }
     Ok(())
 }

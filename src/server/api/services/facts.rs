@@ -11,7 +11,7 @@ use quorumd_client::messages::{
     CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Remark, ServiceId,
     ServiceKind, ServiceReport,
 };
-use quorumd_engine::replica::View;
+use quorumd_engine::replica::{PromiseState, View};
 use quorumd_engine::state::{
     Lease, QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine,
 };
@@ -20,8 +20,8 @@ use serde::de::DeserializeOwned;
 
 use super::{applications, behind, standby};
 use crate::api::shared::reboots::RebootReport;
-use crate::api::shared::views::{entry_view, node_name, past_holders};
-use crate::node::{Node, NodeStatus};
+use crate::api::shared::views::{node_name, past_holders};
+use crate::node::{Clock, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.
 #[derive(Debug, Default)]
@@ -47,6 +47,8 @@ pub(super) struct Entry {
     pub(super) holders: Vec<(String, Option<u64>)>,
     /// True if the holder is the supervisor of a service file, which always reports.
     pub(super) holder_reports: bool,
+    /// The name of this host, if it has no leader and the lease of its holder has run out.
+    pub(super) lost_on: Option<String>,
     pub(super) waiters: Vec<String>,
     /// The hosts whose candidates are expected to call again: see `standby.rs`.
     pub(super) expected: Vec<String>,
@@ -77,6 +79,7 @@ impl Entry {
             id,
             reports,
             holders: Vec::new(),
+            lost_on: None,
             waiters: Vec::new(),
             expected: Vec::new(),
             history: Vec::new(),
@@ -133,11 +136,20 @@ impl Entry {
             .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
         let Some(queue) = machine.queue(&name) else { return entry };
         let host = |it: &QueueEntry| {
-            let place = entry_view(view, status, name.kind, it);
-            Some((place.node?, place.since_ms))
+            let member = node_name(status, machine.lease(it.lease)?.node)?;
+            Some((member, machine.hold(it.token).map(|hold| hold.since.0)))
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
+
+        let is_lost_here = |holder: &QueueEntry| {
+            let deadline = view.promises.promise(holder.lease, Clock.instant());
+            deadline.is_some_and(|it| it.state == PromiseState::Lost)
+                && machine.lease(holder.lease).is_some_and(|it| it.node == status.replica.node)
+        };
+        if status.replica.leader.is_none() && queue.holders.iter().any(is_lost_here) {
+            entry.lost_on = Some(status.name.clone());
+        }
 
         // Any program may campaign in the election of a service file.
         if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {

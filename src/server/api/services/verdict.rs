@@ -49,6 +49,10 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
     }
     if hosts.is_outdated {
         describe_unknown(&mut view);
+        // An unmanaged service keeps running without a lease.
+        if let (Some(host), None) = (&entry.lost_on, &entry.unmanaged) {
+            describe_stopped(&mut view, host);
+        }
     }
     ServiceView { history: entry.history, ..view }
 }
@@ -62,6 +66,17 @@ fn describe_unknown(view: &mut ServiceView) {
     view.problem = None;
     view.standbys.clear();
     view.candidates.iter_mut().for_each(|candidate| candidate.state = CandidateState::Unknown);
+}
+
+/// An outdated host still knows the deadlines of its own leases.
+fn describe_stopped(view: &mut ServiceView, host: &str) {
+    let detail = format!("it had to stop on {host}, which cannot renew its lease without a leader");
+    view.hosts.retain(|holder| holder != host);
+    if let Some(own) = view.candidates.iter_mut().find(|candidate| candidate.host == host) {
+        own.state = CandidateState::Unfit;
+        own.detail.clone_from(&detail);
+    }
+    view.note = Some(detail);
 }
 
 fn as_reported(HostReport { host, report, .. }: &HostReport) -> CandidateView {

@@ -34,15 +34,41 @@ fn a_hung_voter_and_a_failed_reload_show_in_all_views() {
     }
 
     for code in ["peer_unreachable", "reload_failed"] {
-        wait_until(&format!("the leader shows {code}"), || {
-            let leader = site.cluster.agreed_leader(&healthy);
-            let is_logged = site.cluster.nodes[leader].log().contains(code);
-            (is_logged
-                && site.has_series(leader, code)
-                && site.printed(leader, "status").contains(code))
-            .then_some(())
-        });
+        for host in healthy {
+            wait_until(&format!("host {host} shows {code}"), || {
+                let is_logged = site.cluster.nodes[host].log().contains(code);
+                (is_logged
+                    && site.has_series(host, code)
+                    && site.printed(host, "status").contains(code))
+                .then_some(())
+            });
+        }
     }
+}
+
+#[test]
+fn doctor_advises_a_restart_only_for_valid_files_and_systemctl_only_where_it_exists() {
+    let site = Site::start();
+    let config = &site.cluster.nodes[2].config;
+    let valid = fs::read_to_string(config).unwrap() + "history: {revisions: 9}\n";
+    let advice_for = |text: &str| {
+        replace_file(config, 0o644, text).unwrap();
+        assert!(!site.run(2, "reload").status.success());
+        site.expect(4, "doctor")
+    };
+
+    let said = advice_for(&valid);
+    assert!(said.contains("run (on n3): systemctl restart quorumd"), "{said}");
+    assert!(said.contains("`history`") && !said.contains("quorumd check"), "{said}");
+    for view in ["doctor", "status"] {
+        let mut command = site.command(2, &program("quorumctl"));
+        command.env("PATH", site.path("nothing")).args([view, "--output=json"]);
+        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        assert!(said.contains("docker restart") && !said.contains("systemctl"), "{said}");
+    }
+
+    let said = advice_for(&format!("{valid}nonsense: 1\n"));
+    assert!(said.contains("quorumd check") && !said.contains("restart quorumd"), "{said}");
 }
 
 #[test]
@@ -113,6 +139,13 @@ fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
     let findings = site.expect(4, "doctor");
     assert!(findings.starts_with("n3 is partitioned, or most voters are down"), "{findings}");
     assert!(!findings.contains("systemctl") && !findings.contains("no leader"), "{findings}");
+
+    wait_until("the lease has run out", || site.has_series(2, "service_stopped").then_some(()));
+    for view in ["doctor", "status", "services", "top"] {
+        let said = site.printed(2, view);
+        assert!(said.contains("it had to stop on n3"), "{said}");
+    }
+    assert_eq!(site.printed(2, "doctor").matches("it had to stop").count(), 1);
 }
 
 #[test]
@@ -203,6 +236,19 @@ fn a_dead_host_that_follows_a_key_is_no_standby() {
 }
 
 #[test]
+fn a_drain_waits_for_a_service_that_has_just_lost_its_lease_on_the_host() {
+    let site = Site::start();
+    site.expect(0, "put primary n1");
+    let hosts = [0, 1].map(|host| site.serve(host, "follows: {key: primary}\nttl: 3s"));
+    site.until("db", "running [n1] [n2]");
+    signal(hosts[0].0.id(), Signal::STOP);
+    site.until("db", "down [] [n2] down");
+
+    let said = site.expect(4, "drain n1 --wait 1s");
+    assert!(said.contains("n1 stays drained, but"), "{said}");
+}
+
+#[test]
 fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
     let site = Site::start();
     site.expect(0, "put primary n1");
@@ -211,4 +257,5 @@ fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
 
     let said = site.expect(4, "drain n1");
     assert!(said.contains("the key primary") && said.contains("runs on n1 again"), "{said}");
+    assert!(said.contains("waiting: service/db cannot move"), "{said}");
 }

@@ -1,5 +1,7 @@
 //! Tests what counts as a problem when voters are missing, and when ephemeral learners leave.
 
+use rustix::process::Signal;
+
 use super::{Fleet, ctl, expect, members, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, quorumctl, wait_until};
@@ -24,6 +26,31 @@ fn listed_voters_that_do_not_vote_are_a_problem_and_two_voters_a_notice() {
 
     ctl(first, "members demote q2");
     until_problem(first, "voter_missing", "`quorumctl members promote q2`");
+}
+
+#[test]
+fn every_host_shows_a_hung_voter_and_a_hung_learner_until_they_return() {
+    let fleet = Fleet::start(3);
+    let learners = ["app1", "app2"].map(|name| fleet.learner(name, "--ephemeral=1h"));
+    let hung = [&fleet.voters[2], &learners[1]];
+    let others = [&fleet.voters[0], &fleet.voters[1], &learners[0]];
+    let shows = |node: &Node, wanted: &[&str]| {
+        let status = node.status()?;
+        let notes = status["health"].as_array()?.iter();
+        let unreachable = notes.filter(|note| note["code"] == "peer_unreachable").count();
+        let silent = status["members"].as_array()?.iter().filter(|it| it["active"] == false);
+        let names = Vec::from_iter(silent.filter_map(|member| member["name"].as_str()));
+        (names == wanted && unreachable == wanted.len()).then_some(())
+    };
+
+    hung.iter().for_each(|node| node.signal(Signal::STOP));
+    for node in others {
+        wait_until(&format!("{} misses both", node.name), || shows(node, &["app2", "q3"]));
+    }
+    hung.iter().for_each(|node| node.signal(Signal::CONT));
+    for node in others.into_iter().chain(hung) {
+        wait_until(&format!("{} misses nobody", node.name), || shows(node, &[]));
+    }
 }
 
 #[test]

@@ -125,6 +125,9 @@ fn a_learner_keeps_running_at_the_recycled_address_of_another_clusters_learner()
     for node in &staging.voters {
         until_problem(node, "second_cluster", "a node app of another cluster");
     }
+    for node in &production.voters {
+        until_problem(node, "second_cluster", "app has met another cluster");
+    }
     host.until_ready();
     lock(&host, "x", 200);
 }

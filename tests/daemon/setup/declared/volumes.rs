@@ -100,8 +100,8 @@ fn a_learner_with_lost_writes_serves_nothing_until_it_is_emptied() {
 
     fleet.roll_back(&[0, 1, 2]);
     fleet.run_all();
-    until_problem(&learner, "history_lost", "app has writes that a leader lacks");
     for node in fleet.voters.iter().chain([&learner]) {
+        until_problem(node, "history_lost", "app has writes that a leader lacks");
         until_doctor_says(node, "quorumd recover");
     }
     assert!(token(&fleet.voters[0], "x") > lost);

@@ -1,0 +1,66 @@
+//! Carries the faults of members between `api/health/relay.rs` and the links.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorumd_base::{Feature, NodeId, Priority, Term};
+use quorumd_engine::wire::{Concern, PeerMessage};
+
+use super::Node;
+use super::encounters::Recent;
+use super::mailbox::Mail;
+use super::runner::Runner;
+
+type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
+
+/// The last report of each member. It expires, because the message that withdraws it may be lost.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedConcerns(Mutex<Reports>);
+
+impl ReceivedConcerns {
+    fn lock(&self) -> MutexGuard<'_, Reports> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
+    pub(super) fn forget(&self, peer: NodeId) {
+        self.lock().remove(&peer);
+    }
+}
+
+impl Node {
+    /// Sends `concerns` to all members if this node leads, and otherwise to the leader.
+    pub(crate) fn report_concerns(&self, term: Term, concerns: Vec<Concern>) {
+        // A report that is lost is repeated, or expires.
+        let _ = self.shared.mailbox.try_send(Mail::Concerns(term, concerns), Priority::System);
+    }
+
+    /// Returns what each member has lately reported in this term.
+    pub(crate) fn received_concerns(&self, term: Term) -> BTreeMap<NodeId, Vec<Concern>> {
+        let mut reports = self.shared.concerns.lock();
+        reports.retain(|_, report| report.get().is_some());
+        let current = reports.iter().filter_map(|(sender, report)| {
+            let (sent_in, concerns) = report.get()?;
+            (*sent_in == term).then(|| (*sender, concerns.clone()))
+        });
+        current.collect()
+    }
+}
+
+impl Runner {
+    pub(super) fn send_concerns(&self, term: Term, concerns: &[Concern]) {
+        let Some(leader) = self.replica.raft().leader() else { return };
+        let leads = leader == self.replica.node();
+        for &peer in self.contacts.keys().filter(|peer| leads || **peer == leader) {
+            if Feature::Concerns.is_in(self.replica.format_of(peer)) {
+                self.links.send(peer, PeerMessage::Concerns { term, concerns: concerns.to_vec() });
+            }
+        }
+    }
+
+    pub(super) fn receive_concerns(&self, from: NodeId, term: Term, concerns: Vec<Concern>) {
+        if self.contacts.contains_key(&from) {
+            self.shared.concerns.lock().entry(from).or_default().set((term, concerns));
+        }
+    }
+}
