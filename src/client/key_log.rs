@@ -6,7 +6,10 @@ use serde::Serialize;
 use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
-use super::messages::{CompactAnswer, ForgetAnswer, KeyChange, KeyChangeKind, LogAnswer, Target};
+use super::messages::{
+    CompactAnswer, DiffAnswer, ForgetAnswer, KeyChange, KeyChangeKind, LogAnswer, PrefixLogAnswer,
+    Target,
+};
 
 /// The options for reading the log of a key.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,6 +56,47 @@ impl Client {
             .query_some("limit", options.limit)
             .query_some("revision", options.revision);
         self.json(&call).await
+    }
+
+    /// Returns a page of the changes below a prefix, the newest first. `start_after` is empty for
+    /// the first page. For the next, pass the last change's key, and its revision in `options`.
+    /// A daemon before 0.5.0 fails with `method_not_allowed` or `no_such_route`.
+    pub async fn log_prefix(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        start_after: &[u8],
+        options: &LogOptions,
+    ) -> Result<PrefixLogAnswer, Error> {
+        let call = Call::new(Method::GET, "/v1/log")
+            .query("prefix", prefix)
+            .query("start_after", start_after)
+            .read(&options.read)
+            .query_some("limit", options.limit)
+            .query_some("revision", options.revision);
+        self.json(&call).await
+    }
+
+    /// Returns all keys below a prefix that have changed after the revision `since`, with their
+    /// state then and now. The keys are read one after another, not at one revision.
+    pub async fn diff(&self, prefix: impl AsRef<[u8]>, since: u64) -> Result<DiffAnswer, Error> {
+        let mut all = DiffAnswer::default();
+        loop {
+            let start_after = all.keys.last().map(|last| last.key.clone()).unwrap_or_default();
+            let call = Call::new(Method::GET, "/v1/diff")
+                .query("prefix", prefix.as_ref())
+                .query("since", since.to_string())
+                .query("start_after", start_after)
+                .read(&ReadOptions::default());
+            let page: DiffAnswer = self.json(&call).await?;
+            all.keys.extend(page.keys);
+            all.unchanged += page.unchanged;
+            all.compacted |= page.compacted;
+            all.evicted |= page.evicted;
+            all.revision = page.revision;
+            if !page.more {
+                return Ok(all);
+            }
+        }
     }
 
     /// Makes a key what it was before, by a new change. Returns `None` and changes nothing if that

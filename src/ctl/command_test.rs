@@ -176,6 +176,19 @@ fn list_follows_the_pages_and_stops_at_the_limit() {
 }
 
 #[test]
+fn undo_of_the_last_revision_spares_a_write_that_arrives_meanwhile() {
+    let responses = Mutex::new(vec![
+        r#"{"keys":[{"key":"p2","current":{"revision":9,"type":"create","value":""},"lost":false}],
+            "unchanged":0,"more":false,"compacted":false,"evicted":false,"revision":9}"#,
+        r#"{"changes":[{"key":"p1","revision":8,"type":"delete"}],
+            "more":false,"compacted":false,"revision":8}"#,
+    ]);
+    let next = move || Reply::json(200, responses.lock().unwrap().pop().unwrap());
+    let (sent_requests, status) = run_line("undo --prefix p", next);
+    assert_eq!((sent_requests.len(), status), (2, CONDITION_FAILED));
+}
+
+#[test]
 fn each_kind_of_failure_has_its_exit_status() {
     for (line, status, code, applied, exit) in [
         ("get k", 404, "key_not_found", "no", NOT_FOUND),
@@ -185,6 +198,9 @@ fn each_kind_of_failure_has_its_exit_status() {
         ("put k v", 503, "no_leader", "no", UNAVAILABLE),
         ("get k", 504, "timeout", "maybe", UNAVAILABLE),
         ("put k v", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
+        // An older daemon must not seem to have no changes.
+        ("log --prefix p", 405, "method_not_allowed", "no", FAILED),
+        ("undo --prefix p --to 1", 404, "no_such_route", "no", FAILED),
         ("put k v", 403, "forbidden", "no", FAILED),
         ("put k v", 400, "invalid_request", "no", FAILED),
     ] {

@@ -63,9 +63,9 @@ const OPTIONS: &[Habit] = &[
     ("lock", "x e exclusive child-exit-code", Same("")),
     ("lock", "c command", Same("-- /bin/sh -c")),
     ("elect", "l listen", Same("--observe")),
-    ("get list delete forget watch", "recurse", Same("--prefix")),
+    ("get list delete forget log undo watch", "recurse", Same("--prefix")),
     // `rm -r app` must not delete `apple`.
-    ("get list delete forget watch", "r recursive", Advice("use --prefix FOLDER/")),
+    ("get list delete forget log undo watch", "r recursive", Advice("use --prefix FOLDER/")),
     ("get list log", "rev", Same("--revision")),
     ("get list", "stale", Same("--local")),
     ("get", "detailed", Same("--meta")),
@@ -184,7 +184,7 @@ impl<'a> Translation<'a> {
             return Err("use --slots N for several holders, or --wait 0 in order not to wait");
         }
 
-        if name == "prefix" && self.is_in("get list delete forget watch") {
+        if name == "prefix" && self.is_in("get list delete forget log undo watch") {
             self.is_prefix = true;
             return value.map_or(Ok(()), |prefix| self.operand(prefix));
         }

@@ -17,6 +17,87 @@ pub struct LogAnswer {
     pub revision: u64,
 }
 
+/// The response to `GET /v1/log?prefix=`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PrefixLogAnswer {
+    /// The changes: the newest revision first, and each revision in key order.
+    pub changes: Vec<PrefixChange>,
+    /// True if further changes are remembered.
+    pub more: bool,
+    /// True if the page reaches into compacted revisions, of which changes may be missing.
+    pub compacted: bool,
+    /// The store's newest revision.
+    pub revision: u64,
+}
+
+/// One change below a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PrefixChange {
+    /// The name of the key.
+    #[serde(flatten, with = "text::key")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub key: Bytes,
+    /// The change.
+    #[serde(flatten)]
+    pub change: KeyChange,
+}
+
+impl PrefixChange {
+    /// Joins a key and its change.
+    pub fn new(key: Bytes, change: KeyChange) -> Self {
+        Self { key, change }
+    }
+}
+
+/// The response to `GET /v1/diff`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DiffAnswer {
+    /// The keys that have changed, in key order.
+    pub keys: Vec<ChangedKey>,
+    /// The number of other keys that exist in the range of this page.
+    pub unchanged: u64,
+    /// True if another page follows.
+    pub more: bool,
+    /// True if `since` is compacted, so that deleted keys may be missing.
+    pub compacted: bool,
+    /// True if the store has probably dropped keys that were deleted since then, of any prefix.
+    pub evicted: bool,
+    /// The store's newest revision.
+    pub revision: u64,
+}
+
+/// A key that has changed since a revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ChangedKey {
+    /// The name of the key.
+    #[serde(flatten, with = "text::key")]
+    #[cfg_attr(feature = "schema", schemars(!flatten, with = "Bytes"))]
+    pub key: Bytes,
+    /// The last change of the key.
+    pub current: KeyChange,
+    /// The change whose value the key had at that revision. Absent if it had none, or if `lost`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "KeyChange"))]
+    pub former: Option<KeyChange>,
+    /// True if the state of the key at that revision is no longer remembered.
+    pub lost: bool,
+}
+
+impl ChangedKey {
+    /// Describes a key that did not exist at that revision.
+    pub fn new(key: Bytes, current: KeyChange) -> Self {
+        Self { key, current, former: None, lost: false }
+    }
+}
+
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

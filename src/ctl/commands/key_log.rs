@@ -3,8 +3,11 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
 use nix::unistd::User;
+use quorumd_base::limits;
+use quorumd_client::messages::PrefixLogAnswer;
 use quorumd_client::{
     Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions,
 };
@@ -12,21 +15,31 @@ use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 
+use super::transfer::undo::{UndoPrefix, no_changes, read_failure};
 use crate::hints::glob_advice;
 use crate::output::{Output, bytes_of, table};
 use crate::session::{Session, WriteArgs};
 
 /// Number of characters of a value that the table shows.
 const VALUE_WIDTH: usize = 60;
+const COLUMNS: [&str; 6] = ["REVISION", "TIME", "HOST", "USER", "CHANGE", "VALUE"];
+/// The log of a prefix has the key before the value.
+const KEY_COLUMN: usize = 5;
+const EMPTY_PREFIX: &str = "an empty prefix matches every key: to confirm that, add --all";
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   quorumctl log app/limit
+  quorumctl log --prefix app/
   quorumctl log app/config --limit 2 --output json")]
 pub(crate) struct Log {
     /// Key whose changes to show
-    key: OsString,
+    #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Show the changes of all keys that begin with this prefix, including deleted keys
+    #[arg(long)]
+    prefix: Option<OsString>,
     /// Show at most this many changes
     #[arg(long, default_value_t = 20)]
     limit: u64,
@@ -40,17 +53,18 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let key = bytes_of(&self.key);
         let read = if self.local { ReadOptions::local() } else { ReadOptions::default() };
         let options = LogOptions { limit: Some(self.limit), revision: self.revision, read };
+        let Some(key) = self.key.as_deref().map(bytes_of) else {
+            return log_prefix(session, &bytes_of(&self.prefix.unwrap_or_default()), options).await;
+        };
         let response = session.client.log(&key, &options).await?;
         let Some(oldest) = response.changes.last() else {
             let message = format!("the history has no changes of \"{}\"", escaped(&key));
-            return Err(Failure::new(NOT_FOUND, message));
+            return Err(Failure::new(NOT_FOUND, message + &prefix_advice(&key)));
         };
         let own_node = session.client.status().await?.node;
-        let head = ["REVISION", "TIME", "HOST", "USER", "CHANGE", "VALUE"];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
+        let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
         rows.extend(response.changes.iter().map(|change| row(change, &own_node)));
         session.output.print(&response, table(&rows))?;
         if response.more && session.output == Output::Text {
@@ -58,6 +72,55 @@ impl Log {
         }
         Ok(SUCCESS)
     }
+}
+
+async fn log_prefix(
+    session: &Session,
+    prefix: &[u8],
+    mut options: LogOptions,
+) -> Result<u8, Failure> {
+    let limit = options.limit.unwrap_or(u64::MAX);
+    let mut log = PrefixLogAnswer::default();
+    let mut start_after = Bytes::new();
+    let oldest = loop {
+        options.limit = Some((limit - log.changes.len() as u64).min(limits::LIST_KEYS_MAX as u64));
+        let page = session.client.log_prefix(prefix, &start_after, &options).await;
+        let newer = std::mem::replace(&mut log, page.map_err(read_failure)?).changes;
+        log.changes.splice(..0, newer);
+        let Some(last) = log.changes.last() else { return Err(no_changes(prefix)) };
+        if !log.more || log.changes.len() as u64 >= limit {
+            break last.change.revision;
+        }
+        options.revision = Some(last.change.revision);
+        start_after = last.key.clone();
+    };
+
+    let own_node = session.client.status().await?.node;
+    let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
+    rows[0].insert(KEY_COLUMN, "KEY".to_owned());
+    for entry in &log.changes {
+        let mut cells = row(&entry.change, &own_node);
+        cells.insert(KEY_COLUMN, escaped(&entry.key));
+        rows.push(cells);
+    }
+    session.output.print(&log, table(&rows))?;
+    if log.more && session.output == Output::Text {
+        let older = oldest - 1;
+        print_note(&format!(
+            "there are more changes: raise --limit, or skip to --revision {older}"
+        ));
+    }
+    if log.compacted && session.output == Output::Text {
+        print_note("compaction may have dropped some older changes");
+    }
+    Ok(SUCCESS)
+}
+
+/// Returns the end of an error about a key that was probably meant as a prefix.
+fn prefix_advice(key: &[u8]) -> String {
+    let for_folder =
+        || key.ends_with(b"/").then(|| "add --prefix for the keys below it".to_owned());
+    glob_advice(key).or_else(for_folder).map(|advice| format!("; {advice}")).unwrap_or_default()
 }
 
 fn row(change: &KeyChange, own_node: &str) -> Vec<String> {
@@ -99,13 +162,24 @@ fn shortened(value: &[u8]) -> String {
 Examples:
   quorumctl undo app/limit
   quorumctl undo app/limit --to 42
+  quorumctl undo --prefix app/ --to 42 --dry-run
 
 An undo is a change like any other, so a second undo reverts the first. With the same
 --idempotency-key, the second undo fails instead. An undo with --to is safe to repeat.")]
 pub(crate) struct Undo {
     /// Key to revert; it is deleted if it did not exist before
-    key: OsString,
-    /// Revert the key to its state at this revision [default: before its last change]
+    #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Revert all keys that begin with this prefix, except leased keys and quorumd's own
+    #[arg(long, conflicts_with_all = ["no_lease", "idempotency_key", "retry_for", "timeout"])]
+    prefix: Option<OsString>,
+    /// Confirm that an empty prefix means every key
+    #[arg(long, conflicts_with = "key")]
+    all: bool,
+    /// With --prefix: show the differences, with their values, and change nothing
+    #[arg(long, conflicts_with = "key")]
+    dry_run: bool,
+    /// Revert to the state at this revision [default: before the last change]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     /// Do not attach the key to the lease that it had at that revision
@@ -117,7 +191,13 @@ pub(crate) struct Undo {
 
 impl Undo {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let key = bytes_of(&self.key);
+        let Some(key) = self.key.as_deref().map(bytes_of) else {
+            let prefix = bytes_of(&self.prefix.unwrap_or_default());
+            if prefix.is_empty() && !self.all {
+                return Err(Failure::new(USAGE, EMPTY_PREFIX));
+            }
+            return UndoPrefix { prefix, to: self.to, dry_run: self.dry_run }.run(session).await;
+        };
         let write = self.write_args.options();
         if let Some(to) = self.to
             && to > session.client.log(&key, &last_change()).await?.revision
@@ -135,10 +215,11 @@ impl Undo {
             undone => undone?,
         };
         let Some(undone) = undone else {
+            let advice = prefix_advice(&key);
             let key = escaped(&key);
             let message =
                 format!("the earlier state of \"{key}\" is not remembered: see `quorumctl log`");
-            return Err(Failure::new(NOT_FOUND, message));
+            return Err(Failure::new(NOT_FOUND, message + &advice));
         };
 
         let done = match undone.value_of {
@@ -176,8 +257,7 @@ impl Forget {
         let keys = match (self.key, self.prefix.unwrap_or_default()) {
             (Some(key), _) => Target::Key(bytes_of(&key)),
             (None, prefix) if prefix.is_empty() && !self.all => {
-                let message = "an empty prefix matches every key: to confirm that, add --all";
-                return Err(Failure::new(USAGE, message));
+                return Err(Failure::new(USAGE, EMPTY_PREFIX));
             }
             (None, prefix) => Target::Prefix(bytes_of(&prefix)),
         };

@@ -1,21 +1,32 @@
-//! Handles `/v1/log`: shows who changed a key, and forgets former values.
+//! Handles `/v1/log` and `/v1/diff`: shows who changed a key, and forgets former values.
 
+use bytes::Bytes;
+use http::StatusCode;
 use quorumd_base::{Feature, Revision, Span, limits, log};
 use quorumd_client::messages::{
-    ForgetAnswer, HexId, KeyChange as ChangeView, KeyChangeKind, LogAnswer,
+    ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, KeyChange as ChangeView,
+    KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
 };
 use quorumd_engine::replica::RequestError;
-use quorumd_engine::state::{Cause, KeyChange, Operation, Outcome, Refusal, Selection};
+use quorumd_engine::state::{
+    Cause, ChangedKey, DiffReader, FormerState, KeyChange, LogReader, Operation, Outcome, Refusal,
+    Selection, StateMachine,
+};
 use tokio::sync::oneshot;
 
+use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
-use super::http::room::in_turn;
+use super::http::response::{StoreVersion, json};
+use super::http::room::{fit, in_turn};
+use super::kv::check_prefix;
 use super::shared::context::Context;
 use super::shared::page::limit;
-use super::shared::permit::read_key;
-use super::shared::views::node_name;
+use super::shared::permit::{read_key, read_prefix};
 use crate::node::{Consistency, Node, NodeStatus};
+
+/// The approximate size of a change in JSON, without its key and value.
+const CHANGE_BYTES: usize = 150;
 
 /// `GET /v1/log/{key}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
@@ -40,7 +51,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
                 && let Some(change) = log.next()
             {
                 bytes += change.record.as_ref().map_or(0, |record| record.value.len());
-                changes.push(change_view(status, change));
+                changes.push(change_view(&view.machine, status, change));
             }
             LogAnswer { changes, more: log.next().is_some(), revision: revision.get() }
         })
@@ -48,7 +59,120 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     Ok(in_turn(&account, encode).await)
 }
 
-fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
+/// `GET /v1/log?prefix=`
+pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
+    let names = ["prefix", "revision", "start_after", "limit", "consistency", "min_revision"];
+    let params = request.params(&names)?;
+    let limit = limit(&params)?;
+    let last = params.revision("revision")?;
+    let start_after = params.bytes("start_after").unwrap_or_default();
+    if last.is_none() && !start_after.is_empty() {
+        return Err(ApiError::invalid("\"start_after\" needs the \"revision\" of that change"));
+    }
+    let prefix = readable_prefix(context, &request, &params)?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    account.reserve_records(limit).await?;
+
+    let version = StoreVersion::of(&context.node.view());
+    let mut reader = LogReader::new(prefix, last.unwrap_or(version.revision), start_after, limit);
+    read_in_steps(context, version, |machine| reader.step(machine)).await?;
+    let page = reader.into_page();
+
+    let mut response = PrefixLogAnswer::default();
+    let estimate = page.bytes + page.items.len() * CHANGE_BYTES;
+    let oldest = page.items.last().filter(|_| page.more).map(|(_, change)| change.revision);
+    {
+        let status = context.node.status();
+        let machine = &context.node.view().machine;
+        // An epoch begins with a compaction, even in a new cluster.
+        let reached = oldest.unwrap_or(machine.epoch_revision().next());
+        response.compacted = reached <= machine.compact_revision();
+        for (key, change) in page.items {
+            response.changes.push(PrefixChange::new(key, change_view(machine, &status, change)));
+        }
+    }
+    response.more = page.more;
+    response.revision = version.revision.get();
+    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
+}
+
+/// `GET /v1/diff`
+pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
+    let account = request.account();
+    let names = ["prefix", "since", "start_after", "limit", "consistency", "min_revision"];
+    let params = request.params(&names)?;
+    let limit = limit(&params)?;
+    let since = params.number("since")?.map(Revision);
+    let since = since.ok_or_else(|| ApiError::invalid("\"since\" is missing"))?;
+    let prefix = readable_prefix(context, &request, &params)?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    account.reserve_records(2 * limit).await?;
+
+    let version = StoreVersion::of(&context.node.view());
+    let mut reader = DiffReader::new(prefix, since, params.bytes("start_after"), limit);
+    read_in_steps(context, version, |machine| reader.step(machine)).await?;
+    let (page, unchanged) = reader.into_page();
+
+    let mut response = DiffAnswer::default();
+    let estimate = page.bytes + page.items.len() * 2 * CHANGE_BYTES;
+    {
+        let status = context.node.status();
+        let machine = &context.node.view().machine;
+        response.compacted = since < machine.compact_revision();
+        response.evicted = machine.has_evicted_after(since);
+        for ChangedKey { key, former, current } in page.items {
+            let mut changed = ChangedView::new(key, change_view(machine, &status, current));
+            match former {
+                FormerState::Absent => {}
+                FormerState::Lost => changed.lost = true,
+                FormerState::Set(change) => {
+                    changed.former = Some(change_view(machine, &status, change))
+                }
+            }
+            response.keys.push(changed);
+        }
+    }
+    response.unchanged = unchanged;
+    response.more = page.more;
+    response.revision = version.revision.get();
+    Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
+}
+
+fn readable_prefix(
+    context: &Context,
+    request: &ApiRequest,
+    params: &Params<'_>,
+) -> Result<Bytes, ApiError> {
+    let prefix =
+        params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;
+    check_prefix(context, &prefix)?;
+    context.permit(&request.subject, vec![read_prefix(&prefix)])?;
+    Ok(prefix)
+}
+
+/// Calls `step` until it returns true. Releases the view in between, because the replica needs the
+/// same lock for every entry.
+async fn read_in_steps(
+    context: &Context,
+    start: StoreVersion,
+    mut step: impl FnMut(&StateMachine) -> bool,
+) -> Result<(), ApiError> {
+    loop {
+        {
+            let machine = &context.node.view().machine;
+            if machine.epoch() != start.epoch {
+                return Err(ApiError::unavailable("the store was restored meanwhile: read again"));
+            }
+            if step(machine) {
+                return Ok(());
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+fn change_view(machine: &StateMachine, status: &NodeStatus, change: KeyChange) -> ChangeView {
     let KeyChange { revision, record, author } = change;
     let kind = match (&record, author.map(|author| author.cause)) {
         (None, Some(Cause::LeaseEnded)) => KeyChangeKind::LeaseEnded,
@@ -66,7 +190,7 @@ fn change_view(status: &NodeStatus, change: KeyChange) -> ChangeView {
         lease: record.as_ref().and_then(|record| record.lease).map(|lease| HexId(lease.get())),
         value: record.map(|record| record.value),
         time_ms: author.map(|author| author.at.0),
-        node: sender.and_then(|sender| node_name(status, sender.node)),
+        node: sender.and_then(|sender| status.recorded_name(machine, sender.node)),
         uid: sender.and_then(|sender| sender.uid),
     }
 }
@@ -76,7 +200,7 @@ pub(super) async fn forget_key(context: &Context, request: ApiRequest) -> ApiRes
     let key = request.key()?;
     let timeout = request.params(&[])?.timeout()?;
     context.check_key(&key)?;
-    forget(context, Selection::Key(key), timeout).await
+    forget(context, request.caller.uid, Selection::Key(key), timeout).await
 }
 
 /// `DELETE /v1/log?prefix=`
@@ -93,14 +217,17 @@ pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> Api
             return Err(ApiError::invalid(detail));
         }
     }
-    forget(context, Selection::Prefix(prefix), params.timeout()?).await
+    forget(context, request.caller.uid, Selection::Prefix(prefix), params.timeout()?).await
 }
 
-async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiResult {
+async fn forget(context: &Context, uid: u32, selection: Selection, timeout: Span) -> ApiResult {
     let node = &context.node;
     node.barrier(Consistency::Linearizable, timeout).await?;
     let matched = Some(node.view().machine.remembers(&selection));
     let revision = last_change(context, &selection);
+    // The journal has no keys.
+    let keys = if matches!(selection, Selection::Key(_)) { "a key" } else { "a prefix" };
+    let action = format!("erased the history of {keys}, and compacted up to revision {revision}");
 
     let (sender, result) = oneshot::channel();
     let node = node.clone();
@@ -119,6 +246,7 @@ async fn forget(context: &Context, selection: Selection, timeout: Span) -> ApiRe
     });
 
     context.accepted_outcome(result.await.unwrap_or(Err(RequestError::OutcomeUnknown))?)?;
+    context.node.audit(uid, action).await;
     Ok(context.render(|view, _| ForgetAnswer {
         matched,
         compact_revision: view.machine.compact_revision().get(),

@@ -33,7 +33,8 @@ fn list(patterns: &[&str]) -> Vec<String> {
 fn target(pattern: &str) -> String {
     let path = pattern.replace("{*rest}", "a").replace("{rest}", "1f");
     match pattern {
-        "/v1/kv" | "/v1/watch" => path + "?prefix=a",
+        "/v1/kv" | "/v1/log" | "/v1/watch" => path + "?prefix=a",
+        "/v1/diff" => path + "?prefix=a&since=1",
         "/v1/management/{*rest}" => pattern.replace("{*rest}", "service/a?step=block"),
         "/v1/reports/{*rest}" => pattern.replace("{*rest}", "election/a"),
         _ => path,

@@ -1,4 +1,4 @@
-//! Sends the changes of an import to the daemon.
+//! Sends the changes of an import or undo to the daemon.
 //!
 //! Each request is first rehearsed under a condition that cannot hold. The daemon checks its own
 //! limits and the caller's rights before the condition, so it refuses before anything is written.
@@ -14,10 +14,15 @@ use super::plan::{Change, batches, check_quota, transaction};
 /// A revision that no key has. No real one is longer, so a request fits if its rehearsal did.
 const NEVER: u64 = i64::MAX.unsigned_abs();
 /// Long enough for an election, or a restart of the daemon.
-const RETRY_FOR: Duration = Duration::from_secs(15);
+pub(super) const RETRY_FOR: Duration = Duration::from_secs(15);
 
-/// Makes the changes. Returns the revision of each transaction.
-pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64>, Failure> {
+/// Makes the changes. Returns the revision of each transaction. `retry` tells the user how to
+/// continue after a failure.
+pub(super) async fn apply(
+    client: &Client,
+    changes: &[Change],
+    retry: &str,
+) -> Result<Vec<u64>, Failure> {
     let batches = rehearse(client, changes).await?;
     // A single transaction cannot stop halfway, and not every caller may read the metrics.
     if batches.len() > 1
@@ -46,7 +51,7 @@ pub(super) async fn apply(client: &Client, changes: &[Change]) -> Result<Vec<u64
             failure = Failure::new(status, failure.message);
         }
         failure.message += &format!(
-            "; {done} of {} changes are known to be applied: repeat the command for the rest",
+            "; {done} of {} changes are known to be applied: {retry} for the rest",
             changes.len()
         );
         return Err(failure);

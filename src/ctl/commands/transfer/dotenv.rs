@@ -1,11 +1,27 @@
 //! Reads a `.env` file, without expanding variables.
 //!
 //! The format has no specification, so this follows Docker Compose and the dotenv libraries.
-//! Errors show no text of the file, because values can be secrets.
+//! Where those disagree, a setting says how. Messages show no values, which can be secrets.
 
 use super::format::Setting;
 
 const BLANKS: [char; 2] = [' ', '\t'];
+
+const BACKTICKS: &str = "is stored with its backticks, but dotenv for Node.js reads them as \
+    quotes: use single or double quotes";
+const ESCAPE: &str = "has a backslash that is read as an escape, but some dotenv libraries keep \
+    it: check the value";
+const HASH: &str = "is stored with its #, but dotenv for Node.js begins a comment there: quote \
+    the value, or put a space before the comment";
+const KEPT_BACKSLASH: &str = "is stored with its backslash, but some dotenv libraries read an \
+    escape there: check the value";
+const REFERENCE: &str = "is stored with its $ as written, but some dotenv libraries expand a \
+    variable there: if you mean a variable, write its value";
+const SPACE: &str = "is stored with an unusual space at its start or end, which dotenv libraries \
+    remove: delete the space, or quote the value";
+
+/// The text to store, and how other programs read it differently.
+type Value = (String, Option<&'static str>);
 
 /// Returns the variables of `text`, whose lines end with LF.
 pub(super) fn settings(text: &str) -> Result<Vec<Setting>, String> {
@@ -15,11 +31,20 @@ pub(super) fn settings(text: &str) -> Result<Vec<Setting>, String> {
         if is_blank_or_comment(first) {
             continue;
         }
-        let (name, value) = assignment(first, lines.by_ref().map(|(_, text)| text))
-            .map_err(|error| format!("line {line}: {error}"))?;
-        settings.push(Setting { line, name: name.to_owned(), value });
+        let (name, (value, ambiguity)) = assignment(first, lines.by_ref().map(|(_, text)| text))
+            .map_err(|error| located(error, line, &settings))?;
+        settings.push(Setting { line, name: name.to_owned(), value, ambiguity });
     }
     Ok(settings)
+}
+
+fn located(error: &str, line: usize, earlier: &[Setting]) -> String {
+    match earlier.last() {
+        Some(last) if last.ambiguity == Some(BACKTICKS) && !last.value[1..].contains('`') => {
+            format!("line {line}: {error}; use quotes for the backtick in line {}", last.line)
+        }
+        _ => format!("line {line}: {error}"),
+    }
 }
 
 fn is_blank_or_comment(text: &str) -> bool {
@@ -29,7 +54,7 @@ fn is_blank_or_comment(text: &str) -> bool {
 fn assignment<'a>(
     line: &'a str,
     next_lines: impl Iterator<Item = &'a str>,
-) -> Result<(&'a str, String), &'static str> {
+) -> Result<(&'a str, Value), &'static str> {
     let (before, after) = line.split_once('=').ok_or("expected NAME=value")?;
     let is_in_name = |letter: char| letter.is_alphanumeric() || "_.-/".contains(letter);
     let name = match Vec::from_iter(before.split_whitespace().take(3))[..] {
@@ -40,19 +65,33 @@ fn assignment<'a>(
     let mut letters = after.trim_start_matches(BLANKS).chars();
     let value = match letters.next() {
         Some(quote @ ('"' | '\'')) => quoted(quote, letters.as_str(), next_lines)?,
-        _ => unquoted(after)?.to_owned(),
+        _ => unquoted(after)?,
     };
     Ok((name, value))
 }
 
-fn unquoted(text: &str) -> Result<&str, &'static str> {
+fn unquoted(text: &str) -> Result<Value, &'static str> {
     let comment = text.match_indices('#').find(|(at, _)| text[..*at].ends_with(BLANKS));
     let value = comment.map_or(text, |(at, _)| &text[..at]).trim_matches(BLANKS);
     if value.ends_with('\\') {
         return Err("the value ends with a backslash, which only some programs read as a \
                     continuation: use double quotes to continue it, or single quotes to keep it");
     }
-    Ok(value)
+
+    let ambiguities = [
+        (value.starts_with('`'), BACKTICKS),
+        (value.match_indices('$').any(|(at, _)| is_reference(&value[at + 1..])), REFERENCE),
+        (value.contains('#'), HASH),
+        (value.contains("\\$"), KEPT_BACKSLASH),
+        (value.trim() != value, SPACE),
+    ];
+    let ambiguity = ambiguities.into_iter().find_map(|(applies, text)| applies.then_some(text));
+    Ok((value.to_owned(), ambiguity))
+}
+
+/// Returns true if some library replaces a `$` that is followed by `rest`.
+fn is_reference(rest: &str) -> bool {
+    rest.starts_with(|letter: char| letter.is_ascii_alphanumeric() || "_{($".contains(letter))
 }
 
 /// Reads a value from after its opening `quote`.
@@ -60,16 +99,19 @@ fn quoted<'a>(
     quote: char,
     first: &'a str,
     next_lines: impl Iterator<Item = &'a str>,
-) -> Result<String, &'static str> {
+) -> Result<Value, &'static str> {
     let mut value = String::new();
+    let mut ambiguity = None;
     'lines: for line in std::iter::once(first).chain(next_lines) {
         let mut letters = line.chars();
         while let Some(letter) = letters.next() {
+            let rest = letters.as_str();
+            ambiguity = ambiguity.or(quoted_ambiguity(quote, letter, rest));
             match letter {
-                _ if letter == quote && is_blank_or_comment(letters.as_str()) => return Ok(value),
+                _ if letter == quote && is_blank_or_comment(rest) => return Ok((value, ambiguity)),
                 _ if letter == quote => {
-                    return Err("text follows the quoted value: a quote is missing, or must be \
-                                written as \\\" within double quotes");
+                    return Err("text follows the quoted value: a quote is missing, or needs a \
+                                backslash before it");
                 }
                 '\\' if quote == '"' => match letters.next() {
                     None => continue 'lines,
@@ -79,10 +121,29 @@ fn quoted<'a>(
                     Some(escaped @ ('"' | '\\' | '$' | '`')) => value.push(escaped),
                     Some(other) => value.extend(['\\', other]),
                 },
+                '\\' if is_inner_quote(rest) => value.extend(letters.next()),
                 _ => value.push(letter),
             }
         }
         value.push('\n');
     }
     Err("the closing quote is missing")
+}
+
+/// Returns true if `text` begins with a single quote that cannot end the value, unlike in `'C:\'`.
+fn is_inner_quote(text: &str) -> bool {
+    text.strip_prefix('\'').is_some_and(|rest| !is_blank_or_comment(rest))
+}
+
+fn quoted_ambiguity(quote: char, letter: char, rest: &str) -> Option<&'static str> {
+    match (quote, letter, rest.chars().next()) {
+        // python-dotenv expands this form even within single quotes.
+        (_, '$', Some('{')) => Some(REFERENCE),
+        ('"', '$', _) if is_reference(rest) => Some(REFERENCE),
+        ('"', '\\', Some('n' | 'r')) => None,
+        ('"', '\\', None | Some('t' | '"' | '\\' | '$' | '`')) => Some(ESCAPE),
+        ('\'', '\\', _) if is_inner_quote(rest) => Some(ESCAPE),
+        ('"', '\\', _) | ('\'', '\\', Some('\\' | '\'')) => Some(KEPT_BACKSLASH),
+        _ => None,
+    }
 }

@@ -19,6 +19,8 @@ pub(super) struct Setting {
     pub(super) line: usize,
     pub(super) name: String,
     pub(super) value: String,
+    /// How other programs read the value differently.
+    pub(super) ambiguity: Option<&'static str>,
 }
 
 /// Reads the keys in `bytes`, the content of `path`, or those of the document with this `number`.
@@ -88,7 +90,10 @@ fn collect(
     let mut warnings = Vec::new();
     for settings in documents.into_iter().filter(|settings| !settings.is_empty()) {
         let mut map = BTreeMap::new();
-        for Setting { line, name, value } in settings {
+        for Setting { line, name, value, ambiguity } in settings {
+            if let Some(ambiguity) = ambiguity {
+                warnings.push(format!("line {line}: {} {ambiguity}", shown(name.as_bytes())));
+            }
             if map.contains_key(&name) {
                 let name = shown(name.as_bytes());
                 warnings.push(format!("line {line} overrides an earlier value of {name}"));
@@ -99,6 +104,6 @@ fn collect(
     }
 
     let mut source = document::read_trees(trees, number, prefix)?;
-    source.override_warnings = warnings;
+    source.line_warnings = warnings;
     Ok(source)
 }

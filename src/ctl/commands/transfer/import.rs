@@ -61,7 +61,9 @@ impl Import {
             Plan::new(&source, &stored, extra).map_err(|it| refused(CONDITION_FAILED, it))?;
         let outcome = match self.dry_run {
             true => Outcome::DryRun,
-            false => Outcome::Applied(apply(&session.client, &plan.changes).await?),
+            false => {
+                Outcome::Applied(apply(&session.client, &plan.changes, "repeat the command").await?)
+            }
         };
         session.output.print(&Report::new(&plan, &outcome), report::text(&plan, &outcome))?;
         Ok(SUCCESS)
@@ -100,7 +102,7 @@ impl Import {
         if source.values.is_empty() {
             print_note(&format!("warning: {name} has no keys to import"));
         }
-        for warning in source.merge_warning.iter().chain(&source.override_warnings) {
+        for warning in source.merge_warning.iter().chain(&source.line_warnings) {
             print_note(&format!("warning: {warning}"));
         }
         if source.dropped_flags > 0 {

@@ -50,6 +50,8 @@ pub(super) enum Skip {
     Leased,
     /// A copy of an old record would repeat a job, or give away a reboot slot.
     Internal,
+    /// An undo does not know what the key was.
+    Lost,
 }
 
 impl Skip {
@@ -68,6 +70,7 @@ impl Skip {
             Self::Folder => "a folder of Consul",
             Self::Leased => "attached to a lease",
             Self::Internal => "belongs to quorumd",
+            Self::Lost => "its earlier state is no longer retained",
         }
     }
 }

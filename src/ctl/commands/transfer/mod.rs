@@ -5,6 +5,7 @@
 //! through `document.rs` (with `json.rs`, `selection.rs` and `dump.rs`) to a `source.rs`, from
 //! there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
 //! `format.rs` chooses `dotenv.rs` or `properties.rs` as the parser if the file has such a name.
+//! `undo.rs` reads its plan from the history instead of a file.
 
 mod apply;
 mod directory;
@@ -22,6 +23,7 @@ mod properties;
 mod report;
 mod selection;
 mod source;
+pub(crate) mod undo;
 
 #[cfg(test)]
 mod transfer_test;

@@ -151,7 +151,7 @@ pub(super) fn check_quota(changes: &[Change], metrics: &str) -> Result<(), Strin
     let free = quota.saturating_sub(used);
     if free < needed {
         return Err(format!(
-            "the import needs {needed} bytes, and the store has {free} left: raise \
+            "the changes need {needed} bytes, and the store has {free} left: raise \
              quota.store_bytes, or delete keys"
         ));
     }

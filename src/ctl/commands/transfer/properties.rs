@@ -61,7 +61,7 @@ fn setting(line: usize, text: &str) -> Result<Setting, &'static str> {
 
     let rest = rest.trim_start_matches(BLANKS);
     let value = rest.strip_prefix(SEPARATORS).unwrap_or(rest).trim_start_matches(BLANKS);
-    Ok(Setting { line, name: unescape(name)?, value: unescape(value)? })
+    Ok(Setting { line, name: unescape(name)?, value: unescape(value)?, ambiguity: None })
 }
 
 fn unescape(text: &str) -> Result<String, &'static str> {

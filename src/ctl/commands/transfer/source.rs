@@ -20,8 +20,8 @@ pub(super) struct Source {
     pub(super) dropped_flags: usize,
     /// The warning that several documents were merged.
     pub(super) merge_warning: Option<String>,
-    /// A warning for each line that repeats a name.
-    pub(super) override_warnings: Vec<String>,
+    /// A warning for each line that repeats a name, or that other programs read differently.
+    pub(super) line_warnings: Vec<String>,
     bytes: u64,
 }
 
@@ -33,7 +33,7 @@ impl Source {
             skipped: BTreeMap::new(),
             dropped_flags: 0,
             merge_warning: None,
-            override_warnings: Vec::new(),
+            line_warnings: Vec::new(),
             bytes: 0,
         }
     }

@@ -228,8 +228,33 @@ fn an_env_file_is_read_without_expansion() {
             assert_sets(name, text, "A", value);
         }
     }
-    let warnings = read_file(".env", b"A='\n'\nA=2").unwrap().override_warnings;
+    let warnings = read_file(".env", b"A='\n'\nA=2").unwrap().line_warnings;
     assert_eq!(warnings, ["line 3 overrides an earlier value of \"A\""]);
+}
+
+#[test]
+fn a_value_that_dotenv_libraries_read_differently_gets_a_warning() {
+    let warnings =
+        |text| read_file(".env", format!("\nA={text}").as_bytes()).unwrap().line_warnings;
+    for (text, value, cause) in [
+        ("$B", "$B", "expand"),
+        ("\"x${B}\"", "x${B}", "expand"),
+        ("'${B}'", "${B}", "expand"),
+        ("`b`", "`b`", "backticks"),
+        ("b#c", "b#c", "comment"),
+        ("b\u{a0}", "b\u{a0}", "space"),
+        (r"'it\'s \'b\''", "it's 'b'", "keep"),
+        (r#""b\tc""#, "b\tc", "keep"),
+        (r#""it\'s""#, r"it\'s", "with its backslash"),
+        (r"'C:\'", r"C:\", "with its backslash"),
+    ] {
+        assert_sets(".env", &format!("A={text}"), "A", value);
+        let warning = warnings(text).concat();
+        assert!(warning.starts_with("line 2: \"A\"") && warning.contains(cause), "{text}");
+    }
+    for text in ["5$ # ${B}", r"C:\new", r"'$2y$`b`#\n'", r#""it's\n#""#] {
+        assert!(warnings(text).is_empty(), "{text}");
+    }
 }
 
 #[test]
@@ -261,6 +286,7 @@ fn json_and_yaml_are_read_under_other_names() {
 fn an_unreadable_file_is_refused_with_its_line_or_format() {
     for (name, bytes, cause) in [
         (".env", &b"A='\n'\nB"[..], "line 3: expected NAME=value"),
+        (".env", b"A=`b\nc`", "backtick in line 1"),
         (".env", b"A B=1", "line 1: expected NAME=value"),
         (".env", b"A=\"b: c", "line 1: the closing quote"),
         (".env", b"A='b\nC='d'", "line 1: text follows"),

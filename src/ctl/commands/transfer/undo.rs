@@ -1,0 +1,268 @@
+//! `quorumctl undo --prefix`: imports what the keys of a prefix were at an earlier revision.
+//!
+//! The whole plan is read before the first write, because the writes can cause a compaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorumd_base::{is_activity_record, is_reserved, limits};
+use quorumd_client::messages::{ChangedKey, PrefixChange};
+use quorumd_client::{Client, Code, Error, KeyChange, KeyChangeKind, LogOptions};
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_support::terminal::print_note;
+use serde::Serialize;
+
+use super::apply::{RETRY_FOR, apply};
+use super::keys::{Skip, reserved, shown};
+use super::plan::{Change, Plan};
+use super::report::{self, Outcome, Report};
+use crate::hints::hint_at_glob;
+use crate::session::Session;
+
+/// Maximum number of changes that are searched for the start of a deletion or import. The default
+/// history holds fewer deletions.
+const SERIES_CHANGES_MAX: usize = 100_000;
+
+pub(crate) struct UndoPrefix {
+    pub(crate) prefix: Bytes,
+    pub(crate) to: Option<u64>,
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Serialize)]
+struct UndoReport {
+    #[serde(flatten)]
+    report: Report,
+    to: u64,
+    suggested_to: Option<u64>,
+    compacted: bool,
+    evicted: bool,
+}
+
+impl UndoPrefix {
+    pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        if is_reserved(&self.prefix) {
+            return Err(Failure::new(USAGE, reserved(&self.prefix)));
+        }
+        let client = &session.client;
+        let (to, series) = match self.to {
+            Some(to) => (to, None),
+            None => {
+                let series = last_series(client, &self.prefix).await?;
+                (series.last - 1, Some(series))
+            }
+        };
+
+        let diff = client.diff(&self.prefix, to).await.map_err(read_failure)?;
+        if to > diff.revision {
+            return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
+        }
+        if diff.keys.is_empty() && diff.unchanged == 0 && diff.compacted {
+            return Err(no_changes(&self.prefix));
+        }
+        let plan = plan(&diff.keys, diff.unchanged as usize);
+        if let Some(Series { last, .. }) = series {
+            if diff.evicted {
+                let message = format!(
+                    "nothing was changed: the history before or after revision {last} is \
+                     incomplete; see `quorumctl log --prefix`, and choose a revision with --to"
+                );
+                return Err(Failure::new(NOT_FOUND, message));
+            }
+            if diff.keys.iter().any(|it| it.current.revision > last && skip(it).is_none()) {
+                let message = "nothing was changed: another client is changing these keys; \
+                    choose a revision with --to";
+                return Err(Failure::new(CONDITION_FAILED, message));
+            }
+        }
+
+        let outcome = if self.dry_run {
+            Outcome::DryRun
+        } else {
+            // After an interruption, the last revision is a part of this undo.
+            let retry = format!("repeat the command with --to {to}");
+            if series.is_some() && plan.changes.len() > 1 {
+                print_note(&format!("undoing revision {}; if interrupted, {retry}", to + 1));
+            }
+            Outcome::Applied(apply(client, &plan.changes, &retry).await?)
+        };
+
+        let series = series.filter(|series| series.first < series.last);
+        let report = UndoReport {
+            report: Report::new(&plan, &outcome),
+            to,
+            suggested_to: series.as_ref().map(|series| series.first - 1),
+            compacted: diff.compacted,
+            evicted: diff.evicted,
+        };
+        session.output.print(&report, report::text(&plan, &outcome))?;
+        if let Some(series) = series {
+            print_note(&series.advice());
+        }
+        if plan.changes.is_empty() {
+            hint_at_glob(&self.prefix);
+        }
+        Ok(report_losses(&plan, &report))
+    }
+}
+
+/// Says what compaction has lost or may have lost, and returns the exit status.
+fn report_losses(plan: &Plan, report: &UndoReport) -> u8 {
+    let to = report.to;
+    if report.evicted || plan.skipped.values().any(|skip| *skip == Skip::Lost) {
+        print_note(&format!(
+            "the undo may be incomplete: compaction has dropped changes after revision {to}, and \
+             deleted keys may not even be listed; import their source again, or use a backup"
+        ));
+        return NOT_FOUND;
+    }
+    if report.compacted {
+        print_note(&format!(
+            "warning: revision {to} is compacted, so keys that were deleted since may be missing"
+        ));
+    }
+    SUCCESS
+}
+
+/// Returns the failure of a request for the changes below a prefix.
+pub(crate) fn read_failure(error: Error) -> Failure {
+    match error.code() {
+        Some(Code::MethodNotAllowed | Code::NoSuchRoute) => Failure::new(
+            FAILED,
+            "this daemon is too old for --prefix: upgrade and restart quorumd on this host, or \
+             name a single key",
+        ),
+        _ => Failure::from(error).into_read_failure(),
+    }
+}
+
+pub(crate) fn no_changes(prefix: &[u8]) -> Failure {
+    hint_at_glob(prefix);
+    let message = format!(
+        "the history has no changes below {}: check the prefix, or use a backup if compaction has \
+         dropped them",
+        shown(prefix)
+    );
+    Failure::new(NOT_FOUND, message)
+}
+
+fn plan(keys: &[ChangedKey], unchanged: usize) -> Plan {
+    let mut plan = Plan { changes: Vec::new(), unchanged, skipped: BTreeMap::new() };
+    for changed in keys {
+        let key = changed.key.clone();
+        let old = changed.current.value.clone();
+        let new = changed.former.as_ref().and_then(|former| former.value.clone());
+        if let Some(reason) = skip(changed) {
+            plan.skipped.insert(key, reason);
+        } else if old == new {
+            plan.unchanged += 1;
+        } else {
+            let revision = if old.is_some() { changed.current.revision } else { 0 };
+            plan.changes.push(Change { key, old, new, revision });
+        }
+    }
+    plan.changes.sort_by_key(|change| change.new.is_none());
+    plan
+}
+
+fn skip(changed: &ChangedKey) -> Option<Skip> {
+    let ChangedKey { key, former, current, lost, .. } = changed;
+    if is_activity_record(key) {
+        Some(Skip::Internal)
+    } else if current.lease.is_some() || is_of_lease(former.as_ref().unwrap_or(current)) {
+        Some(Skip::Leased)
+    } else {
+        lost.then_some(Skip::Lost)
+    }
+}
+
+fn is_of_lease(change: &KeyChange) -> bool {
+    change.lease.is_some()
+        || matches!(change.kind, KeyChangeKind::LeaseEnded | KeyChangeKind::LeaseExpired)
+}
+
+/// The last revisions below a prefix that may come from one command. The store does not record
+/// commands, but a deletion or import has one author, no long pause, and changes each key once.
+struct Series {
+    last: u64,
+    /// The oldest revision of which all changes fit.
+    first: u64,
+    /// The oldest change that fits.
+    oldest: KeyChange,
+    keys: BTreeSet<Bytes>,
+    changes_read: usize,
+}
+
+impl Series {
+    fn new(newest: &KeyChange) -> Self {
+        let last = newest.revision;
+        Self { last, first: last, oldest: newest.clone(), keys: BTreeSet::new(), changes_read: 0 }
+    }
+
+    /// Takes the next older change. Returns false if the series began after that change.
+    fn extend(&mut self, key: Bytes, change: KeyChange) -> bool {
+        if change.revision < self.oldest.revision {
+            self.first = self.oldest.revision;
+        }
+        self.changes_read += 1;
+        let pause = self.oldest.time_ms.unwrap_or(0).abs_diff(change.time_ms.unwrap_or(0));
+        if u128::from(pause) > RETRY_FOR.as_millis() || self.changes_read > SERIES_CHANGES_MAX {
+            return false;
+        }
+        // Others can write between two parts.
+        if (&change.node, change.uid) != (&self.oldest.node, self.oldest.uid) {
+            return true;
+        }
+        // An import deletes last.
+        let deletes_first = change.revision < self.oldest.revision
+            && change.value.is_none()
+            && self.oldest.value.is_some();
+        self.oldest = change;
+        !deletes_first && self.keys.insert(key)
+    }
+
+    fn advice(&self) -> String {
+        let Self { first, last, .. } = self;
+        let or_earlier = if self.changes_read > SERIES_CHANGES_MAX { " or earlier" } else { "" };
+        format!(
+            "revision {last} may be only a part of a deletion or import that began at revision \
+             {first}{or_earlier}: see the rest with --to {} --dry-run",
+            first - 1
+        )
+    }
+}
+
+/// Ignores the keys that an undo skips, because running programs change those all the time.
+async fn last_series(client: &Client, prefix: &[u8]) -> Result<Series, Failure> {
+    let mut found = None;
+    let mut options = LogOptions::default();
+    let mut start_after = Bytes::new();
+    loop {
+        let page = client.log_prefix(prefix, &start_after, &options).await.map_err(read_failure)?;
+        for PrefixChange { key, change, .. } in page.changes {
+            options.revision = Some(change.revision);
+            start_after = key.clone();
+            if is_activity_record(&key) || is_of_lease(&change) {
+                continue;
+            }
+            let mut series = found.unwrap_or_else(|| Series::new(&change));
+            if !series.extend(key, change) {
+                return Ok(series);
+            }
+            found = Some(series);
+        }
+        if !page.more {
+            break;
+        }
+        options.limit = Some(limits::LIST_KEYS_MAX as u64);
+    }
+
+    match found {
+        Some(series) => Ok(Series { first: series.oldest.revision, ..series }),
+        None if start_after.is_empty() => Err(no_changes(prefix)),
+        None => {
+            let message = "nothing to undo: only leased keys and quorumd's own have changed";
+            Err(Failure::new(NOT_FOUND, message))
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Tests `quorumctl log --prefix` and `undo --prefix`.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::ctl::cli::{expect_failure, expect_success};
+use crate::support::harness::{Cluster, Options, ctl};
+use crate::support::http::{get, post, put};
+
+fn single_node() -> Cluster {
+    Cluster::with(&Options { size: Some(1), ..Options::default() })
+}
+
+fn run(socket: &Path, line: &str) -> String {
+    expect_success(socket, &Vec::from_iter(line.split(' ')))
+}
+
+fn run_json(socket: &Path, line: &str) -> Value {
+    serde_json::from_str(&run(socket, &format!("{line} --output json"))).unwrap()
+}
+
+fn revision(socket: &Path) -> u64 {
+    get(socket, "/v1/log/any").json()["revision"].as_u64().unwrap()
+}
+
+#[test]
+fn a_deletion_is_found_and_undone_beside_leased_keys() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    let lease = post(socket, "/v1/leases", r#"{"ttl":"1h"}"#).json()["lease"].take();
+    let announce = |key| {
+        put(socket, &format!("/v1/kv/{key}?lease={}", lease.as_str().unwrap()), "up").expect(201)
+    };
+    put(socket, "/v1/kv/shop/%FF", "").expect(201);
+    run(socket, "put shop/limit 20");
+    announce("shop/web1");
+    run(socket, "delete --prefix shop/");
+    announce("shop/web2");
+    run(socket, "put shopping 1");
+
+    let table = run(socket, "log --prefix shop/");
+    let row = Vec::from_iter(table.lines().nth(2).unwrap().split_whitespace());
+    assert_eq!([row[2], row[row.len() - 2], row[row.len() - 1]], ["n1", "deleted", "shop/limit"]);
+    assert!(expect_failure(socket, &["log", "shop/"], 3).contains("--prefix"));
+    assert!(expect_failure(socket, &["undo", "--prefix", "shop/*"], 3).contains("wildcard"));
+    expect_failure(socket, &["undo", "--prefix", ""], 2);
+    expect_failure(socket, &["undo", "--prefix", "shop/", "--to", "9000000000000000"], 2);
+    assert!(run(socket, "undo --prefix shop/ --dry-run").contains("create shop/limit\n  + 20"));
+    get(socket, "/v1/kv/shop/limit").expect(404);
+
+    assert_eq!(run_json(socket, "undo --prefix shop/")["suggested_to"], Value::Null);
+    assert_eq!(get(socket, "/v1/kv/shop/limit").text(), "20");
+    for (name, status) in [("%FF", 200), ("web1", 404), ("web2", 200)] {
+        get(socket, &format!("/v1/kv/shop/{name}")).expect(status);
+    }
+}
+
+#[test]
+fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    for part in 10..21 {
+        let put = |number| json!({"put": {"key": format!("a/{part}/{number}"), "value": "1"}});
+        let then: Value = (0..100).map(put).collect();
+        post(socket, "/v1/txn", &json!({"then": then}).to_string()).expect(200);
+    }
+    let (before, exported) = (revision(socket), run(socket, "export a/"));
+    run(socket, "delete --prefix a/");
+    run(socket, &format!("compact {}", revision(socket)));
+
+    let part = run_json(socket, "undo --prefix a/");
+    assert_eq!(part["changes"].as_array().unwrap().len(), 100);
+    assert!(part["suggested_to"].as_u64() >= Some(before) && part["compacted"] == true, "{part}");
+    run(socket, "put a/new 1");
+    let undo = format!("undo --prefix a/ --to {}", part["suggested_to"]);
+    assert!(run(socket, &undo).contains("created 1000, updated 0, deleted 1, unchanged 100"));
+    assert_eq!(run(socket, &undo), "created 0, updated 0, deleted 0, unchanged 1100\n");
+    assert_eq!(run(socket, "export a/"), exported);
+}
+
+#[test]
+fn a_key_whose_value_is_lost_is_named_and_kept() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    run(socket, "put a/busy old");
+    let before = revision(socket).to_string();
+    for value in 0..6 {
+        run(socket, &format!("put a/busy {value}"));
+    }
+    run(socket, "put a/new 1");
+    run(socket, &format!("compact {}", revision(socket)));
+
+    let (status, out, err) = ctl(socket, &["undo", "--prefix", "a/", "--to", &before]);
+    assert!(out.starts_with("delete a/new\nskip a/busy") && status == Some(3), "{out}{err}");
+    assert_eq!(get(socket, "/v1/kv/a/busy").text(), "5");
+}
