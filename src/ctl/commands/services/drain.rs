@@ -3,9 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use quorumd_base::{DRAINED_KEY, JOB_KEY_PREFIX};
+use quorumd_base::{DRAINED_KEY, JOB_KEY_PREFIX, age_ms};
 use quorumd_client::messages::Drained;
-use quorumd_client::{Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView};
+use quorumd_client::{
+    CandidateState, Client, Error, MemberRole, Place, ServiceId, ServiceState, ServiceView,
+};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
@@ -24,7 +26,7 @@ use crate::session::{Session, duration};
 const NAMES_MAX: usize = 10;
 /// Without a health check, work counts as running from its start, although it may fail soon after.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How long a withdrawn drain waits for its service to run again.
+/// How long a host may need to run its service again, after a withdrawn drain or a lost lease.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
@@ -122,7 +124,8 @@ impl Drain {
                 }
                 Ok(Some(Obstacle::Pending(reason))) => reason,
                 Ok(Some(Obstacle::Failed(id, reason))) => {
-                    let outcome = withdraw(client, host, &id).await?;
+                    let time_left = self.wait.saturating_sub(begun.elapsed());
+                    let outcome = withdraw(client, host, &id, time_left).await?;
                     let message = format!(
                         "the drain of {host} is withdrawn, because {id} works on none of its \
                          standbys ({reason}); {outcome}"
@@ -156,6 +159,26 @@ fn is_stranded(view: &ServiceView, host: &str, drained: &Drained) -> bool {
         && able().all(|it| it == host || drained.hosts.contains_key(it))
 }
 
+/// Returns true if a service runs on `host`, or is about to return there after a lost lease. Its
+/// other hosts do not take over in that gap, because what it follows is still on `host`.
+fn belongs_to(view: &ServiceView, host: &str) -> bool {
+    use CandidateState::{Drained, Following};
+    if !view.hosts.is_empty() {
+        return view.hosts.iter().any(|it| it == host);
+    }
+
+    let now_ms = millis_since_1970(SystemTime::now());
+    let has_just_run = view.history.first().is_some_and(|last| {
+        last.node.as_deref() == Some(host)
+            && Duration::from_millis(age_ms(last.until_ms, now_ms)) < RETURN_WITHIN
+    });
+    let state = view.candidates.iter().find(|it| it.host == host).map(|it| it.state);
+    has_just_run
+        && view.state != ServiceState::Paused
+        && !matches!(state, None | Some(Drained | Following))
+        && view.candidates.iter().any(|it| it.state == Following)
+}
+
 /// Adds a hand-over for each further service that runs on the host.
 async fn begin_handovers<'a>(
     client: &Client,
@@ -163,8 +186,7 @@ async fn begin_handovers<'a>(
     all: &[ServiceView],
     moved: &mut Vec<Handover<'a>>,
 ) {
-    for view in all.iter().filter(|it| it.kind.fails_over() && it.hosts.iter().any(|it| it == host))
-    {
+    for view in all.iter().filter(|it| it.kind.fails_over() && belongs_to(it, host)) {
         if moved.iter().all(|handover| handover.id != view.id()) {
             moved.push(Handover::begin(client, view, Destination::AnyExcept(host)).await);
         }
@@ -172,8 +194,14 @@ async fn begin_handovers<'a>(
 }
 
 /// Lets the host take the service back, and says whether that has worked.
-async fn withdraw(client: &Client, host: &str, id: &ServiceId) -> Result<String, Failure> {
+async fn withdraw(
+    client: &Client,
+    host: &str,
+    id: &ServiceId,
+    time_left: Duration,
+) -> Result<String, Failure> {
     key(client).update(|drained: &mut Drained| drained.hosts.remove(host)).await?;
+    print_note(&format!("waiting: {} cannot move, and returns to {host}", shown(id)));
 
     let runs = |view: &ServiceView| view.id() == *id && view.state == ServiceState::Running;
     let returned = async {
@@ -183,7 +211,7 @@ async fn withdraw(client: &Client, host: &str, id: &ServiceId) -> Result<String,
             sleep(LOOK_EVERY).await;
         }
     };
-    Ok(match timeout(RETURN_WITHIN, returned).await {
+    Ok(match timeout(RETURN_WITHIN.min(time_left), returned).await {
         Ok(()) => format!("it runs on {host} again"),
         Err(_) => format!("it has not returned to {host}: see `quorumctl services`"),
     })
