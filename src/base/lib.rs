@@ -36,10 +36,10 @@ pub use ids::{
 };
 pub use maintenance::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL, UNMANAGED_PREFIX};
 pub use names::{
-    ACTIVITY_RECORDS, CERTIFICATE_PREFIX, DRAINED_KEY, EPHEMERAL_PREFIX, JOB_KEY_PREFIX,
-    JOIN_PREFIX, KeyRange, MOVE_PREFIX, NODE_NAME_RULE, NamePattern, PAUSE_PREFIX, REBOOT_KEY,
-    RESERVED_END, RESERVED_START, RESET_KEY, SERVICE_REPORT_PREFIX, SIGNER_PREFIX, TOKEN_PREFIX,
-    is_activity_record, is_node_name, is_reserved, is_reserved_prefix,
+    ACTIVITY_RECORDS, AGENT_PREFIX, CERTIFICATE_PREFIX, DRAINED_KEY, EPHEMERAL_PREFIX,
+    FORMER_PREFIX, JOB_KEY_PREFIX, JOIN_PREFIX, KeyRange, MOVE_PREFIX, NODE_NAME_RULE, NamePattern,
+    PAUSE_PREFIX, REBOOT_KEY, RESERVED_END, RESERVED_START, RESET_KEY, SERVICE_REPORT_PREFIX,
+    SIGNER_PREFIX, TOKEN_PREFIX, is_activity_record, is_node_name, is_reserved, is_reserved_prefix,
 };
 pub use priority::{Priority, RESERVE_HEADER};
 pub use rng::Rng;

@@ -25,6 +25,8 @@ pub const SERVICE_REPORT_PREFIX: &str = "_services/";
 pub const PAUSE_PREFIX: &str = "_paused/";
 /// The prefix of the keys that move services. The name of a lock or election follows.
 pub const MOVE_PREFIX: &str = "_moves/";
+/// The prefix of the keys that have the name of each agent's host, after its id.
+pub const AGENT_PREFIX: &str = "_agents/";
 /// The key that lists the drained hosts.
 pub const DRAINED_KEY: &str = "_drained/hosts";
 
@@ -34,6 +36,8 @@ pub const TOKEN_PREFIX: &str = "_tokens/";
 pub const JOIN_PREFIX: &str = "_joins/";
 /// The prefix of the records of ephemeral learners, by incarnation.
 pub const EPHEMERAL_PREFIX: &str = "_ephemeral/";
+/// The prefix of the names of removed members, by incarnation.
+pub const FORMER_PREFIX: &str = "_former/";
 /// The prefix of the records about each member's certificate and trusted CAs, by name.
 pub const CERTIFICATE_PREFIX: &str = "_ca/nodes/";
 /// The prefix of the records of members that hold the CA key, by name.

@@ -38,6 +38,9 @@ pub struct Client {
     connections: Arc<Connections>,
     priority: Priority,
     sends_pid: bool,
+    takes_over: bool,
+    /// The error that replaces every response of an agent.
+    agent_refusal: Option<&'static str>,
 }
 
 impl fmt::Debug for Client {
@@ -107,6 +110,7 @@ pub enum Consistency {
     #[default]
     Linearizable,
     /// The read sees what this node has applied. It is fast and needs no leader, but may be stale.
+    /// An agent refuses it.
     Local {
         /// Wait until the node has applied this revision. `None`: do not wait.
         min_revision: Option<u64>,
@@ -271,6 +275,9 @@ impl Call {
             Priority::Supervisor => request.header(RESERVE_HEADER, "half"),
             Priority::System => request.header(RESERVE_HEADER, "true"),
         };
+        if client.takes_over {
+            request = request.header("quorumd-takeover", "true");
+        }
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
@@ -284,7 +291,44 @@ impl Client {
     /// Returns a client of the daemon at `socket`. The first request opens the connection.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
         let connections = Arc::new(Connections::new(socket.into()));
-        Self { connections, priority: Priority::Application, sends_pid: false }
+        Self {
+            connections,
+            priority: Priority::Application,
+            sends_pid: false,
+            takes_over: false,
+            agent_refusal: None,
+        }
+    }
+
+    /// Returns a client whose requests fail with this message if an agent responds.
+    #[doc(hidden)]
+    pub fn refusing_agents(self, message: &'static str) -> Self {
+        Self { agent_refusal: Some(message), ..self }
+    }
+
+    /// Returns true if the latest response to this client or a clone came from an agent.
+    #[doc(hidden)]
+    pub fn is_behind_agent(&self) -> bool {
+        self.connections.is_agent()
+    }
+
+    /// Sends a request that only members serve. Returns `None` if the daemon is an agent.
+    pub(super) async fn unless_agent<T>(
+        &self,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Option<Result<T, Error>> {
+        if self.is_behind_agent() {
+            return None;
+        }
+        let result = request.await;
+        (result.is_ok() || !self.is_behind_agent()).then_some(result)
+    }
+
+    fn check_daemon(&self) -> Result<(), Error> {
+        match self.agent_refusal {
+            Some(detail) if self.is_behind_agent() => Err(Error::Invalid { detail: detail.into() }),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a client whose requests claim this much of the reserve above the daemon's limits.
@@ -301,6 +345,13 @@ impl Client {
     #[must_use]
     pub fn with_pid(&self) -> Self {
         Self { sends_pid: true, ..self.clone() }
+    }
+
+    /// Returns a client whose releases and revocations the voters log as an operator's action.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn taking_over(&self) -> Self {
+        Self { takes_over: true, ..self.clone() }
     }
 
     /// Returns a client of the daemon at the path in `QUORUMD_SOCKET`, or else at the default path.
@@ -373,6 +424,7 @@ impl Client {
         let response =
             tokio::time::timeout(waited, self.connections.send_request(call.request(self)?));
         let response = response.await.map_err(|_| Error::TimedOut { waited })??;
+        self.check_daemon()?;
         if response.head.status.is_success() {
             return Ok(response);
         }
@@ -388,6 +440,7 @@ impl Client {
     ) -> Result<T, Error> {
         let request = call.request(self)?.map(|_| RequestBody::Chunks(chunks));
         let response = self.connections.send_request(request).await?;
+        self.check_daemon()?;
         let status = response.head.status;
         if !status.is_success() {
             return Err(problem(status.as_u16(), &response.body));
@@ -403,6 +456,7 @@ impl Client {
         let opening = async {
             let call = call.clone().header("accept", "application/x-ndjson");
             let (head, lines) = self.connections.open_stream(call.request(self)?).await?;
+            self.check_daemon()?;
             if head.status.is_success() {
                 return Ok(lines);
             }

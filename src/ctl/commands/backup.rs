@@ -135,16 +135,17 @@ impl Save {
             Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
         })?;
 
-        let saved = format!("{} keys at revision {}", summary.keys, summary.revision);
+        let saved = format!("{} at revision {}", key_count(summary.keys), summary.revision);
         let Some(file) = file else {
             io::stdout().lock().flush()?;
             return Ok(SUCCESS);
         };
 
         progress.set("writing the file to disk");
+        let replaced = if path.is_file() { " (replaces the earlier file)" } else { "" };
         file.commit().map_err(|error| failed(&path, &error))?;
         drop(progress);
-        session.output.print(&summary, format!("{}: {saved}", path.display()))?;
+        session.output.print(&summary, format!("{}: {saved}{replaced}", path.display()))?;
 
         // Old backups are deleted last, so that a failed backup costs none of them.
         if let Some(keep) = self.keep {
@@ -171,12 +172,18 @@ impl Restore {
         }
         let response = upload(session, &self.file).await?;
         let text = format!(
-            "restored {} keys, revision {}, epoch {}",
-            response.keys, response.revision, response.epoch
+            "restored {}, revision {}, epoch {}",
+            key_count(response.keys),
+            response.revision,
+            response.epoch
         );
         session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
+}
+
+fn key_count(keys: u64) -> String {
+    if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") }
 }
 
 /// Describes what a restore changes, and asks for confirmation.

@@ -73,7 +73,8 @@ impl Barrier {
 
         if let Some(place) = self.leave {
             let options = WriteOptions::default();
-            let response = session.client.leave_barrier(&name, place, &options).await?;
+            let response =
+                session.client.taking_over().leave_barrier(&name, place, &options).await?;
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }

@@ -100,7 +100,8 @@ impl Elect {
             if !self.yes {
                 confirm_takeover(&format!("resigning token {token}"))?;
             }
-            let response = session.client.resign(&name, token, &WriteOptions::default()).await?;
+            let response =
+                session.client.taking_over().resign(&name, token, &WriteOptions::default()).await?;
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }

@@ -10,7 +10,7 @@ use quorumd_support::terminal::escaped;
 
 use crate::output::table;
 
-/// Stands for a host that is no longer a member.
+/// Stands for a former member whose name is forgotten.
 const REMOVED: &str = "a removed node";
 
 /// Returns a table of the current and previous holders, newest first.
@@ -58,7 +58,10 @@ fn time(since_1970_ms: u64) -> String {
 pub(crate) fn reason(past: &PastHolder) -> String {
     let reason = match past.end {
         EndReason::Exited => "exited or disconnected",
-        EndReason::Expired => "lease expired",
+        // The daemon states a cause if the expiry was planned, as that of a timed lock is.
+        EndReason::Expired => {
+            return escaped(past.cause.as_deref().unwrap_or("lease expired").as_bytes());
+        }
         EndReason::Failed => "failed",
         EndReason::NodeLost => "host lost",
         EndReason::NodeRestarted => "daemon restarted",

@@ -144,7 +144,8 @@ impl Revoke {
         if !self.yes {
             confirm_takeover(&format!("revoking lease {id}"))?;
         }
-        let response = session.client.revoke_lease(id, &self.write_args.options()).await?;
+        let response =
+            session.client.taking_over().revoke_lease(id, &self.write_args.options()).await?;
         session.output.print(&response, format!("revision {}", response.revision))?;
         Ok(SUCCESS)
     }

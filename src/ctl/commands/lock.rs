@@ -88,7 +88,8 @@ impl Lock {
                 confirm_takeover(&format!("releasing token {token}"))?;
             }
             let options = WriteOptions::default();
-            let response = session.client.release_lock(&name, token, &options).await?;
+            let response =
+                session.client.taking_over().release_lock(&name, token, &options).await?;
             session.output.print(&response, format!("revision {}", response.revision))?;
             return Ok(SUCCESS);
         }

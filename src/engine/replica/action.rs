@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorumd_base::{LeaseId, NodeId, Revision};
 
-use super::{Divergence, RequestError, SnapshotJob, Ticket};
+use super::{AuditRecord, Divergence, RequestError, SnapshotJob, Ticket};
 use crate::raft::PersistToken;
 use crate::state::{LeaseChange, Outcome, QueueName, RevisionEvents, UnsavedRows};
 use crate::storage::LogBatch;
@@ -76,6 +76,8 @@ pub struct Published {
     /// The new revision, if a snapshot has replaced the state or an epoch has begun. Every watcher
     /// of the view must then read it again.
     pub installed: Option<Revision>,
+    /// What operators have done, oldest first. A restart repeats those after the saved state.
+    pub audit: Vec<AuditRecord>,
 }
 
 impl Published {
@@ -87,5 +89,6 @@ impl Published {
             && self.queues.is_empty()
             && !self.status
             && self.installed.is_none()
+            && self.audit.is_empty()
     }
 }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant};
 
-use super::{Action, Replica, View};
+use super::{Action, Replica, View, audit};
 use crate::raft::{Entry, Payload};
 use crate::state::{Applied, Bind, Command, LeaseChange, Operation, Outcome, StateMachine};
 use crate::watch::History;
@@ -84,11 +84,15 @@ impl Replica {
             }
         };
 
+        let takeovers = audit::takeovers(&command, &view.machine);
         let mut applied = view.machine.apply(index, term, stamp, &command);
         if !self.follow_format(view.machine.format()) || !self.check_sole_daemon(&view.machine) {
             return false;
         }
         self.admission.applied(&command.request);
+        if index > self.own_membership.joined {
+            self.published.audit.extend(audit::record(index, stamp, &command, takeovers, &applied));
+        }
 
         // The watchers' history gains the new revision, and loses what the store has compacted.
         if let Some(events) = applied.events.take() {

@@ -43,6 +43,7 @@ operations! {
     Acquire           None,                   Overtakes;
     AcquireTimed      Some(Claims),           Overtakes;
     AdoptLeases       None,                   Overtakes;
+    Audit             Some(Feature::Audit),   Waits;
     BeginRestore      None,                   Waits;
     BeginRestoreAt    None,                   Waits;
     BindLease         None,                   Overtakes;
@@ -118,6 +119,7 @@ impl Operation {
             Self::Txn(txn) => LeaseUse::Txn(txn),
             Self::AbortRestore { .. }
             | Self::AdoptLeases { .. }
+            | Self::Audit { .. }
             | Self::BeginRestore { .. }
             | Self::BeginRestoreAt { .. }
             | Self::BindLease { .. }

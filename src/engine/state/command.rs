@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorumd_base::{
-    Epoch, KeyRange, LeaseId, RequestId, Revision, Sequence, Span, Term, Token, WallMillis,
-    is_reserved,
+    Boot, Epoch, KeyRange, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, Token,
+    WallMillis, is_reserved,
 };
 
 use super::digest::name_hash;
@@ -36,9 +36,20 @@ pub struct Command {
     /// The caller's own name for the request, if it sent one.
     pub idempotency: Option<IdempotencyKey>,
     /// The user who changes keys with this request. `None` if there is none, and in format 1.
+    /// From format 6 on, a release or revocation has one only if the user calls it a takeover.
     pub uid: Option<u32>,
+    /// The host of the agent that has sent the request to the node. It is no member. Format 6.
+    pub agent: Option<NodeId>,
     /// The operation to execute.
     pub operation: Operation,
+}
+
+impl Command {
+    /// Returns the request as its leases and versions record it. What an agent creates belongs to
+    /// the agent's host, and to no member.
+    pub(crate) fn owner(&self) -> RequestId {
+        self.agent.map_or(self.request, |node| RequestId { node, boot: Boot(0), ..self.request })
+    }
 }
 
 /// A caller's own name for a request. Two requests of one user with the same name are the same
@@ -78,6 +89,11 @@ pub enum Operation {
     AdoptLeases {
         /// The leases to continue.
         leases: Vec<LeaseId>,
+    },
+    /// Change nothing, but tell the voters' journals of an administrator's action. Format 6.
+    Audit {
+        /// What was done, for people only.
+        action: String,
     },
     /// [`BeginRestoreAt`](Self::BeginRestoreAt) in format 1, where the backup has no say in the
     /// revision.

@@ -46,6 +46,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         // These never carry an idempotency key.
         Operation::AbortRestore { .. }
         | Operation::AdoptLeases { .. }
+        | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
         | Operation::BeginRestoreAt { .. }
         | Operation::BindLease { .. }

@@ -222,9 +222,10 @@ impl StateMachine {
         let request = command.request;
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
-            Operation::Acquire(acquire) => self.acquire(request, acquire, effects),
+            Operation::Acquire(acquire) => self.acquire(command.owner(), acquire, effects),
             Operation::AcquireTimed(acquire) => self.acquire_timed(command, acquire, effects),
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
+            Operation::Audit { .. } => Outcome::Done { revision: self.revision },
             Operation::BeginRestore { id } => {
                 self.begin_restore(*id, Revision(self.revision.get() + limits::RESTORE_REVISIONS))
             }
@@ -250,11 +251,12 @@ impl StateMachine {
             Operation::GrantChosenLease { id, lease } => {
                 self.grant_chosen(request, *id, lease, effects)
             }
-            Operation::GrantLease(lease) => self.grant(request, lease, effects),
+            Operation::GrantLease(lease) => self.grant(command.owner(), lease, effects),
             Operation::Lapse { queue, token, generation, .. } => {
+                effects.stated_end = Some((EndReason::Expired, "ended on time".to_owned()));
                 self.lapse(queue, *token, *generation, effects)
             }
-            Operation::Lead(candidacy) => self.lead(request, candidacy, effects),
+            Operation::Lead(candidacy) => self.lead(command.owner(), candidacy, effects),
             Operation::Manage(step) => self.manage(step, effects),
             Operation::NodeBooted => self.node_booted(request, effects),
             Operation::Proclaim { name, token, value } => {

@@ -85,7 +85,7 @@ fn read_time(bytes: &mut &[u8]) -> Result<WallMillis, WireError> {
 }
 
 message! {
-    Command { .. request, 4 floor, 5 idempotency, 6 uid, .. operation }
+    Command { .. request, 4 floor, 5 idempotency, 6 uid, 9 agent, .. operation }
     RequestId { 1 node, 2 boot, 3 sequence }
     IdempotencyKey { 1 uid, 2 name }
     EpochStart { 1 epoch, 2 revision }
@@ -139,6 +139,7 @@ one_of! {
         46 Forgo { 1 queue, 2 token, 3 generation },
         47 RevokeIdle { 1 leases: 0..=limits::LEASES_MAX, 2 by },
         48 Lapse { 1 queue, 2 token, 3 generation, 4 has_exited },
+        55 Audit { 1 action: 0..=limits::INFO_BYTES_MAX },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

@@ -145,7 +145,10 @@ pub enum JoinRefusal {
     )]
     Removed,
     /// The token was revoked.
-    #[error("the join token was revoked; create a new one with `quorumctl token create`")]
+    #[error(
+        "the join token was revoked; create a new one with `quorumctl token create`, and repeat \
+         its options, such as --role or --ephemeral"
+    )]
     Revoked,
     /// The token is for a learner, and the host wants to become a voter.
     #[error(

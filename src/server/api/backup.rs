@@ -198,7 +198,11 @@ impl Upload {
         let id = random_u64();
         let (keys, epoch) = self.stage(id, timeout).await?;
         let finish = Operation::FinishRestore { id, keys, epoch };
-        let outcome = self.context.node.submit(finish, idempotency.clone(), timeout).await?;
+        let outcome = self
+            .context
+            .node
+            .submit_as(Some(self.uid), finish, idempotency.clone(), timeout)
+            .await?;
         if idempotency.is_some() {
             // A retry gets the first response, and leaves its keys behind.
             let _ = self.submit(Operation::AbortRestore { id }, timeout).await;

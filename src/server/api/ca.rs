@@ -21,9 +21,19 @@ pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult 
 
 /// `POST /v1/ca/rotate`
 pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult {
-    request.refuse_params()?;
+    let params = request.params(&["force"])?;
+    let is_forced = params.flag("force")?;
+    let time_limit = params.timeout()?.as_duration() / 2;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
+    if !is_forced && super::cluster::serves_agents(context, time_limit).await {
+        return Err(ApiError::precondition_unmet(
+            "agents trust only the current CA, so after a rotation they keep their connections but \
+             cannot make new ones: run `quorumctl ca rotate --force`, and give all agents new \
+             tokens from `quorumd agent-token` before you restart a member",
+        ));
+    }
     let seen = context.services.enrolment.rotate().await?;
+    context.node.audit(request.caller.uid, "began to rotate the CA".to_owned()).await;
     Ok(ca_response(context, seen))
 }
 
@@ -39,6 +49,7 @@ pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult 
         ));
     }
     let seen = context.services.enrolment.force_rotation().await?;
+    context.node.audit(request.caller.uid, "forced a phase of the CA rotation".to_owned()).await;
     Ok(ca_response(context, seen))
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
 
     let payload: GrantLeaseRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
-    let bind = bind(payload.bind.unwrap_or(BindView::None), payload.pid)?;
+    let bind = bind(context, payload.bind.unwrap_or(BindView::None), payload.pid)?;
     let target = target(&request.caller, bind, payload.pid)?;
     let ttl = payload.ttl.map(params::span);
     let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
@@ -179,7 +179,8 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     } else {
         Operation::RevokeLeases { leases: vec![lease], by: Some(by) }
     };
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome =
+        context.node.submit_as(request.takeover_by(), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),
         Outcome::Revoked { revision, .. } => {
@@ -385,7 +386,9 @@ impl LeaseStates {
         if self.context.node.view().machine.timed_lock_of(self.lease).is_none() {
             return LeaseReport::of(promise);
         }
-        match self.context.grants.with_locks(|locks, _, now| locks.time_left(self.lease, now)) {
+        let left = self.context.grants.with_locks(|locks, _, now| locks.time_left(self.lease, now));
+        // An agent ends its grants at times that this node does not know.
+        match left.filter(|_| self.context.agent.is_none()) {
             Some(left) => {
                 LeaseReport::of(Promise { valid_for: promise.valid_for.min(left), ..promise })
             }

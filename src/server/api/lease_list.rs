@@ -6,7 +6,7 @@ use quorumd_client::messages::{
     Bind as BindView, FullLeasesAnswer, HexId, KeyName, LeaseView, MaybeTimed,
 };
 use quorumd_engine::replica::{Promise, PromiseState};
-use quorumd_engine::state::{Bind, Lease};
+use quorumd_engine::state::{Bind, Lease, StateMachine};
 
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -14,7 +14,7 @@ use super::http::response::{StoreVersion, json};
 use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::page::limit;
-use super::shared::views::{node_name, timed_view};
+use super::shared::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 
@@ -31,7 +31,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         context.permit_lease(&request.subject, lease.uid)?;
         let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
-        let mut response = lease_view(lease, promise, &status);
+        let mut response = lease_view(&view.machine, lease, promise, &status);
         response.view.keys = keys;
         (response, StoreVersion::of(&view))
     };
@@ -57,8 +57,9 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
             let shown = |lease: &&Lease| all || lease.uid == caller_uid;
             let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
             let now = Clock.instant();
-            let render =
-                |lease: &Lease| lease_view(lease, view.promises.promise(lease.id, now), &status);
+            let render = |lease: &Lease| {
+                lease_view(&view.machine, lease, view.promises.promise(lease.id, now), &status)
+            };
             let leases = later.take(limit + 1).map(render);
             (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
         };
@@ -72,6 +73,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 fn lease_view(
+    machine: &StateMachine,
     lease: &Lease,
     promise: Option<Promise>,
     status: &NodeStatus,
@@ -89,7 +91,7 @@ fn lease_view(
             Bind::None => BindView::None,
             Bind::Process => BindView::Process,
         },
-        node: node_name(status, lease.node),
+        node: status.recorded_name(machine, lease.node),
         pid: lease.pid,
         uid: lease.uid,
         info: lease.info.clone(),

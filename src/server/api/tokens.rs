@@ -59,6 +59,14 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
     }
     super::shared::split::check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;
+    let role = if order.role == Role::Voter { "voter" } else { "learner" };
+    let purpose = match &order.name {
+        Some(name) if order.replace => format!(" to replace {name}"),
+        Some(name) => format!(" for {name}"),
+        None => String::new(),
+    };
+    let action = format!("created the {role} join token {}{purpose}", seen.id);
+    context.node.audit(request.caller.uid, action).await;
     let response = TokenAnswer { token, seen: view(seen) };
     Ok(json(StatusCode::CREATED, &response, stamp(context)))
 }
@@ -74,6 +82,9 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let seen = revoke_token(&context.node, &request.rest).await?;
+    if matches!(seen.state, TokenState::Revoked) {
+        context.node.audit(request.caller.uid, format!("revoked the join token {}", seen.id)).await;
+    }
     Ok(json(StatusCode::OK, &view(seen), stamp(context)))
 }
 
@@ -88,6 +99,10 @@ pub(super) async fn joins(context: &Context, request: ApiRequest) -> ApiResult {
 pub(super) async fn cancel(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let cancelled = cancel_join(&context.node, &request.rest).await?;
+    context
+        .node
+        .audit(request.caller.uid, format!("cancelled the join of {}", cancelled.name))
+        .await;
     Ok(json(StatusCode::OK, &join_view(cancelled), stamp(context)))
 }
 

@@ -30,7 +30,8 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let account = request.account();
-    let payload: TxnRequest = body::json(request.body, context.options.request_bytes_max).await?;
+    let payload: TxnRequest =
+        body::non_null_json(request.body, context.options.request_bytes_max).await?;
     let txn = read(context, payload)?;
 
     let (wanted, leases) = required_access(&txn);
@@ -283,7 +284,8 @@ pub(super) async fn compact(context: &Context, request: ApiRequest) -> ApiResult
     let payload: CompactRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let operation = Operation::Compact { revision: Revision(payload.revision) };
-    let outcome = context.node.submit(operation, idempotency, timeout).await?;
+    let outcome =
+        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {
         Outcome::Compacted { compact_revision, revision } => {
             let response = CompactAnswer {

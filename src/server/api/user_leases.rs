@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
-use quorumd_base::{Feature, LeaseId, is_reserved, limits, log};
+use quorumd_base::{Feature, LeaseId, is_reserved, limits};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
@@ -69,7 +69,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
             } else {
                 Operation::RevokeIdle { leases: leases.clone(), by }
             };
-        match node.submit(operation, None, timeout).await {
+        match node.submit_as(Some(by), operation, None, timeout).await {
             Ok(_) => {
                 let view = node.view();
                 let kept = leases.iter().filter(|id| view.machine.lease(**id).is_some()).count();
@@ -85,7 +85,6 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
     }
 
-    log::info!(uid, by = request.subject.uid(), response.revoked, "revoked a user's leases");
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&node.view())))
 }
 

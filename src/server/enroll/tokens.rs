@@ -150,7 +150,6 @@ pub async fn create_token(
     }
 
     let token_info = token_info(token.id.clone(), record, now);
-    log::info!(token = %token.id, role = ?order.role, uid = order.uid, "join token created");
     Ok((token.reveal(), token_info))
 }
 

@@ -20,6 +20,7 @@ use super::bootstrap::{self, BlankNode};
 use super::consensus_thread::ConsensusThread;
 use super::diverged_file::refuse_diverged;
 use super::error::StartError;
+use super::former_members::SeenMembers;
 use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::peer_auth::{NodePeerAuth, PeerReport};
@@ -115,6 +116,7 @@ impl Node {
         let (state_store, machine) = open_state(&options.data_dir, &mut raft_store, &mut log)?;
         let identity = log.identity.clone();
         let saved_bytes = machine.as_ref().map_or(0, StateMachine::history_bytes);
+        let seen_members = SeenMembers::in_log(&log);
         let recovery = Recovery { log, machine };
         let seed = Rng::new(random_u64());
         let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
@@ -132,6 +134,7 @@ impl Node {
         };
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
+        tokio::spawn(node.clone().record_former_members(seen_members));
         spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }

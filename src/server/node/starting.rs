@@ -108,7 +108,8 @@ impl StartPhase {
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
                 "waiting to be added: {by} does not know this node yet; after `quorumd join`, the \
                  leader adds it as soon as it reaches this node, unless the join was cancelled or \
-                 has expired; otherwise run on a voter: {command}"
+                 has expired; otherwise, with --voter if this node is to vote, run on a voter: \
+                 {command}"
             ),
         }
     }

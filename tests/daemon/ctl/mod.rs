@@ -1,5 +1,6 @@
 //! Tests the commands of `quorumctl` that hold no lock.
 
+pub mod audit;
 pub mod cli;
 pub mod cluster;
 pub mod files;
@@ -13,4 +14,5 @@ pub mod reboot;
 pub mod timed_locks;
 pub mod transfer;
 pub mod ui;
+mod undo_prefix;
 pub mod watch_exec;

@@ -55,3 +55,13 @@ fn every_host_shows_when_a_timed_lock_ends() {
         assert!(is_shown && said.contains("timed"), "{line}: {said}");
     }
 }
+
+#[test]
+fn the_history_says_that_a_timed_lock_has_ended_on_time() {
+    let cluster = Cluster::start();
+    // On a starved machine, a lease can really expire before its daemon ends the lock.
+    wait_until("a lock has ended on time", || {
+        post(cluster.socket(0), &format!("{LOCK}?for=1s&wait=5s"), "");
+        ctl(cluster.socket(1), &["lock", "nightly", "--history"]).1.find("  ended on time")
+    });
+}

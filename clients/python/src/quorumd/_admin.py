@@ -166,11 +166,17 @@ class AdminRequests:
         ttl: Duration | None = None,
         name: str | None = None,
         replace: bool = False,
+        hosts: int | None = None,
+        ephemeral: Duration | None = None,
     ) -> TokenAnswer:
         """Creates a join token. If the response is lost, an unknown token may exist until it
         expires.
+
+        The token admits up to `hosts` learners. With `ephemeral`, it admits any number until it
+        is revoked, and each is removed after it has been silent for that long.
         """
-        call = self._daemon.call("POST", "/v1/tokens")
+        silence = duration_text(ephemeral)
+        call = self._daemon.call("POST", "/v1/tokens", hosts=hosts, ephemeral=silence)
         call.json(role=role, ttl=duration_text(ttl), name=name, replace=replace)
         return await call.answer(TokenAnswer)
 

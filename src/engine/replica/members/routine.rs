@@ -1,14 +1,17 @@
 //! Names the commands that learners need not get at once (`raft/urgency.rs`): those that a host
 //! causes by joining and leaving, and that no application on another host waits for.
 
-use quorumd_base::{CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, JOIN_PREFIX, Revision, TOKEN_PREFIX};
+use quorumd_base::{
+    CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, FORMER_PREFIX, JOIN_PREFIX, Revision, TOKEN_PREFIX,
+};
 
 use crate::raft::{Role, Urgency};
 use crate::replica::{Replica, Ticket};
 use crate::state::{Bind, Operation, Selection, TxnOperation};
 
 /// The prefixes of the records with which voters admit and remove hosts (`server/enroll/`).
-const RECORDS: [&str; 4] = [CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, JOIN_PREFIX, TOKEN_PREFIX];
+const RECORDS: [&str; 5] =
+    [CERTIFICATE_PREFIX, EPHEMERAL_PREFIX, FORMER_PREFIX, JOIN_PREFIX, TOKEN_PREFIX];
 /// The ticket of a read whose result nobody needs.
 const NOBODY: Ticket = Ticket(u64::MAX);
 

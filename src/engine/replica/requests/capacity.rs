@@ -65,6 +65,7 @@ impl Demand {
             // A backup has a quota of its own, and only an administrator can unmanage a service.
             Operation::AbortRestore { .. }
             | Operation::AdoptLeases { .. }
+            | Operation::Audit { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }
             | Operation::BindLease { .. }

@@ -95,6 +95,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
             });
         }
         Operation::AbortRestore { .. }
+        | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
         | Operation::BeginRestoreAt { .. }
         | Operation::Compact { .. }

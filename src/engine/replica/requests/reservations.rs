@@ -19,8 +19,8 @@ use std::slice;
 
 use bytes::Bytes;
 use quorumd_base::{
-    CERTIFICATE_PREFIX, KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId, SERVICE_REPORT_PREFIX,
-    SIGNER_PREFIX, Term, limits, log,
+    AGENT_PREFIX, CERTIFICATE_PREFIX, KeyRange, LeaseId, MOVE_PREFIX, NamePattern, NodeId,
+    SERVICE_REPORT_PREFIX, SIGNER_PREFIX, Term, limits, log,
 };
 use serde::{Deserialize, Deserializer};
 
@@ -72,12 +72,22 @@ pub struct Origin<'a> {
     pub term: Term,
 }
 
+impl Origin<'_> {
+    /// Returns the agent for which the node asks, if there is one. It has none of the node's rights.
+    #[must_use]
+    pub fn or_agent(self, agent: Option<NodeId>) -> Self {
+        agent.map_or(self, |node| Self { node, name: None, votes: false, leads: false, ..self })
+    }
+}
+
 /// A permission that an operation needs.
 #[derive(Debug)]
 pub(super) enum Permission {
     Admin,
     Campaign(Bytes),
     Lock(Bytes),
+    /// Keeping the names of agents, which every member may do.
+    Member,
     /// Moving the service under the lock or election of this name, as a learner does to reboot.
     Move(Bytes),
     /// No node may do this.
@@ -153,6 +163,7 @@ impl Reservations {
                 let both = [Permission::Campaign(name.clone()), Permission::Lock(name.clone())];
                 both.iter().all(|it| self.allows(origin, it)) || self.allow_administration(origin)
             }
+            Permission::Member => origin.name.is_some(),
             Permission::Never => false,
             Permission::Report(name) => origin.name.is_some_and(|own| own.as_bytes() == name),
             Permission::ReportOrAdmin(name) => {
@@ -199,6 +210,7 @@ fn needed_permissions(
             Vec::new()
         }
         Operation::AbortRestore { .. }
+        | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
         | Operation::BeginRestoreAt { .. }
         | Operation::Compact { .. }
@@ -352,6 +364,9 @@ fn write(range: &KeyRange) -> Permission {
         && let Some(name) = key.strip_prefix(MOVE_PREFIX.as_bytes())
     {
         return Permission::Move(key.slice_ref(name));
+    }
+    if matches!(range, KeyRange::Key(key) if key.starts_with(AGENT_PREFIX.as_bytes())) {
+        return Permission::Member;
     }
 
     if range.has_reserved() { Permission::Admin } else { Permission::Write(range.clone()) }

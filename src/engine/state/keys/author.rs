@@ -7,7 +7,7 @@ use crate::state::{Command, Operation};
 /// The origin of a version. Versions that were written in format 1 have none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Author {
-    /// The node that sent the request.
+    /// The node or agent that sent the request.
     pub node: NodeId,
     /// The user on that node. `None` if the daemon acted on its own.
     pub uid: Option<u32>,
@@ -57,6 +57,7 @@ impl Author {
             Operation::AbortRestore { .. }
             | Operation::Acquire(_)
             | Operation::AcquireTimed(_)
+            | Operation::Audit { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }
             | Operation::BindLease { .. }
@@ -74,6 +75,6 @@ impl Author {
             | Operation::StartEpoch { .. }
             | Operation::Txn(_) => (Cause::Request, command.uid),
         };
-        Self { node: command.request.node, uid, at, cause, order: 0 }
+        Self { node: command.owner().node, uid, at, cause, order: 0 }
     }
 }

@@ -256,10 +256,10 @@ impl StateMachine {
             return;
         }
 
-        // Only a holder that releases the lock itself can state why.
+        // Only a holder that releases the lock itself can state another reason.
         let mut reason = self.end_reason(lease, effects.cause);
-        if reason == EndReason::Released
-            && let Some((stated, cause)) = &effects.stated_end
+        if let Some((stated, cause)) = &effects.stated_end
+            && (reason == EndReason::Released || reason == *stated)
         {
             reason = *stated;
             hold.cause.clone_from(cause);

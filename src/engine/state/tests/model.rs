@@ -213,6 +213,7 @@ impl Model {
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
             Operation::AcquireTimed(_)
+            | Operation::Audit { .. }
             | Operation::Claim(_)
             | Operation::Forgo { .. }
             | Operation::Lapse { .. }

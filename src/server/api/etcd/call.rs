@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorumd_base::{Feature, LeaseId, Revision, Span};
 use quorumd_engine::replica::RequestError;
-use quorumd_engine::state::{Operation, Outcome};
+use quorumd_engine::state::{LeaseUse, Operation, Outcome};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, timeout};
 use tonic::Streaming;
@@ -132,7 +132,9 @@ impl Call {
 
     /// Submits an operation, whose outcome may be a refusal.
     pub(super) async fn outcome_of(&self, operation: Operation) -> Result<Outcome, Fault> {
-        let uid = Some(self.client.caller.uid);
+        // These name their user themselves, and would count as takeovers.
+        let ends_lease = matches!(operation.lease_use(), LeaseUse::Leave(..) | LeaseUse::Revoke(_));
+        let uid = (!ends_lease).then_some(self.client.caller.uid);
         Ok(self.context.submit(&self.requester(), uid, operation).await?)
     }
 

@@ -129,7 +129,7 @@ pub(super) async fn update(
         )));
     }
 
-    let is_found = edit_members(&call.context, call.timeout, |wanted| {
+    let is_found = edit_members(&call.context, call.client.caller.uid, call.timeout, |wanted| {
         let member = wanted.voters.get_mut(&node).or(wanted.learners.get_mut(&node));
         member.map(|member| *member = moved).is_some()
     });
@@ -139,7 +139,7 @@ pub(super) async fn update(
 pub(super) async fn remove(call: Call, request: MemberRequest) -> Result<MembersResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
     let node = NodeId(request.ID);
-    let is_found = edit_members(&call.context, call.timeout, |wanted| {
+    let is_found = edit_members(&call.context, call.client.caller.uid, call.timeout, |wanted| {
         wanted.voters.remove(&node).or_else(|| wanted.learners.remove(&node)).is_some()
     });
     if is_found.await? { Ok(member_list(&call)) } else { Err(MEMBER_NOT_FOUND) }
@@ -148,7 +148,7 @@ pub(super) async fn remove(call: Call, request: MemberRequest) -> Result<Members
 pub(super) async fn promote(call: Call, request: MemberRequest) -> Result<MembersResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
     let node = NodeId(request.ID);
-    let is_found = edit_members(&call.context, call.timeout, |wanted| {
+    let is_found = edit_members(&call.context, call.client.caller.uid, call.timeout, |wanted| {
         let Some(member) = wanted.learners.remove(&node) else { return false };
         wanted.voters.insert(node, member);
         true
@@ -222,7 +222,8 @@ pub(super) async fn move_leader(
     request: MoveLeaderRequest,
 ) -> Result<EmptyResponse, Fault> {
     call.permit(vec![RequiredRight::Admin])?;
-    lead(&call.context, Some(NodeId(request.targetID)), call.timeout).await?;
+    lead(&call.context, call.client.caller.uid, Some(NodeId(request.targetID)), call.timeout)
+        .await?;
     Ok(EmptyResponse { header: Some(call.current()) })
 }
 

@@ -86,6 +86,13 @@ impl ApiRequest {
         parts.any(|part| part.split('=').next() == Some(name))
     }
 
+    /// Returns the user, if the caller says that it ends the lease or queue entry of another
+    /// program. The daemon cannot tell that from a holder's own release if both have one user.
+    pub fn takeover_by(&self) -> Option<u32> {
+        let is_declared = self.parts.headers.get("quorumd-takeover").is_some_and(|it| it == "true");
+        is_declared.then(|| self.subject.uid())
+    }
+
     /// Returns the idempotency key, which allows the caller to repeat a write.
     pub fn idempotency(&self) -> Result<Option<IdempotencyKey>, ApiError> {
         params::idempotency(&self.parts.headers, self.caller.uid)

@@ -13,7 +13,9 @@ use crate::api::http::stream::{Framing, MessageSender};
 use crate::api::shared::context::Context;
 use crate::api::shared::views::node_name;
 use crate::enroll::{record_added_hosts, record_removals};
-use crate::node::{Goal, MembersAction, MembersReply, NodeStatus, Topic, WantedMembers};
+use crate::node::{
+    Goal, MembersAction, MembersReply, Membership, NodeStatus, Topic, WantedMembers,
+};
 
 /// Interval between two checks of a change. Some of its progress is visible only on the leader.
 const POLL_INTERVAL: Span = Span::from_millis(500);
@@ -45,10 +47,18 @@ impl Change {
     /// Returns when the leader has accepted `action`, which leads to `goal`.
     pub(super) async fn begin(
         context: &Arc<Context>,
+        uid: u32,
         action: MembersAction,
         goal: Goal,
         timeout: Span,
     ) -> Result<Self, ApiError> {
+        let status = context.node.status();
+        let mut line = describe(&action, &status.replica.membership);
+        // A host that gives up its vote cannot write the line afterwards.
+        if let Some(line) = line.take_if(|_| !goal.voters.contains(&status.replica.node)) {
+            context.node.audit(uid, line).await;
+        }
+
         let mut change = Self {
             context: context.clone(),
             action,
@@ -59,6 +69,10 @@ impl Change {
             warnings: Vec::new(),
         };
         change.propose().await?;
+        if let Some(line) = line {
+            let node = context.node.clone();
+            tokio::spawn(async move { node.audit(uid, line).await });
+        }
         Ok(change)
     }
 
@@ -228,6 +242,33 @@ impl Change {
              /v1/members/cancel cancels it while its new voters catch up",
         )
     }
+}
+
+/// Describes a request for the journal, unless it changes nothing.
+fn describe(action: &MembersAction, current: &Membership) -> Option<String> {
+    let MembersAction::Change(wanted) = action else {
+        return current.goal().map(|_| "requested to cancel the membership change".to_owned());
+    };
+
+    let mut parts = Vec::new();
+    for (node, member) in current.members() {
+        if !wanted.voters.contains_key(node) && !wanted.learners.contains_key(node) {
+            parts.push(format!("remove {}", member.name));
+        }
+    }
+    for (role, members, before) in [
+        ("voter", &wanted.voters, current.voters()),
+        ("learner", &wanted.learners, current.learners()),
+    ] {
+        for (node, member) in members {
+            if !before.contains(node) || current.members().get(node) != Some(member) {
+                parts.push(format!("make {} at {:?} a {role}", member.name, member.address));
+            }
+        }
+    }
+
+    let force = if wanted.force { " by force" } else { "" };
+    (!parts.is_empty()).then(|| format!("requested{force} to {}", parts.join(", ")))
 }
 
 /// Precedes each request for a change. A change that only takes votes away is in force at once and

@@ -73,7 +73,9 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 
     // The slot comes first, because a refusal must mean that nothing was changed.
     let slot = if wants_json { None } else { Some(context.stream_slot(request.caller.uid)?) };
-    let mut change = Change::begin(context, MembersAction::Change(wanted), goal, timeout).await?;
+    let mut change =
+        Change::begin(context, request.caller.uid, MembersAction::Change(wanted), goal, timeout)
+            .await?;
     change.warnings = warnings;
 
     if wants_json {
@@ -93,6 +95,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 /// and changes nothing, if `edit` does.
 pub(super) async fn edit_members(
     context: &Arc<Context>,
+    uid: u32,
     timeout: Span,
     edit: impl FnOnce(&mut WantedMembers) -> bool,
 ) -> Result<bool, ApiError> {
@@ -112,7 +115,8 @@ pub(super) async fn edit_members(
     }
 
     let goal = wanted.goal();
-    let mut change = Change::begin(context, MembersAction::Change(wanted), goal, timeout).await?;
+    let mut change =
+        Change::begin(context, uid, MembersAction::Change(wanted), goal, timeout).await?;
 
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     done.map_err(|_| change.outcome_unknown())??;
@@ -127,7 +131,9 @@ pub(super) async fn cancel(context: &Arc<Context>, request: ApiRequest) -> ApiRe
     let membership = &status.replica.membership;
     let learners = membership.learners().clone();
     let goal = Goal { voters: membership.voters().clone(), learners };
-    let mut change = Change::begin(context, MembersAction::Cancel { base }, goal, timeout).await?;
+    let mut change =
+        Change::begin(context, request.caller.uid, MembersAction::Cancel { base }, goal, timeout)
+            .await?;
     let done = tokio::time::timeout(timeout.as_duration(), change.until_done(None)).await;
     let done = done.map_err(|_| change.outcome_unknown())??;
     Ok(json(StatusCode::OK, &done, stamp_of(&context.node.status())))
@@ -145,13 +151,14 @@ pub(super) async fn transfer(context: &Arc<Context>, request: ApiRequest) -> Api
             ApiError::precondition_unmet(format!("there is no voter named {name}"))
         })?),
     };
-    let (response, status) = lead(context, to, timeout).await?;
+    let (response, status) = lead(context, request.caller.uid, to, timeout).await?;
     Ok(json(StatusCode::OK, &response, stamp_of(&status)))
 }
 
 /// Transfers leadership to a voter, or to the most suitable one, and waits until it leads.
 pub(super) async fn lead(
     context: &Context,
+    uid: u32,
     to: Option<NodeId>,
     timeout: Span,
 ) -> Result<(LeaderAnswer, Arc<NodeStatus>), ApiError> {
@@ -163,6 +170,7 @@ pub(super) async fn lead(
         let status = context.node.status();
         let leader = status.replica.leader.filter(|&leader| to.is_none_or(|to| to == leader));
         if let Some(name) = leader.and_then(|leader| node_name(&status, leader)) {
+            context.node.audit(uid, format!("made {name} the leader of the cluster")).await;
             let response = LeaderAnswer { leader: name, term: status.replica.term.get() };
             return Ok((response, status));
         }

@@ -75,7 +75,8 @@ pub async fn remove_place(
     let timeout = requester.since(started).timeout;
 
     let operation = Operation::Release { queue, token, by: Some(request.subject.uid()) };
-    let outcome = context.node.submit(operation, idempotency, timeout).await;
+    let outcome =
+        context.node.submit_as(request.takeover_by(), operation, idempotency, timeout).await;
     let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
     match context.accepted_outcome(outcome)? {
         Outcome::Released { revision } => Ok((token, revision)),

@@ -40,7 +40,7 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
     Place {
         token: entry.token.get(),
         lease: HexId(entry.lease.get()),
-        node: lease.and_then(|lease| node_name(status, lease.node)),
+        node: lease.and_then(|lease| status.recorded_name(&view.machine, lease.node)),
         pid: lease.and_then(|lease| lease.pid),
         uid: lease.map(|lease| lease.uid),
         info: match kind {
@@ -76,7 +76,7 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
         let HoldEnd { at, reason, .. } = hold.end?;
         Some(PastHolder {
             token: hold.token.get(),
-            node: node_name(status, hold.node),
+            node: status.recorded_name(&view.machine, hold.node),
             pid: hold.pid,
             uid: hold.uid,
             info: hold.info.clone(),
@@ -94,7 +94,7 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
             cause: Some(hold.cause.clone()).filter(|cause| !cause.is_empty()),
             revoked_by: match reason {
                 EndReason::Revoked { node, uid } => {
-                    Some(Revoker { node: node_name(status, node), uid })
+                    Some(Revoker { node: status.recorded_name(&view.machine, node), uid })
                 }
                 _ => None,
             },

@@ -94,6 +94,11 @@ fn revoking_a_token_cancels_only_its_pending_joins() {
 
     let late = ctl(&hosts, &format!("token revoke {}", id(&kept)), 4);
     assert!(late.contains("quorumctl members remove"), "{late}");
+
+    for action in ["created the learner join token", "revoked the join token", "began to rotate"] {
+        wait_until(action, || hosts.nodes[0].log().find(&format!("operator action: {action}")));
+    }
+    assert!(!hosts.nodes[0].log().contains(kept.trim()));
 }
 
 #[test]
