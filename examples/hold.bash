@@ -12,7 +12,7 @@ ttl=${TTL:-10}
 # A tenth of TTL is the time between two renewals, and between SIGTERM and SIGKILL.
 tenth=$((ttl / 10)).$((ttl % 10)) tenth_ms=$((ttl * 100))
 curl=(curl --silent --fail-with-body --path-as-is --noproxy '*' --unix-socket "$socket")
-lease='' stream='' command='' watcher=''
+lease='' stream='' command='' watcher='' consistency=local
 
 ask() { # METHOD PATH [OPTION…]
     "${curl[@]}" --max-time "$(((ttl + 2) / 3))" -X "$1" "http://quorumd/v1/$2" "${@:3}"
@@ -41,7 +41,7 @@ renew() {
     # A local read does not wait until this host has received the writes of other clients.
     if answer=$(ask POST "leases/$lease/keepalive" --max-time "$limit" --fail-early \
         --next "${curl[@]:1}" --max-time "$limit" \
-        "http://quorumd/v1/leases/$lease?consistency=local"); then
+        "http://quorumd/v1/leases/$lease?consistency=$consistency"); then
         # The only key of the lease is its queue entry, which is gone if somebody has released the
         # token.
         [[ $answer == *'"key":'* ]] || return 1
@@ -51,6 +51,8 @@ renew() {
             until=$((now + (valid_for_ms > ttl * 1000 ? valid_for_ms * 15 / 16 : valid_for_ms)))
     elif field code "$answer" && [ "$code" = lease_not_found ]; then
         return 1
+    elif [ "${code-}" = invalid_request ]; then
+        consistency=linearizable # An agent offers no local reads.
     fi
     read_clock
     # Enough time for a pause, two more requests and stopping the command, and a tenth to spare.

@@ -15,7 +15,7 @@ use super::hold::{Hold, StopCause};
 use super::messages::{
     AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage, Remark,
 };
-use super::own_lease::{Lease, OwnLease};
+use super::own_lease::{LEAVE_WITHIN, Lease, OwnLease};
 
 /// How long to wait for the first confirmation of the lease.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
@@ -25,8 +25,6 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before each attempt to reconnect.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
-/// How long a caller that leaves the queue waits for the end of its lease.
-const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Options for acquiring a lock.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +40,7 @@ pub struct AcquireOptions {
     /// Free text for people.
     pub info: Option<String>,
     /// True: the lock stays taken for `ttl` after this process ends or calls `exec`. False: it is
-    /// released at once.
+    /// released at once, except behind an agent.
     pub outlives_process: bool,
 }
 

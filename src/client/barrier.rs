@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use tokio::time::timeout;
 
 use super::call::{Call, Client, WriteOptions, message};
 use super::connection::Lines;
@@ -11,6 +12,7 @@ use super::error::Error;
 use super::messages::{
     BarrierLeaveAnswer, BarrierMessage, BarrierRequest, BarrierView, BarriersAnswer, DurationText,
 };
+use super::own_lease::{LEAVE_WITHIN, OwnLease};
 
 const PATH: &str = "/v1/barriers/";
 
@@ -47,6 +49,10 @@ pub enum BarrierState {
 /// then, it no longer counts this participant.
 pub struct BarrierWait {
     lines: Lines,
+    /// Only behind an agent, which binds no lease to the connection.
+    lease: Option<OwnLease>,
+    /// The end of the wait, kept while the lease is being revoked.
+    ending: Option<Result<BarrierState, Error>>,
 }
 
 impl Client {
@@ -83,8 +89,16 @@ impl Client {
             wait: options.wait.map(DurationText),
             info: options.info.clone(),
         };
-        let call = Call::new(Method::POST, PATH).name(name.as_ref()).json(&request)?;
-        Ok(BarrierWait { lines: self.stream(&call).await? })
+        let call = Call::new(Method::POST, PATH).name(name.as_ref());
+        let bound = call.clone().json(&request)?;
+        if let Some(lines) = self.unless_agent(self.stream(&bound)).await {
+            return Ok(BarrierWait { lines: lines?, lease: None, ending: None });
+        }
+
+        let own = OwnLease::grant(self, options.ttl, options.info.clone(), false).await?;
+        let lease = Some(own.lease().id);
+        let call = call.json(&BarrierRequest { lease, ttl: None, info: None, ..request })?;
+        Ok(BarrierWait { lines: self.stream(&call).await?, lease: Some(own), ending: None })
     }
 
     /// Returns a barrier with its participants.
@@ -115,6 +129,21 @@ impl BarrierWait {
     /// Returns the next state of the barrier. Call it again until it returns
     /// [`BarrierState::Ready`]. This future may be dropped at any time.
     pub async fn next(&mut self) -> Result<BarrierState, Error> {
+        if self.ending.is_none() {
+            match self.read().await {
+                waiting @ Ok(BarrierState::Waiting { .. }) => return waiting,
+                ending => self.ending = Some(ending),
+            }
+        }
+
+        // A program that exits now and arrives again must not be counted twice.
+        if let Some(lease) = self.lease.take() {
+            let _ = timeout(LEAVE_WITHIN, lease.revoke(None)).await;
+        }
+        self.ending.take().expect("the wait has ended")
+    }
+
+    async fn read(&mut self) -> Result<BarrierState, Error> {
         loop {
             let Some(line): Option<Bytes> = self.lines.next_different().await? else {
                 let detail = "the stream ended while waiting".to_owned();

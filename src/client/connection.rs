@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,8 @@ use tokio::task::JoinHandle;
 
 use super::error::Error;
 
+/// An agent adds this header to every response.
+const AGENT_HEADER: &str = "quorumd-agent";
 /// Maximum number of idle connections that are kept for later requests.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Maximum idle time of a connection before its next request. The daemon closes connections after
@@ -88,6 +91,8 @@ impl Drop for Connection {
 pub(super) struct Connections {
     socket: PathBuf,
     idle: Mutex<Vec<(Instant, Connection)>>,
+    /// True if the latest response came from an agent.
+    is_agent: AtomicBool,
 }
 
 /// The status, headers and whole body of a response.
@@ -98,7 +103,11 @@ pub(super) struct RawResponse {
 
 impl Connections {
     pub(super) fn new(socket: PathBuf) -> Self {
-        Self { socket, idle: Mutex::new(Vec::new()) }
+        Self { socket, idle: Mutex::new(Vec::new()), is_agent: AtomicBool::new(false) }
+    }
+
+    pub(super) fn is_agent(&self) -> bool {
+        self.is_agent.load(Ordering::Relaxed)
     }
 
     pub(super) fn socket(&self) -> &Path {
@@ -153,7 +162,11 @@ impl Connections {
             }
 
             match connection.sender.try_send_request(request).await {
-                Ok(response) => return Ok((response, connection)),
+                Ok(response) => {
+                    let is_agent = response.headers().contains_key(AGENT_HEADER);
+                    self.is_agent.store(is_agent, Ordering::Relaxed);
+                    return Ok((response, connection));
+                }
                 Err(mut failed) => match failed.take_message() {
                     // Nothing of the request was sent, so another connection can send it.
                     Some(unsent) if reused => request = unsent,

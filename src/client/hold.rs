@@ -16,7 +16,7 @@ use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer};
-use super::own_lease::{Lease, OwnLease};
+use super::own_lease::{Lease, LeaseKind, OwnLease};
 
 /// The reasons for a loss that the client detects after requesting its queue entry again.
 const HOLDS_AGAIN: &str = "the place was released while the daemon did not answer";
@@ -111,6 +111,9 @@ impl HoldNote {
 ///
 /// The daemon misses an `exec` that happens during its restart, and the lock then lasts as long as
 /// the process. A lock with `outlives_process` always expires after its TTL.
+///
+/// Behind an agent, a task of the runtime renews the lease. A process that ends or is paused
+/// without a release then loses the lock after its TTL.
 #[derive(Debug)]
 pub struct Hold {
     client: Client,
@@ -138,11 +141,12 @@ impl Hold {
         client: Client,
         name: Bytes,
         token: u64,
-        lease: OwnLease,
+        mut lease: OwnLease,
         valid_until: BootInstant,
         place: Option<(Call, Lines)>,
     ) -> Self {
         let (sender, state) = watch::channel(HoldState { condition: Condition::Held, valid_until });
+        lease.stop_renewer();
         let lease_handle = lease.lease().clone();
         let follower =
             Follower { client: client.clone(), token, lease: lease_handle, state: sender };
@@ -272,10 +276,10 @@ impl Follower {
         self.state.closed().await;
     }
 
-    /// The daemon would renew a bound lease for as long as this process runs. Any other lease
-    /// expires by itself.
+    /// The daemon would renew a bound lease for as long as this process runs, and the lease's keys
+    /// must not outlast the lock.
     async fn end_lease(&self, loss: &Loss) {
-        if !self.lease.is_bound {
+        if self.lease.kind == LeaseKind::OutlivesProcess {
             return;
         }
         if Remark::read(loss.reason()) != Remark::Released
@@ -380,7 +384,7 @@ impl Follower {
                 });
                 None
             }
-            Err(error) if error.code() == Some(Code::LeaseNotFound) && !self.lease.is_bound => {
+            Err(error) if error.code() == Some(Code::LeaseNotFound) && !self.lease.is_bound() => {
                 Some(Loss::Reported { reason: "its lease has ended".to_owned() })
             }
             // Without a response the lease becomes invalid at `valid_until`.

@@ -11,9 +11,9 @@ use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{
     AcquireRequest, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
-    FullLeasesAnswer, FullLockView, FullLocksAnswer, GrantLeaseRequest, HeldAnswer, HexId,
-    KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer,
-    MaybeTimed, ReleaseAnswer, RevokeAnswer,
+    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, GrantLeaseRequest,
+    HeldAnswer, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer,
+    LockView, LocksAnswer, MaybeTimed, ReleaseAnswer, RevokeAnswer,
 };
 use super::stream::Messages;
 
@@ -136,6 +136,33 @@ impl Client {
         self.json(&call.json(request)?).await
     }
 
+    /// Enters the queue of a lock until the lease of the request ends, and does not wait.
+    #[doc(hidden)]
+    pub async fn lock_detached(
+        &self,
+        name: &[u8],
+        request: &AcquireRequest,
+    ) -> Result<HeldAnswer, Error> {
+        let call = Call::new(Method::POST, "/v1/locks/").name(name);
+        self.json(&call.query_if("detach", true).json(request)?).await
+    }
+
+    /// Does the same for an election.
+    #[doc(hidden)]
+    pub async fn campaign_detached(
+        &self,
+        name: &[u8],
+        request: &CampaignRequest,
+    ) -> Result<HeldAnswer, Error> {
+        let call = Call::new(Method::POST, "/v1/elections/").name(name);
+        self.json(&call.query_if("detach", true).json(request)?).await
+    }
+
+    #[doc(hidden)]
+    pub async fn full_election(&self, name: &[u8]) -> Result<FullElectionView, Error> {
+        self.json(&Call::new(Method::GET, "/v1/elections/").name(name)).await
+    }
+
     /// Returns a lease with its keys. Only the node that keeps the lease alive knows how long it is
     /// valid.
     pub async fn lease(
@@ -186,7 +213,7 @@ impl Client {
         loop {
             let after = all.last().map_or(prefix, |last| &last.name);
             let call = Call::new(Method::GET, "/v1/elections").query("start_after", after);
-            let page: ElectionsAnswer = self.json(&call.read(&ReadOptions::local())).await?;
+            let page: ElectionsAnswer = self.read_nearest(&call).await?;
             let is_below = |view: &ElectionView| view.name.starts_with(prefix);
             let goes_on = page.more && page.elections.last().is_some_and(is_below);
             all.extend(page.elections.into_iter().filter(is_below));
@@ -198,7 +225,16 @@ impl Client {
 
     async fn first<T: DeserializeOwned>(&self, list: &str, limit: u64) -> Result<T, Error> {
         let call = Call::new(Method::GET, list).query("limit", limit.to_string());
-        self.json(&call.read(&ReadOptions::local())).await
+        self.read_nearest(&call).await
+    }
+
+    /// Reads the state of this node, or that of the cluster if the daemon is an agent.
+    async fn read_nearest<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
+        let local = call.clone().read(&ReadOptions::local());
+        if let Some(response) = self.unless_agent(self.json(&local)).await {
+            return response;
+        }
+        self.json(call).await
     }
 
     /// Returns the stream of a lease's states.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorumd_base::limits;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::call::{Client, IdempotencyKey, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
@@ -19,6 +19,8 @@ use super::tether::Tether;
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
 /// daemon keeps a lease over its own restart, so this is longer than any restart.
 const REVOKE_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a caller that leaves a queue or a barrier waits for the end of its lease.
+pub(super) const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// The lease is confirmed ten times within its time to live, within these bounds.
 const CONFIRM_EVERY_MIN: Duration = Duration::from_millis(100);
 const CONFIRM_EVERY_MAX: Duration = Duration::from_secs(5);
@@ -35,6 +37,8 @@ pub(super) struct OwnLease {
     pub(super) revokes_on_drop: bool,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
+    /// Renews a lease of the kind [`LeaseKind::Background`] until a `Hold` does.
+    renewer: JoinSet<Infallible>,
 }
 
 /// A lease, and who keeps it alive.
@@ -43,10 +47,20 @@ pub(super) struct Lease {
     client: Client,
     pub(super) id: HexId,
     pub(super) ttl: Duration,
-    /// True if the daemon keeps the lease alive while this process runs. Otherwise this process
-    /// keeps it alive, and the lease outlives the process until its time to live has passed.
-    pub(super) is_bound: bool,
+    pub(super) kind: LeaseKind,
     revoker: Arc<OnceLock<Revoker>>,
+}
+
+/// Who renews a lease, and how it ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaseKind {
+    /// The daemon renews it while this process runs.
+    Bound,
+    /// It replaces a bound lease behind an agent, which offers none. A task renews it, whether or
+    /// not the program awaits anything, and it expires after the process has ended.
+    Background,
+    /// This process renews it while it waits or holds, and leaves it to expire after a loss.
+    OutlivesProcess,
 }
 
 /// Who began to revoke a lease first.
@@ -66,17 +80,30 @@ impl OwnLease {
         info: Option<String>,
         outlives_process: bool,
     ) -> Result<Self, Error> {
-        let bind = Some(if outlives_process { Bind::None } else { Bind::Process });
         let ttl = ttl.map(DurationText);
-        let request = GrantLeaseRequest { ttl, bind, info, ..GrantLeaseRequest::default() };
+        let request = GrantLeaseRequest { ttl, info, ..GrantLeaseRequest::default() };
         let client = client.clone();
         // If the caller drops this future, the task still receives the new lease and revokes it.
-        let granted = tokio::spawn(Self::request(client, request));
+        let granted = tokio::spawn(async move {
+            let grant = |kind| Self::request(client.clone(), request.clone(), kind);
+            if outlives_process {
+                return grant(LeaseKind::OutlivesProcess).await;
+            }
+            if let Some(granted) = client.unless_agent(grant(LeaseKind::Bound)).await {
+                return granted;
+            }
+            grant(LeaseKind::Background).await
+        });
         granted.await.unwrap_or_else(|error| Err(Error::Broken { detail: error.to_string() }))
     }
 
-    async fn request(client: Client, request: GrantLeaseRequest) -> Result<Self, Error> {
-        let is_bound = request.bind == Some(Bind::Process);
+    async fn request(
+        client: Client,
+        mut request: GrantLeaseRequest,
+        kind: LeaseKind,
+    ) -> Result<Self, Error> {
+        let is_bound = kind == LeaseKind::Bound;
+        request.bind = Some(if is_bound { Bind::Process } else { Bind::None });
         let idempotency_key = is_bound.then(IdempotencyKey::random);
         let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
         let response = match client.grant_lease(&request, &options).await {
@@ -90,9 +117,17 @@ impl OwnLease {
         };
         let id = response.lease;
         let ttl = Duration::from_millis(response.ttl_ms);
-        let mut own = Self::new(Lease { client, id, ttl, is_bound, revoker: Arc::default() });
-        if is_bound {
-            own.tether = Some(Tether::open(&own.lease.client, id).await);
+        let lease = Lease { client, id, ttl, kind, revoker: Arc::default() };
+        let mut own = Self::new(lease.clone());
+        match kind {
+            LeaseKind::Bound => own.tether = Some(Tether::open(&lease.client, id).await),
+            LeaseKind::Background => {
+                own.renewer.spawn(async move {
+                    sleep(lease.confirm_every()).await;
+                    lease.confirm_until(|_| None).await
+                });
+            }
+            LeaseKind::OutlivesProcess => {}
         }
         Ok(own)
     }
@@ -103,13 +138,24 @@ impl OwnLease {
             client: client.clone(),
             id,
             ttl,
-            is_bound: false,
+            kind: LeaseKind::OutlivesProcess,
             revoker: Arc::default(),
         })
     }
 
     fn new(lease: Lease) -> Self {
-        Self { lease, runtime: Handle::current(), revokes_on_drop: true, tether: None }
+        Self {
+            lease,
+            runtime: Handle::current(),
+            revokes_on_drop: true,
+            tether: None,
+            renewer: JoinSet::new(),
+        }
+    }
+
+    /// Leaves the renewals to the caller.
+    pub(super) fn stop_renewer(&mut self) {
+        self.renewer.abort_all();
     }
 
     pub(super) fn lease(&self) -> &Lease {
@@ -169,6 +215,10 @@ async fn revoke_unknown(client: Client, request: GrantLeaseRequest, options: Wri
 }
 
 impl Lease {
+    pub(super) fn is_bound(&self) -> bool {
+        self.kind == LeaseKind::Bound
+    }
+
     /// Revokes the lease of a lost hold, unless the program has begun to release it.
     pub(super) async fn revoke_lost(&self) {
         let background =
@@ -186,13 +236,13 @@ impl Lease {
 
     /// Returns until when the lease is valid. Keeps the lease alive if the daemon does not.
     pub(super) async fn confirm(&self) -> Result<BootInstant, Error> {
-        if self.is_bound {
+        if self.is_bound() {
             return self.read_validity().await;
         }
         let before = BootInstant::now();
         let renewed = self.client.keep_alive(self.id).await?.valid_until;
         let took = BootInstant::now().since(before);
-        if took < SLOW_KEEPALIVE {
+        if took < SLOW_KEEPALIVE || self.client.is_behind_agent() {
             return Ok(renewed);
         }
         // The daemon has subtracted the wait for the leader from `valid_for_ms`, and counting from
@@ -216,7 +266,7 @@ impl Lease {
         let mut reads = JoinSet::new();
         let mut due = interval(self.confirm_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let is_short = !self.is_bound && self.ttl < limits::SHORT_TTL.as_duration();
+        let is_short = !self.is_bound() && self.ttl < limits::SHORT_TTL.as_duration();
         let mut sent_at = Instant::now();
 
         loop {
@@ -224,7 +274,8 @@ impl Lease {
                 _ = due.tick(), if open.len() < OPEN_CONFIRMATIONS_MAX => {
                     // Keepalives wait for a leader, but a stopping daemon may have extended the
                     // lease. Only a keepalive can tell that the lease has ended.
-                    if !self.is_bound && !open.is_empty() && reads.is_empty() {
+                    let may_be_extended = !self.is_bound() && !self.client.is_behind_agent();
+                    if may_be_extended && !open.is_empty() && reads.is_empty() {
                         let lease = self.clone();
                         reads.spawn(async move { lease.read_validity().await });
                     }
@@ -253,9 +304,9 @@ impl Lease {
         (self.ttl / 10).clamp(CONFIRM_EVERY_MIN, CONFIRM_EVERY_MAX)
     }
 
-    /// Keeps the lease alive until this future is dropped, if the daemon does not.
+    /// Keeps the lease alive until this future is dropped, if nothing else does.
     pub(super) async fn keep_alive(&self) -> Infallible {
-        if self.is_bound {
+        if self.kind != LeaseKind::OutlivesProcess {
             return std::future::pending().await;
         }
         // After a failure the next confirmation is early enough.

@@ -50,6 +50,7 @@ use super::commands::work::UnitStop;
 use super::dashboard::top::top;
 use super::dashboard::ui::Ui;
 use super::generator::command::Generator;
+use super::members_only::MembersOnly;
 use super::output::Output;
 use super::session::{Session, duration};
 use super::{habits, yaml};
@@ -178,7 +179,7 @@ pub(super) enum Command {
     List(List),
     /// Run a command while holding a lock, or show who holds it
     Lock(Lock),
-    /// Show who changed a key, when, and to what
+    /// Show who changed a key or prefix, when, and to what
     Log(Log),
     /// Supervise an unmanaged service again
     Manage(Manage),
@@ -225,7 +226,7 @@ pub(super) enum Command {
     Txn(Txn),
     /// Show a live view of services, members, locks and keys in a browser
     Ui(Ui),
-    /// Restore the previous value of a key
+    /// Restore the previous state of a key or prefix
     Undo(Undo),
     /// Let a drained host run services and jobs again
     Undrain(Undrain),
@@ -375,9 +376,21 @@ impl Command {
 
 impl CommandLine {
     async fn run(self, own: OwnProgram, arguments: &[OsString]) -> Result<u8, Failure> {
-        let client = Client::new(self.socket).with_priority(self.command.priority());
+        let members_only = MembersOnly::of(&self.command);
+        let mut client = Client::new(&self.socket).with_priority(self.command.priority());
+        if let Some(members_only) = members_only {
+            client = client.refusing_agents(members_only.message());
+        }
+
         let session = Session { client, output: self.output, own };
-        let session = &session;
+        let command = Box::pin(self.dispatch(&session, arguments));
+        match members_only {
+            Some(members_only) => members_only.run(&session.client, command).await,
+            None => command.await,
+        }
+    }
+
+    async fn dispatch(self, session: &Session, arguments: &[OsString]) -> Result<u8, Failure> {
         match self.command {
             Command::Access(access) => {
                 access.run(session).await.map_err(Failure::into_read_failure)

@@ -34,13 +34,13 @@ pub(crate) struct Address {
     config: Option<PathBuf>,
     /// Validate the file, print a summary, and exit
     #[arg(long)]
-    check: bool,
+    pub(crate) check: bool,
     /// Directory for the state file that `unit-stop` reads; it must be emptied at boot
     #[arg(long, value_name = "DIR")]
     notes: Option<PathBuf>,
     /// Show which host has each virtual IP
     #[arg(long, conflicts_with_all = ["name", "config", "check", "notes"])]
-    list: bool,
+    pub(crate) list: bool,
 }
 
 impl Address {

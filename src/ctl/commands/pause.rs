@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::Args;
-use quorumd_base::JOB_KEY_PREFIX;
+use quorumd_base::{JOB_KEY_PREFIX, is_node_name};
 use quorumd_client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use quorumd_supervisor::Queue;
 use quorumd_supervisor::candidate::pause::pause_key;
@@ -114,19 +114,31 @@ async fn step_of(client: &Client, election: &[u8]) -> Option<String> {
     all.iter().filter(|view| view.name.as_bytes() == election).find_map(outstanding_step)
 }
 
-/// Returns `NAME` for a `job/NAME`, `service/NAME` or `election/NAME` in the list of services, and
-/// any other name as it is: an election may be called so.
+/// Returns `NAME` for a `job/NAME`, `service/NAME` or `election/NAME` that exists, and any other
+/// name as it is: an election may be called so.
 async fn plain_name(client: &Client, typed: &OsStr) -> Bytes {
     let id = typed.to_str().and_then(ServiceId::parse);
     if let Some(id) = id.filter(|id| {
         matches!(id.kind, ServiceKind::Job | ServiceKind::Service | ServiceKind::Election)
     }) && let Ok(all) = client.services(&ReadOptions::default()).await
-        && all.services.iter().any(|view| view.id() == id)
+        && (all.services.iter().any(|view| view.id() == id) || is_of_agents(client, &id).await)
         && !matches!(client.get(pause_key(typed.as_encoded_bytes())).await, Ok(Some(_)))
     {
         return id.name.into();
     }
     typed.as_encoded_bytes().to_vec().into()
+}
+
+/// Returns true for an election that may be missing from the list of services because agents report
+/// nothing. While it is paused, only its pause shows that it exists.
+async fn is_of_agents(client: &Client, id: &ServiceId) -> bool {
+    let is_led = async |name: &str| client.election(name).await.is_ok_and(|it| it.leader.is_some());
+    if id.kind != ServiceKind::Election || is_led(&id.to_string()).await {
+        return false;
+    }
+    let leader = client.election(&id.name).await.ok().and_then(|view| view.leader?.node);
+    leader.is_some_and(|host| !is_node_name(&host))
+        || matches!(client.get(pause_key(id.name.as_bytes())).await, Ok(Some(_)))
 }
 
 async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {

@@ -30,7 +30,7 @@ pub(super) async fn revisions(
     keys.extend(changed().filter(|record| record.version > 1).map(|record| record.key.clone()));
     let limit = Some(LOG_CHANGES_MAX);
     let revision = Some(now.revision);
-    let options = LogOptions { limit, revision, read: now.read_options() };
+    let options = LogOptions { limit, revision, read: now.read_options(client) };
     for key in keys.iter().take(LOGS_MAX) {
         let log = if_available(client.log(key, &options).await.map(|log| log.changes))?;
         revisions.extend(log.iter().map(|change| change.revision).filter(|it| *it > since));
@@ -47,7 +47,7 @@ async fn absent_keys(client: &Client, inputs: &Inputs, since: u64) -> Result<Vec
             Target::Prefix(_) if since == 0 => {}
             Target::Prefix(prefix) => {
                 let revision = Some(since);
-                let read = inputs.position.read_options();
+                let read = inputs.position.read_options(client);
                 let options =
                     ListOptions { keys_only: true, revision, read, ..ListOptions::default() };
                 let former = if_available(list(client, prefix, options).await)?;

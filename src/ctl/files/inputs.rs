@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorumd_base::limits;
 use quorumd_client::{
     Client, Code, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record,
-    ServiceView, StatusAnswer, Target, TxnRequest, WriteOptions,
+    ServiceView, StatusAnswer, Target, TxnOperation, TxnRequest, WriteOptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -24,20 +24,30 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Returns the current state.
-    pub(super) async fn read(client: &Client) -> Result<Self, String> {
+    /// Returns the current state. `targets` are the keys of all files.
+    pub(super) async fn read(client: &Client, targets: &[Target]) -> Result<Self, String> {
         let status = status(client).await?;
-        let revision = current_revision(client).await.map_err(|error| match error.code() {
-            Some(Code::Forbidden) => "no access rule lets this user read any key: add one under \
+        let revision =
+            current_revision(client, targets).await.map_err(|error| match error.code() {
+                Some(Code::Forbidden) if client.is_behind_agent() => {
+                    "this agent may read no key of any file: add `read` to its rule on the members"
+                        .to_owned()
+                }
+                Some(Code::Forbidden) => {
+                    "no access rule lets this user read any key: add one under \
                                       `access` in quorumd.yaml"
-                .to_owned(),
-            _ => error.to_string(),
-        })?;
+                        .to_owned()
+                }
+                _ => error.to_string(),
+            })?;
         Ok(Self { cluster: status.cluster_id, epoch: status.epoch, revision })
     }
 
-    /// Returns the options of a read that sees this state without asking the leader again.
-    pub(super) fn read_options(&self) -> ReadOptions {
+    /// Returns the options of a read that sees this state. A member need not ask the leader again.
+    pub(super) fn read_options(&self, client: &Client) -> ReadOptions {
+        if client.is_behind_agent() {
+            return ReadOptions::default();
+        }
         let consistency = Consistency::Local { min_revision: Some(self.revision) };
         ReadOptions { consistency, ..ReadOptions::default() }
     }
@@ -48,19 +58,32 @@ impl Position {
     }
 }
 
-/// Returns the revision of a linearizable read. The read uses no key of any file, so that an entry
-/// whose keys are forbidden does not fail the other entries.
-async fn current_revision(client: &Client) -> Result<u64, Error> {
-    // Every `read` right covers the reservations, whatever its pattern.
-    let options = ListOptions { count_only: true, ..ListOptions::default() };
-    match client.list("_access/", &options).await {
-        // A template without keys may need no `read`. Every other right allows an empty
-        // transaction.
-        Err(error) if error.code() == Some(Code::Forbidden) => {
-            Ok(client.txn(&TxnRequest::default(), &WriteOptions::default()).await?.revision)
+/// Returns the revision of a linearizable read. An entry whose keys are forbidden does not fail the
+/// other entries.
+async fn current_revision(client: &Client, targets: &[Target]) -> Result<u64, Error> {
+    // On a member, every `read` right covers the reservations, whatever its pattern.
+    let reservations = [Target::Prefix("_access/".into())];
+    for target in if client.is_behind_agent() { targets } else { &reservations[..] } {
+        match revision_of_read(client, target).await {
+            Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => {}
+            revision => return revision,
         }
-        page => Ok(page?.revision),
     }
+
+    // A template without keys may need no `read`. Every other right allows an empty transaction.
+    Ok(client.txn(&TxnRequest::default(), &WriteOptions::default()).await?.revision)
+}
+
+async fn revision_of_read(client: &Client, target: &Target) -> Result<u64, Error> {
+    if let Target::Prefix(prefix) = target {
+        let options = ListOptions { count_only: true, ..ListOptions::default() };
+        return Ok(client.list(prefix, &options).await?.revision);
+    }
+
+    // The branch that is not taken needs the right to read, but transfers no value.
+    let or_else = vec![TxnOperation::Get(target.clone())];
+    let request = TxnRequest { or_else, ..TxnRequest::default() };
+    Ok(client.txn(&request, &WriteOptions::default()).await?.revision)
 }
 
 /// All keys that one file may use, with their values.
@@ -124,7 +147,7 @@ impl Inputs {
         position: Position,
     ) -> Result<Self, Error> {
         let revision = Some(position.revision);
-        let read = position.read_options();
+        let read = position.read_options(client);
         let mut records = BTreeMap::new();
 
         for target in &targets {

@@ -209,10 +209,11 @@ impl Renderer {
     }
 
     async fn read(&mut self, now: Instant) -> Result<Vec<Pending>, String> {
+        let all: Vec<_> = self.slots.iter().flat_map(|slot| targets(&slot.entry)).collect();
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let position = Position::read(&self.client).await?;
+            let position = Position::read(&self.client, &all).await?;
             match self.read_at(position, now).await {
                 Err(error) if is_compacted(&error) && attempts < READS_MAX => {}
                 read => return read.map_err(|error| error.to_string()),

@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use quorumd_base::DRAINED_KEY;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{HealthNote, Remark};
-use quorumd_client::{Client, Error, ServiceId, StatusAnswer, Target};
+use quorumd_client::{Client, Error, ServiceId, StatusAnswer};
 use tokio::time::sleep;
 
-use super::queue::watch_until;
+use super::queue::watch_drains_until;
 use super::requirement::Requirement;
 
 /// How often a holder reads the status while its host is behind.
@@ -20,7 +19,10 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns why this host is behind, if it is.
 pub(crate) async fn reason(client: &Client) -> Result<Option<String>, Error> {
-    Ok(reason_in(&client.status().await?).map(str::to_owned))
+    let status = client.status().await?;
+
+    // An agent leaves a member that is behind.
+    Ok(reason_in(&status).filter(|_| !client.is_behind_agent()).map(str::to_owned))
 }
 
 /// Waits until the [`reason`] differs from `known`, and returns it.
@@ -28,7 +30,7 @@ pub(crate) async fn changed(client: &Client, known: Option<&str>) -> Option<Stri
     let check = async || Ok(Some(reason(client).await?).filter(|it| it.as_deref() != known));
 
     // Any watch reports that the host is behind or has caught up. Candidates may read this key.
-    watch_until(client, Target::Key(DRAINED_KEY.into()), check).await
+    watch_drains_until(client, check).await
 }
 
 /// Waits until a holder must yield because of a change that its host has not applied. Returns why.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use quorumd_base::DRAINED_KEY;
 use quorumd_client::{
-    AcquireRequest, CampaignRequest, Client, Code, DurationText, Error, HexId, Mode, Place, Target,
-    WatchMessage, WatchOptions, WatchStep,
+    Client, Code, Error, Mode, Place, Target, WatchMessage, WatchOptions, WatchStep,
 };
 use quorumd_support::terminal::escaped;
 use tokio::time::sleep;
@@ -36,38 +36,6 @@ impl fmt::Display for Queue {
 }
 
 impl Queue {
-    /// Acquires this queue under an existing lease, without waiting. Returns false if it is held.
-    /// `text` is the value of an election, or the description of a lock.
-    pub(crate) async fn claim(
-        &self,
-        client: &Client,
-        lease: HexId,
-        text: &str,
-    ) -> Result<bool, Error> {
-        let lease = Some(lease);
-        let wait = Some(DurationText(Duration::ZERO));
-        let response = match self {
-            Self::Election(name) => {
-                let value = text.to_owned().into();
-                let request = CampaignRequest { value, lease, wait, ..Default::default() };
-                client.lead_under_lease(name, &request).await
-            }
-            Self::Lock(name) => {
-                let info = Some(text.to_owned());
-                let request = AcquireRequest { info, lease, wait, ..Default::default() };
-                client.lock_under_lease(name, &request).await
-            }
-        };
-
-        match response {
-            Ok(_) => Ok(true),
-            Err(error) if matches!(error.code(), Some(Code::LockHeld | Code::LeaseNotFound)) => {
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
     pub(crate) fn name(&self) -> &Bytes {
         let (Self::Election(name) | Self::Lock(name)) = self;
         name
@@ -129,6 +97,18 @@ pub(crate) async fn watch_until<T>(
         }
         sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
     }
+}
+
+/// Like [`watch_until`], for the list of drained hosts. An agent is never drained and may not read
+/// the list, so this waits until a member serves the socket.
+pub(crate) async fn watch_drains_until<T>(
+    client: &Client,
+    check: impl AsyncFn() -> Result<Option<T>, Error>,
+) -> T {
+    while client.is_behind_agent() {
+        sleep(REFUSED_PAUSE).await;
+    }
+    watch_until(client, Target::Key(DRAINED_KEY.into()), check).await
 }
 
 /// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.

@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use quorumd_base::{DRAINED_KEY, MOVE_PREFIX};
-use quorumd_client::messages::Remark;
 use quorumd_client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
 use quorumd_support::terminal::escaped;
 use tokio::sync::watch;
@@ -12,7 +11,8 @@ use tokio::time::sleep;
 
 use super::behind;
 use super::pause::{Paused, pause_key};
-use super::queue::{Queue, RETRY_PAUSE, watch_until};
+use super::queue::{Queue, RETRY_PAUSE, watch_drains_until, watch_until};
+use super::replaced::Replaced;
 use crate::address::{Interface, LinkChanges, interface_with};
 use crate::policy::{Obstacle, ObstacleKind, Placement};
 
@@ -39,8 +39,8 @@ pub enum Requirement {
     NotDrained,
     /// Nobody moves this service to another host.
     NotMovedAway(ServiceId),
-    /// Nobody holds this queue, except under a lease with this description.
-    OnlyHeldBy(Queue, String),
+    /// No older unit can get this queue before the service.
+    NoRival(Replaced),
 }
 
 /// Returns the key that exists while a service is moved.
@@ -69,7 +69,7 @@ impl Requirement {
             | Self::Carrier(_)
             | Self::Current
             | Self::Healthy(_)
-            | Self::OnlyHeldBy(..) => ObstacleKind::Unfit,
+            | Self::NoRival(_) => ObstacleKind::Unfit,
         };
         Obstacle { kind, reason: reason.to_owned() }
     }
@@ -108,6 +108,7 @@ impl Requirement {
             Self::NotPaused(name) => {
                 read_order(client, &pause_key(name)).await?.map(|it| Paused::of(&it).line())
             }
+            Self::NotDrained if client.is_behind_agent() => None,
             Self::NotDrained => match read_order(client, DRAINED_KEY.as_bytes()).await? {
                 Some(Record { value, .. }) => {
                     let placement = Placement::read(ServiceKind::Unknown, value.as_deref(), None);
@@ -122,14 +123,7 @@ impl Requirement {
                 }
                 None => None,
             },
-            Self::OnlyHeldBy(queue, own) => {
-                let holders = queue.places(client).await?.holders;
-                let other = holders.into_iter().find(|place| Remark::unranked(&place.info) != own);
-                other.map(|place| {
-                    let host = place.node.as_deref().unwrap_or("another host");
-                    format!("{queue}, which this service replaces, is still held on {host}")
-                })
-            }
+            Self::NoRival(replaced) => replaced.obstacle(client).await?,
         })
     }
 
@@ -163,8 +157,8 @@ impl Requirement {
                 let changed = verdict.wait_for(|unmet| unmet.as_deref() != known).await;
                 return changed.expect("the check runs as long as its service").clone();
             }
-            Self::HeldHere(queue) | Self::OnlyHeldBy(queue, _) => queue.keys(),
-            Self::NotDrained => Target::Key(DRAINED_KEY.into()),
+            Self::HeldHere(queue) | Self::NoRival(Replaced { queue, .. }) => queue.keys(),
+            Self::NotDrained => return watch_drains_until(client, check).await,
             Self::NotMovedAway(id) => Target::Key(move_key(id)),
             Self::KeyIs { key, .. } => Target::Key(key.clone()),
             Self::NotPaused(name) => Target::Key(pause_key(name)),

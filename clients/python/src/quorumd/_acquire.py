@@ -153,7 +153,7 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         lease.end_with(self)
         await lease.grant(self._info, retry_for)
         self._lease = lease
-        self._renew_at = NEVER if lease.is_bound else now() + lease.confirm_every
+        self._renew_at = now() + lease.confirm_every if lease.outlives_process else NEVER
         return lease
 
     def _request(self, lease: OwnLease) -> Call:

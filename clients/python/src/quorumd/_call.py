@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Literal, TypedDict, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -29,7 +29,7 @@ class ReadOptions(TypedDict, total=False):
     """The keyword arguments that reads have in common."""
 
     consistency: Literal["linearizable", "local"]
-    """A local read is fast and needs no leader, but may be stale."""
+    """A local read is fast and needs no leader, but may be stale. An agent refuses it."""
     min_revision: int | None
     """Wait until this node has applied this revision."""
     timeout: Duration | None
@@ -77,6 +77,15 @@ class Daemon:
 
     def call(self, method: str, path: str, name: Data = "", /, **query: Data | int | None) -> Call:
         return Call(self, method, path + quote(to_bytes(name), safe=""), query)
+
+    async def unless_agent(self, request: Callable[[], Awaitable[T]]) -> T | None:
+        """Sends a request that only members serve. Returns None if the daemon is an agent."""
+        try:
+            return None if self.pool.is_agent else await request()
+        except Error:
+            if not self.pool.is_agent:
+                raise
+            return None
 
 
 class Call:
@@ -145,6 +154,11 @@ class Call:
 
     async def answer(self, kind: type[T]) -> T:
         return decode(kind, parse(await self.fetch()))
+
+    async def nearest(self, kind: type[T]) -> T:
+        """Reads the state of this node, or that of the cluster if the daemon is an agent."""
+        local = await self._daemon.unless_agent(lambda: self.read("local").answer(kind))
+        return await self.read().answer(kind) if local is None else local
 
     async def grant(self, kind: type[T]) -> T:
         """Requests a step or a timed lock, with `pid` if the client sends it."""
@@ -237,7 +251,7 @@ class Call:
         # A daemon that stops reading may still have sent its reason.
         with _closed_on_failure(connection), contextlib.suppress(Broken):
             await connection.send(request, deadline)
-        return Response(connection)
+        return Response(connection, self._daemon.pool)
 
     def _head(self, timeout: float) -> bytes:
         query = {

@@ -133,7 +133,7 @@ class CoordinationRequests:
 
     async def first_locks(self, limit: int) -> LocksAnswer:
         """Returns the first locks, as this node has applied them. Needs no leader."""
-        return await self._first("locks", limit).answer(LocksAnswer)
+        return await self._first("locks", limit).nearest(LocksAnswer)
 
     async def release_lock(
         self, name: Data, token: int, **options: Unpack[WriteOptions]
@@ -153,7 +153,7 @@ class CoordinationRequests:
 
     async def first_elections(self, limit: int) -> ElectionsAnswer:
         """Returns the first elections, as this node has applied them. Needs no leader."""
-        return await self._first("elections", limit).answer(ElectionsAnswer)
+        return await self._first("elections", limit).nearest(ElectionsAnswer)
 
     async def elections_below(self, prefix: Data) -> list[ElectionView]:
         """Returns the elections whose names continue `prefix`, as this node has applied them."""
@@ -161,8 +161,8 @@ class CoordinationRequests:
         start = to_bytes(prefix)
         while True:
             after = found[-1].name if found else prefix
-            call = self._daemon.call("GET", "/v1/elections", start_after=after).read("local")
-            page = await call.answer(ElectionsAnswer)
+            call = self._daemon.call("GET", "/v1/elections", start_after=after)
+            page = await call.nearest(ElectionsAnswer)
             below = [view for view in page.elections if to_bytes(view.name).startswith(start)]
             found += below
             if not (page.more and below and below[-1] is page.elections[-1]):
@@ -215,7 +215,17 @@ class CoordinationRequests:
         """Arrives at a barrier, and reports how many others have. Closing the stream leaves."""
         call = self._daemon.call("POST", "/v1/barriers/", name)
         call.json(count=count, ttl=duration_text(ttl), wait=duration_text(wait), info=info)
-        return BarrierWait(await call.stream(), wait)
+        if lines := await self._daemon.unless_agent(call.stream):
+            return BarrierWait(lines, wait)
+
+        lease = OwnLease(self._daemon, 10 if ttl is None else seconds(ttl), is_bound=True)
+        try:
+            await lease.grant(info, retry_for=0)
+            call.json(count=count, lease=lease.id, wait=duration_text(wait))
+            return BarrierWait(await call.stream(), wait, lease)
+        except BaseException:
+            lease.abandon()
+            raise
 
     async def barrier(self, name: Data, **options: Unpack[ReadOptions]) -> BarrierView:
         """Returns a barrier with its participants."""
@@ -285,7 +295,7 @@ class CoordinationRequests:
 
     async def first_leases(self, limit: int) -> LeasesAnswer:
         """Returns the first leases, as this node has applied them. Needs no leader."""
-        return await self._first("leases", limit).answer(LeasesAnswer)
+        return await self._first("leases", limit).nearest(LeasesAnswer)
 
     @opening
     async def lease_events(self, lease: str) -> AsyncStream[LeaseMessage]:
@@ -296,7 +306,7 @@ class CoordinationRequests:
         return self._daemon.call(method, f"/v1/leases/{quote(lease, safe='')}{rest}")
 
     def _first(self, things: str, limit: int) -> Call:
-        return self._daemon.call("GET", f"/v1/{things}", limit=limit).read("local")
+        return self._daemon.call("GET", f"/v1/{things}", limit=limit)
 
     async def _all(self, things: str, ordered_by: str, kind: type[Page]) -> Page:
         page = await self._daemon.call("GET", f"/v1/{things}").answer(kind)

@@ -111,6 +111,7 @@ class Follower:
         self._is_place_gone = False
 
     def start(self) -> None:
+        self._lease.stop_renewer()
         in_thread(self._run)
 
     async def _run(self) -> None:
@@ -125,8 +126,8 @@ class Follower:
             await self._end_lease()
 
     async def _end_lease(self) -> None:
-        """The daemon would renew a bound lease forever. Any other lease expires by itself."""
-        if not self._lease.is_bound or self._standing.state().loss is RELEASED:
+        """The daemon would renew a bound lease forever, and its keys must end with the lock."""
+        if self._lease.outlives_process or self._standing.state().loss is RELEASED:
             return
         if not self._is_place_gone:
             # The program has counted on this time, and needs its grace even if it was paused.
@@ -145,7 +146,8 @@ class Follower:
     def _start_confirmation(self) -> None:
         """Uses another thread, so that a late response still counts and delays nothing else."""
         self._confirm_at = now() + self._lease.confirm_every
-        if self._open_confirmations and not self._lease.is_bound:
+        may_be_extended = not (self._lease.is_bound or self._lease.daemon.pool.is_agent)
+        if self._open_confirmations and may_be_extended:
             with contextlib.suppress(RuntimeError):
                 in_thread(self._read_extension)
         if len(self._open_confirmations) < _OPEN_CONFIRMATIONS_MAX:

@@ -165,7 +165,7 @@ class AsyncHold(BaseHold, AsyncOwner):
         this process is killed or stopped. Raises `HoldLost` if the lock was lost or released. Needs
         `outlives_process=True`.
         """
-        if self._standing.lease.is_bound:
+        if not self._standing.lease.outlives_process:
             raise Invalid(
                 "run needs a Hold with outlives_process=True: "
                 "otherwise the next holder starts as soon as this process is killed"

@@ -141,6 +141,8 @@ class Pool:
 
     def __init__(self, path: str) -> None:
         self.path = path
+        self.is_agent = False
+        """True if the latest response came from an agent."""
         self._idle = collections.deque[Connection](maxlen=_IDLE_CONNECTIONS_MAX)
 
     def __reduce__(self) -> tuple[type["Pool"], tuple[str]]:
@@ -188,8 +190,9 @@ class Pool:
 class Response:
     """A response that is still arriving. Call `head` before reading the body."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, pool: Pool) -> None:
         self.connection = connection
+        self._pool = pool
         self.status = 0
         self.headers: dict[str, str] = {}
         self._received = bytearray()
@@ -206,6 +209,7 @@ class Response:
         for field in fields:
             name, _, value = field.partition(":")
             self.headers[name.lower()] = value.strip()
+        self._pool.is_agent = "quorumd-agent" in self.headers
         self._has_more_chunks = self.headers.get("transfer-encoding") == "chunked"
         self._missing = _number(self.headers.get("content-length", "0"), 10)
         self.status = _number(first.removeprefix("HTTP/1.1 ")[:3], 10)

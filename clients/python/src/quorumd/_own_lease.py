@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import os
 import weakref
@@ -12,7 +13,7 @@ from ._call import Call, Daemon, random_key
 from ._codec import duration_text
 from ._errors import Error, LeaseNotFound
 from ._exec import bound_leases, left_behind
-from ._wait import NEVER, block, in_thread, now, unless_returned
+from ._wait import NEVER, Wakeup, block, in_thread, now, unless_returned
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
 
 if TYPE_CHECKING:
@@ -41,6 +42,10 @@ class OwnLease:
         self.ttl = ttl
         self.is_bound = is_bound
         """True if the daemon renews the lease for as long as this process runs."""
+        self.outlives_process = not is_bound
+        """Behind an agent, a lease can be neither: a thread renews it in place of the daemon."""
+        self._needs_renewer = True
+        self._renewer: Wakeup | None = None
         self.children: list[Child] = []
         """The commands that must end before the lease does."""
         self._pid = os.getpid()
@@ -51,20 +56,52 @@ class OwnLease:
 
     async def grant(self, info: str | None, retry_for: float) -> None:
         unless_returned(self.abandon)
-        call = self.daemon.call("POST", "/v1/leases").write(random_key(), retry_for=retry_for)
-        call.json(
-            ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
-        )
-        self._grant = call if self.is_bound else None
+        request = functools.partial(self._request, info, retry_for)
         try:
-            self.id = (await call.with_validity(LeaseAnswer)).lease
+            if self.is_bound:
+                self.id = await self.daemon.unless_agent(request) or ""
+            if not self.id:
+                self.is_bound = False
+                self.id = await request()
+                if not self.outlives_process:
+                    in_thread(self._renew)
         except BaseException as error:
             if isinstance(error, Error) and error.applied == "no":
                 self._grant = None
             self.abandon()
             raise
-        if self.is_bound:
+        if not self.outlives_process:
             bound_leases().add(self.daemon.pool.path, self.id)
+
+    async def _request(self, info: str | None, retry_for: float) -> str:
+        call = self.daemon.call("POST", "/v1/leases").write(random_key(), retry_for=retry_for)
+        call.json(
+            ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
+        )
+        self._grant = call if self.is_bound else None
+        return (await call.with_validity(LeaseAnswer)).lease
+
+    async def _renew(self) -> None:
+        """Renews the lease until it ends, or the follower of a `Hold` takes over."""
+        while True:
+            wakeup = self._renewer = Wakeup()
+            due = now() + self.confirm_every
+            while self._needs_renewer and now() < due:
+                await wakeup.wait(due)
+            if not self._needs_renewer:
+                return
+            try:
+                await self.confirm(NEVER)
+            except LeaseNotFound:
+                return
+            except Error as error:
+                _log.debug("lease %s was not renewed: %s", self.id, error)
+
+    def stop_renewer(self) -> None:
+        """Ends the thread at once, so that a loop over short locks does not pile threads up."""
+        self._needs_renewer = False
+        if self._renewer and not self.is_inherited:
+            self._renewer.wake()
 
     def end_with(self, owner: object) -> None:
         """Abandons the lease when `owner` is garbage, unless `keep` was called before."""
@@ -106,6 +143,7 @@ class OwnLease:
     def abandon(self) -> None:
         """Ends the lease in the background."""
         self.keep()
+        self.stop_renewer()
         is_over = self.has_ended or self.is_abandoned or self.is_inherited
         if (self.id or self._grant) and not is_over:
             with contextlib.suppress(RuntimeError):  # The interpreter exits, and starts no thread.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 from ._call import ANSWER_GRACE, Lines
 from ._codec import Duration, deadline_after, decode
 from ._errors import Broken, Error, TimedOut
+from ._own_lease import LEAVE_WITHIN, OwnLease
 from ._wait import DeadlinePassed, now
 from .messages import BarrierReady, BarrierState, BarrierWaiting
 
@@ -98,10 +100,20 @@ class Chunks(AsyncStream[bytes]):
 
 
 class BarrierWait(AsyncStream[BarrierState]):
-    def __init__(self, lines: Lines, wait: Duration | None) -> None:
+    def __init__(self, lines: Lines, wait: Duration | None, lease: OwnLease | None = None) -> None:
+        """`lease` exists only behind an agent, which binds no lease to the connection."""
         self._lines = lines
+        self._lease = lease
+        if lease:
+            lease.end_with(self)
         self._give_up = deadline_after(wait) + ANSWER_GRACE
         self._last: BarrierWaiting | None = None
+
+    async def close(self) -> None:
+        await super().close()
+        if self._lease:
+            with contextlib.suppress(Error):  # It continues in the background.
+                await self._lease.revoke(LEAVE_WITHIN)
 
     async def _next(self, deadline: float) -> BarrierState | None:
         while lines := self._lines:
@@ -114,6 +126,8 @@ class BarrierWait(AsyncStream[BarrierState]):
             match message.get("state"):
                 case "ready":
                     self._disconnect()
+                    if self._lease:
+                        self._lease.abandon()
                     return decode(BarrierReady, message)
                 case "waiting" if (waiting := decode(BarrierWaiting, message)) != self._last:
                     self._last = waiting

@@ -42,10 +42,10 @@ pub(crate) struct Service {
     config: Option<PathBuf>,
     /// Validate the file, print a summary, and exit
     #[arg(long)]
-    check: bool,
+    pub(crate) check: bool,
     /// Print the units that the file lists, for the quorumd-generator of 0.2.0
     #[arg(long, hide = true, conflicts_with = "check")]
-    units: bool,
+    pub(crate) units: bool,
     #[command(flatten)]
     notes: NotesOption,
 }
