@@ -78,6 +78,15 @@ impl Process {
         Ok(Self::from_pidfd(pidfd_open(number, PidfdFlags::empty())?, pid))
     }
 
+    /// Says why this daemon cannot open any process, if that is so.
+    pub(crate) fn why_unsupported() -> Option<&'static str> {
+        let error = Self::open(std::process::id()).err()?;
+        matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported).then_some(
+            "the daemon cannot watch processes without pidfd_open(2): run it on Linux 5.3 or \
+             newer, and allow that call in its seccomp profile",
+        )
+    }
+
     /// Looks for a process that an earlier daemon saw. `kept` is its pidfd, if systemd kept one.
     pub fn find(identity: &ProcessIdentity, kept: Option<OwnedFd>) -> Found {
         // Another kernel may still be running, if this host has booted from a copy of its disk.

@@ -27,6 +27,12 @@ pub enum TargetError {
 
 impl fmt::Display for TargetError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Self::CallerUnknown | Self::NoProcess(_) = self
+            && let Some(reason) = Process::why_unsupported()
+        {
+            return f.write_str(reason);
+        }
+
         match self {
             Self::CallerEnded => write!(
                 f,
@@ -90,7 +96,8 @@ impl Caller {
     pub(crate) fn self_or_ancestor(&self, pid: u32) -> Result<Arc<Process>, &'static str> {
         const UNRELATED: &str = "it is neither the calling process nor one of its ancestors";
         let Some(own) = &self.process else {
-            return Err("the calling process is unknown, as it is on a TCP port");
+            let unknown = "the calling process is unknown, as it is on a TCP port";
+            return Err(Process::why_unsupported().unwrap_or(unknown));
         };
         // Without this file, the daemon cannot tell what the number means to the caller.
         if own.read_while_alive(proc_files::namespace_pids).is_err() {
@@ -99,7 +106,7 @@ impl Caller {
 
         let process = self.target(Some(pid)).map_err(|error| match error {
             TargetError::Foreign(_) => "the process belongs to another user",
-            _ => UNRELATED,
+            _ => Process::why_unsupported().unwrap_or(UNRELATED),
         })?;
         let mut ancestor = own.pid();
         for _ in 0..ANCESTORS_CHECKED_MAX {

@@ -22,7 +22,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::channel::{GuardReceiver, StartMessage};
 use super::guarded::OwnProgram;
-use super::processes::{Descendants, group_of, is_stopped, reap};
+use super::processes::{Descendants, group_of, is_stopped, reap, rehearse_signal};
 use crate::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::machine::{Action, Cause, Event, Supervisor};
 use crate::reporter::Reporter;
@@ -34,6 +34,7 @@ use crate::timing::{KILL_AGAIN_AFTER, WorkKind};
 pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     leave_terminal();
+    rehearse_signal();
 
     let mut channel = GuardReceiver::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
     let begin = channel.begin().await;

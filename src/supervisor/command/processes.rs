@@ -9,9 +9,17 @@ use std::fs;
 use std::io;
 
 use quorumd_support::os::ProcessStat;
-use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, pidfd_open, pidfd_send_signal, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, wait};
+
+use crate::kernel::process::Process;
+
+/// Sends this process a signal that it ignores. A seccomp filter that kills the callers of pidfds
+/// must strike before the command starts, and not when the command has to stop.
+pub(crate) fn rehearse_signal() {
+    if let Some(process) = Process::open(getpid()) {
+        process.signal(Signal::URG);
+    }
+}
 
 /// Returns true if a signal has stopped the process.
 pub(crate) fn is_stopped(pid: Pid) -> bool {
@@ -87,22 +95,22 @@ impl Descendants {
     }
 
     pub(crate) fn terminate(&self) {
+        // A script whose child ended first would go on to its next command, or skip its trap.
+        let mut oldest_first = self.0.clone();
+        oldest_first.sort_by_key(|(pid, stat)| (stat.start_ticks, *pid));
+
         // Stopped processes handle SIGTERM only after they continue.
-        self.signal(&[Signal::TERM, Signal::CONT]);
+        Self(oldest_first).signal(&[Signal::TERM, Signal::CONT]);
     }
 
     /// Also signals those that look ended, as a process does whose first thread has ended.
     pub(crate) fn signal(&self, signals: &[Signal]) {
         for (raw, stat) in &self.0 {
-            let Some(pid) = Pid::from_raw(*raw) else { continue };
-            // The id may belong to another process by now. The descriptor always refers to the same
-            // process, and if the start time is still the same, it is the right one.
-            let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
-            if ProcessStat::read(*raw).is_ok_and(|now| now.start_ticks == stat.start_ticks) {
+            let Some(process) = Pid::from_raw(*raw).and_then(Process::open) else { continue };
+            // The id may belong to another process by now.
+            if process.start_ticks == stat.start_ticks {
                 for signal in signals {
-                    // This fails if the process has ended, or belongs to another user. Neither can
-                    // be changed here.
-                    let _ = pidfd_send_signal(&descriptor, *signal);
+                    process.signal(*signal);
                 }
             }
         }
@@ -178,7 +186,7 @@ mod tests {
     #[test]
     fn a_real_child_is_seen() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let me = rustix::process::getpid();
+        let me = getpid();
         let pid = Pid::from_child(&child);
         assert!(descendants(me).unwrap().contains(&pid));
         child.kill().unwrap();

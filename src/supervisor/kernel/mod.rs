@@ -6,4 +6,5 @@
 pub(super) mod cgroup;
 pub(super) mod disk;
 pub(super) mod mount_users;
+pub(super) mod process;
 mod procfs;

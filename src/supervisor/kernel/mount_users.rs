@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 
-use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal, getpid};
 
 use super::disk::Disk;
+use super::process::Process;
 use super::procfs::{entries, field, ids_in, mount_id_at, mounts_of, read};
 
 /// Sends SIGKILL to the processes that use the mount at `point`, and returns a report for each.
@@ -41,17 +42,16 @@ pub(crate) fn kill_owners_of_copies(disk: &Disk) -> Vec<String> {
 fn kill_all(point: &str, is_in_the_way: impl Fn(Pid) -> bool) -> Vec<String> {
     let daemon = std::env::current_exe().unwrap_or_default().with_file_name("quorumd");
     let kill = |pid: Pid| {
-        // With a pidfd from before the check, the signal cannot reach a successor of the process.
-        let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        // This precedes the check, so that the signal cannot reach a successor of the process.
+        let process = Process::open(pid)?;
         // The main thread may have ended, and then shows nothing.
         let (thread, program) = ids_in(&format!("/proc/{pid}/task"))
             .find_map(|it| Some((it, fs::read_link(format!("/proc/{it}/exe")).ok()?)))?;
         let is_daemon =
             daemon == Path::new(program.to_string_lossy().trim_end_matches(" (deleted)"));
-        if is_daemon || !is_in_the_way(thread) {
+        if is_daemon || !is_in_the_way(thread) || !process.signal(Signal::KILL) {
             return None;
         }
-        pidfd_send_signal(process, Signal::KILL).ok()?;
         Some(format!("killed process {pid} ({program:?}), which kept {point} busy"))
     };
     ids_in("/proc").filter(|&pid| !pid.is_init() && pid != getpid()).filter_map(kill).collect()

@@ -17,3 +17,4 @@ pub mod services;
 mod timed;
 pub mod unit_hold;
 mod watched_pid;
+mod without_pidfds;
