@@ -68,3 +68,50 @@ forgotten_stop_command() {
     on_all systemctl stop quorumd-service@pool
     shown "a pool that a restart has left attached keeps the service on its host until it is detached"
 }
+
+# systemd skips the ExecStop= of a unit that is stopped during its start or a reload.
+skipped_stop_command() {
+    local linger='while [ -e /run/slow ]; do sleep 0.1; done' action
+    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
+        'ExecStart=test ! -e /run/refuse' "ExecStart=-sh -c 'touch /run/box; $linger'" \
+        "ExecReload=-sh -c '$linger'" 'ExecStop=rm /run/box'
+    service_file box 'units: [box]' 'fence: reboot'
+
+    for action in start reload; do
+        begin_slow $action
+        inside web2 systemctl stop --no-block quorumd-service@box
+        until_so 20 "the stop begins" listed '^web2 +stopping' box
+        inside web2 rm /run/slow
+        inside web2 timeout 30 systemctl stop quorumd-service@box
+        inside web2 test ! -e /run/box
+
+        begin_slow $action
+        inside web2 systemctl stop box
+        until_so 30 "the stop has failed" \
+            inside web2 grep -qs "incomplete $action" /run/quorumd-service/box/failed-stop
+        inside web2 rm /run/slow /run/box /run/quorumd-service/box/failed-stop
+        inside web2 timeout 30 systemctl stop quorumd-service@box
+        shown "the supervisor lets a $action finish, and notices if somebody else does not"
+    done
+
+    inside web2 touch /run/refuse
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "the start fails" listed 'box.service could not be started' box
+    inside web3 systemctl start quorumd-service@box
+    until_so 30 "web3 runs the service" listed '^web3 +running' box
+    on_all systemctl stop quorumd-service@box
+    shown "a start whose first command fails still fails over"
+}
+
+# begin_slow start|reload: starts the service box on web2, and leaves its unit in this state.
+begin_slow() {
+    [ "$1" = reload ] || inside web2 touch /run/slow
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "the unit has done its work" inside web2 test -e /run/box
+    if [ "$1" = reload ]; then
+        until_so 30 "web2 runs the service" listed '^web2 +running' box
+        inside web2 touch /run/slow
+        inside web2 systemctl reload --no-block box
+    fi
+    until_so 20 "the $1 lasts" is "$1" 'inside web2 systemctl show --value --property=SubState box'
+}

@@ -70,12 +70,15 @@ impl Footprint {
         }
     }
 
-    /// Adds what the units use now.
-    pub(super) fn record(&self, units: &[UnitState]) {
+    /// Adds what the units use now. `earlier` is the result of the previous query.
+    pub(super) fn record(&self, units: &[UnitState], earlier: &[UnitState]) {
         let mut resources = self.resources.borrow_mut();
         let before = resources.clone();
         for unit in units {
-            if self.fence != Fence::None && unit.runs() {
+            // A start can begin and fail between two queries.
+            let has_started = unit.needs_no_process()
+                && earlier.iter().any(|it| it.id == unit.id && unit.has_started_since(it));
+            if self.fence != Fence::None && (unit.runs() || has_started) {
                 let earlier_stop =
                     if unit.stopped_at < unit.started_at { unit.stopped_at } else { 0 };
                 resources.unjudged.entry(unit.id.clone()).or_insert(earlier_stop);
@@ -134,11 +137,10 @@ impl Footprint {
         let unjudged = self.resources.borrow().unjudged.clone();
         for unit in units.iter().filter(|unit| unit.is_at_rest()) {
             let Some(&earlier_stop) = unjudged.get(&unit.id) else { continue };
-            if unit.stopped_at > earlier_stop && unit.was_stopped_alive() {
-                let Some(commands) = systemctl::stop_commands(&unit.id).await else {
-                    return Some(SILENCE.to_owned());
-                };
-                if let Some(failure) = stop_command::failure(unit, &commands) {
+            match stop_failure(unit, earlier_stop).await {
+                Err(silence) => return Some(silence.to_owned()),
+                Ok(None) => {}
+                Ok(Some(failure)) => {
                     if !self.notes.add_failed_stop(&failure) {
                         return Some(format!("{failure}: reset that host"));
                     }
@@ -183,6 +185,25 @@ impl Footprint {
         }
         blocked
     }
+}
+
+/// Says how the `ExecStop=` of a unit at rest has failed, or why systemd has skipped it.
+async fn stop_failure(unit: &UnitState, earlier_stop: u64) -> Result<Option<String>, &'static str> {
+    let was_stopped = unit.stopped_at > earlier_stop && unit.was_stopped_alive();
+    if !was_stopped && !unit.needs_no_process() {
+        return Ok(None);
+    }
+
+    // This comes first: if systemd has forgotten these commands, it has forgotten the others too.
+    let stop = systemctl::commands(&unit.id, "ExecStop").await.ok_or(SILENCE)?;
+    let failure = stop_command::failure(unit, &stop).filter(|_| was_stopped);
+    if failure.is_some() || !unit.needs_no_process() || !stop_command::may_be_skipped(&stop) {
+        return Ok(failure);
+    }
+
+    let start = systemctl::commands(&unit.id, "ExecStart").await.ok_or(SILENCE)?;
+    let reload = systemctl::commands(&unit.id, "ExecReload").await.ok_or(SILENCE)?;
+    Ok(stop_command::omission(unit, &start, &reload))
 }
 
 impl Sweeps {

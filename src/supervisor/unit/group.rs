@@ -19,6 +19,7 @@ use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
 use super::systemctl::{self, Order};
+use super::unfinished::Unfinished;
 use crate::candidate::requirement::Requirement;
 use crate::fence::Fence;
 use crate::kernel::cgroup::BlockedThread;
@@ -110,6 +111,7 @@ pub(crate) struct UnitGroup {
     footprint: RefCell<Option<Rc<Footprint>>>,
     /// The last response of systemd, for decisions that cannot wait for another one.
     seen: RefCell<Vec<UnitState>>,
+    unfinished: Unfinished,
     default_stop_timeout: Cell<Option<Duration>>,
     /// The number of queries that have failed since that of `seen`.
     failed_queries: Cell<u32>,
@@ -127,6 +129,7 @@ impl UnitGroup {
             id: None,
             footprint: RefCell::default(),
             seen: RefCell::default(),
+            unfinished: Unfinished::default(),
             default_stop_timeout: Cell::default(),
             failed_queries: Cell::default(),
             unfit: watch::Sender::default(),
@@ -178,9 +181,10 @@ impl UnitGroup {
         self.footprint.borrow().clone()
     }
 
-    /// Returns true if a stop command has failed, so that only an operator can complete the stop.
+    /// Returns true if a stop command has failed or cannot begin, so the stop needs an operator.
     pub(super) fn awaits_operator(&self) -> bool {
         self.footprint().is_some_and(|footprint| footprint.awaits_operator())
+            || self.unfinished.overdue(&self.seen.borrow()).is_some()
     }
 
     pub(super) fn disks(&self) -> Vec<Disk> {
@@ -228,7 +232,7 @@ impl UnitGroup {
         let seen = self.seen.borrow();
         let next = next_to_stop(&seen);
         if next.iter().any(|unit| unit.kind() != "mount") {
-            return None;
+            return self.unfinished.overdue(&seen);
         }
         let mounted = next.first().map(|unit| format!("{} cannot be unmounted", unit.mount_point));
         self.footprint()?.leftover().or(mounted)
@@ -295,6 +299,10 @@ impl UnitGroup {
     pub(crate) fn with_processes(&self) -> Vec<String> {
         let seen = self.seen.borrow();
         let units = seen.iter().filter(|unit| matches!(unit.kind(), "service" | "scope"));
+
+        // With `ExecStart=-`, a killed `docker start` would count as complete, and `docker stop`
+        // could succeed before the container has begun to run.
+        let units = units.filter(|unit| !(unit.is_starting() && self.unfinished.contains(unit)));
         units.map(|unit| unit.id.clone()).collect()
     }
 
@@ -364,7 +372,13 @@ impl UnitGroup {
                 StopStep::Done => return,
                 StopStep::Wait => {}
                 StopStep::Stop(next) => {
-                    if stop_some(&next).await {
+                    let ready = match self.fence() {
+                        Fence::None => next.clone(),
+                        Fence::Reboot | Fence::Watchdog => {
+                            self.unfinished.filter(next.clone()).await
+                        }
+                    };
+                    if stop_some(&ready).await {
                         continue;
                     }
                     if let Some(points) = order.refused(BootInstant::now(), &next) {
@@ -420,8 +434,9 @@ impl UnitGroup {
         found.retain(|state| !state.is_own);
 
         if let Some(footprint) = self.footprint() {
-            footprint.record(&found);
+            footprint.record(&found, &self.seen.borrow());
         }
+        self.unfinished.observe(&found);
         self.seen.replace(found.clone());
         Some(found)
     }

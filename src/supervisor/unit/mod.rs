@@ -22,6 +22,7 @@ mod stop_order;
 mod supervision;
 pub(super) mod systemctl;
 mod task;
+mod unfinished;
 
 use std::future::pending;
 use std::io;
@@ -31,9 +32,7 @@ use std::time::Duration;
 
 use quorumd_client::{BootInstant, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal};
 
 use self::group::{Job, UnitGroup};
 use self::notes::RuntimeDir;
@@ -41,6 +40,7 @@ use self::task::UnitTask;
 use super::address::work::{AddressTask, remove_leftovers};
 use super::candidate::Candidate;
 use super::exit::{Failure, SUCCESS, UNAVAILABLE};
+use super::kernel::process::Process;
 use super::machine::{Event, Supervisor};
 use super::policy::Restart;
 use super::reporter::Reporter;
@@ -170,17 +170,11 @@ pub async fn guard_unit(client: &Client, notes: Option<PathBuf>) -> Result<u8, F
 /// systemd turns its watchdog off when a stop begins, and would wait forever for a supervisor that
 /// hangs just then.
 pub fn stop_supervisor(pid: Pid, notes: Option<PathBuf>) -> io::Result<()> {
-    let process = match pidfd_open(pid, PidfdFlags::empty()) {
-        Err(Errno::SRCH) => return Ok(()),
-        process => process?,
-    };
+    let Some(process) = Process::open(pid) else { return Ok(()) };
     super::watchdog::resume(pid, &RuntimeDir::new(notes));
-    for signal in [Signal::TERM, Signal::CONT] {
-        // This fails if the process has just ended.
-        let _ = pidfd_send_signal(&process, signal);
-    }
-    retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], None))?;
-    Ok(())
+    process.signal(Signal::TERM);
+    process.signal(Signal::CONT);
+    process.wait()
 }
 
 /// Stops what an earlier process has left running, and releases its lock. Returns a signal that has

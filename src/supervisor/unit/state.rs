@@ -62,6 +62,8 @@ pub struct UnitState {
     main_ended_at: u64,
     remains_after_exit: bool,
     pub(super) is_oneshot: bool,
+    /// True if the start ends when the main process says that it is ready.
+    reports_readiness: bool,
     pub(super) result: String,
     /// How often systemd has restarted the unit since somebody started it.
     pub(crate) restarts: u32,
@@ -120,7 +122,10 @@ impl UnitState {
                         state.main_ended_at = value.parse().unwrap_or(0);
                     }
                     "RemainAfterExit" => state.remains_after_exit = value == "yes",
-                    "Type" => state.is_oneshot = value == "oneshot",
+                    "Type" => {
+                        state.is_oneshot = value == "oneshot";
+                        state.reports_readiness = value == "dbus" || value.starts_with("notify");
+                    }
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
                     "MainPID" | "ControlPID" => state.is_own |= value == own,
@@ -173,6 +178,19 @@ impl UnitState {
     /// service needs none. After a crash, many an `ExecStop=` fails for lack of a process.
     pub(super) fn was_stopped_alive(&self) -> bool {
         self.kind() == "service" && (self.remains_after_exit || !self.had_ended_before_stop())
+    }
+
+    /// Returns true for a service that is active without any process, as for a pool or container.
+    pub(super) fn needs_no_process(&self) -> bool {
+        self.remains_after_exit && !self.reports_readiness
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.active_state == ActiveState::Activating && !self.has_died()
+    }
+
+    pub(super) fn is_reloading(&self) -> bool {
+        self.active_state == ActiveState::Reloading
     }
 
     pub(super) fn had_ended_before_stop(&self) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! A pool, a replicated disk or a container is outside the unit's control group, so the kernel has
 //! no evidence about it. systemd calls such a unit stopped whatever its `ExecStop=` has achieved.
+//! It does not even run that command if the unit is still starting or reloading.
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -13,16 +14,64 @@ const DAY_SECONDS: u64 = 86_400;
 const SIGNAL_SENDERS: [&str; 6] =
     ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
 
+/// The exit statuses by which programs report SIGINT, SIGKILL and SIGTERM.
+const INTERRUPTED: [&str; 3] = ["130", "137", "143"];
+
+/// Returns true if the property `ExecStop` has a command whose work no signal can replace.
+pub(super) fn is_needed(shown: &str) -> bool {
+    let mut paths = shown.split("{ path=").skip(1).filter_map(|rest| rest.split(" ; ").next());
+    paths.any(|path| !SIGNAL_SENDERS.contains(&path.rsplit('/').next().unwrap_or(path)))
+}
+
+/// Returns true if no command of a needed `ExecStop` is known to have run. That alone proves
+/// nothing, because systemd forgets all commands when it reloads itself.
+pub(super) fn may_be_skipped(shown: &str) -> bool {
+    is_needed(shown) && !results(shown).any(has_run)
+}
+
+/// Says why systemd has skipped an `ExecStop=` that [`may_be_skipped`]. The unit is at rest, and
+/// the texts are its properties `ExecStart` and `ExecReload`.
+pub(super) fn omission(unit: &UnitState, start: &str, reload: &str) -> Option<String> {
+    let has_been_active = unit.stopped_at >= unit.started_at;
+    let (is_skipped, action) = if has_been_active {
+        (results(reload).any(has_run), "reload")
+    } else {
+        (!was_start_refused(unit, start), "start")
+    };
+    is_skipped
+        .then(|| format!("the ExecStop= of {} was skipped after an incomplete {action}", unit.id))
+}
+
+/// Returns true if a start has failed by itself before any `ExecStart=` succeeded. There is nothing
+/// to undo then, and a host that lacks the pool must not keep it from the others.
+fn was_start_refused(unit: &UnitState, start: &str) -> bool {
+    let Some(first) = results(start).next().filter(|fields| has_run(fields)) else {
+        return !matches!(unit.result.as_str(), "core-dump" | "signal" | "success" | "timeout");
+    };
+
+    let status = first.split_once(" ; code=exited ; status=");
+    let status = status.and_then(|(_, rest)| rest.split([' ', '/']).next());
+    let is_own_error = status.is_some_and(|it| it != "0" && !INTERRUPTED.contains(&it));
+    is_own_error && first.starts_with("no") && unit.result != "timeout"
+}
+
+/// Returns the fields of each command that follow its arguments, which may contain anything.
+fn results(shown: &str) -> impl Iterator<Item = &str> {
+    shown.split(" ; ignore_errors=").skip(1)
+}
+
+fn has_run(fields: &str) -> bool {
+    !fields.contains(" ; pid=0 ; ")
+}
+
 /// Says how a command has failed. `shown` is the property `ExecStop` of a unit that is at rest.
 pub(super) fn failure(unit: &UnitState, shown: &str) -> Option<String> {
-    let mut paths = shown.split("{ path=").skip(1).filter_map(|rest| rest.split(" ; ").next());
-    if paths.all(|path| SIGNAL_SENDERS.contains(&path.rsplit('/').next().unwrap_or(path))) {
+    if !is_needed(shown) {
         return None;
     }
 
-    // The arguments come before these fields, and may contain anything.
-    let mut commands = shown.split(" ; ignore_errors=").skip(1).peekable();
-    if commands.peek()?.contains(" ; pid=0 ; ") && may_have_failed(unit) {
+    let mut commands = results(shown).peekable();
+    if !has_run(commands.peek()?) && may_have_failed(unit) {
         return Some(format!("the ExecStop= of {} may have failed", unit.id));
     }
 
@@ -117,6 +166,36 @@ mod tests {
         assert!(has_failed("simple", "exit-code", 1) && has_failed("oneshot", "exit-code", 9));
         assert!(!has_failed("oneshot", "success", 1) && !has_failed("simple", "watchdog", 1));
         assert!(!has_failed("simple", "exit-code", 9));
+    }
+
+    const NOT_RUN: &str = "{ path=a ; ignore_errors=no ; pid=0 ; code=(null) ; status=0/0 }";
+
+    #[test]
+    fn only_a_start_that_fails_at_its_first_command_leaves_nothing() {
+        for (result, ignores, end, is_failure) in [
+            ("exit-code", "no", "7 ; code=exited ; status=1", false),
+            ("exit-code", "no", "0 ; code=(null) ; status=0/0", false),
+            ("exit-code", "no", "7 ; code=exited ; status=0", true),
+            ("exit-code", "no", "7 ; code=exited ; status=143", true),
+            ("timeout", "no", "7 ; code=exited ; status=1", true),
+            ("signal", "no", "7 ; code=killed ; status=15/TERM", true),
+            ("success", "yes", "7 ; code=exited ; status=1", true),
+            ("success", "yes", "0 ; code=(null) ; status=0/0", true),
+        ] {
+            let shown = format!("Result={result}\nInactiveExitTimestampMonotonic=5");
+            let unit = UnitState::read(&shown).remove(0);
+            let start = format!("{{ path=a ; ignore_errors={ignores} ; pid={end} }}");
+            assert_eq!(omission(&unit, &start, "").is_some(), is_failure, "{start}");
+        }
+    }
+
+    #[test]
+    fn a_stop_during_a_reload_differs_from_a_forgotten_stop() {
+        let unit = UnitState::read("Result=success\nActiveExitTimestampMonotonic=5").remove(0);
+        let run = &NOT_RUN.replace("pid=0", "pid=7");
+        assert!(omission(&unit, run, run).is_some());
+        assert!(may_be_skipped(NOT_RUN) && !may_be_skipped(run) && !may_be_skipped(""));
+        assert_eq!(omission(&unit, NOT_RUN, NOT_RUN), None);
     }
 
     #[test]

@@ -70,9 +70,9 @@ pub(crate) async fn show(units: &[String]) -> Option<Vec<UnitState>> {
     Some(UnitState::read(&shown)).filter(|states| states.len() == units.len())
 }
 
-/// Returns the property `ExecStop` of a unit. Its arguments could pose as other properties.
-pub(super) async fn stop_commands(unit: &str) -> Option<String> {
-    output_of(systemctl(&["show", "--value", "--property=ExecStop", "--", unit])).await
+/// Returns a property such as `ExecStop`. Its arguments could pose as other properties.
+pub(super) async fn commands(unit: &str, property: &str) -> Option<String> {
+    output_of(systemctl(&["show", "--value", &format!("--property={property}"), "--", unit])).await
 }
 
 /// Returns the state of a unit, for a command that may block. Returns `None` without systemd.

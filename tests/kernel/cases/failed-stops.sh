@@ -165,3 +165,31 @@ killed_stop_command() {
     pull_cable vm1
     takeover_after_reset
 }
+
+# Like `docker start`, the command has the work done outside its unit. It returns with /run/go.
+begin_container_start() {
+    resume_cluster
+    put_file vm1 writer.service.d/raw.conf '[Service]' Environment=FILE=/dev/mapper/data
+    put_file vm1 container.service '[Service]' Type=oneshot RemainAfterExit=yes \
+        'ExecStart=-sh -c "systemctl start writer; until [ -e /run/go ]; do sleep 1; done"' \
+        'ExecStop=systemctl stop writer' TimeoutStopSec=10s
+    UNITS=container supervise vm1 reboot
+    await 120 "the container runs" is active "property vm1 writer ActiveState"
+    await_writes
+    add_standby
+}
+
+stop_during_start() {
+    begin_container_start
+    on vm1 'systemctl stop --no-block quorumd-service@db'
+    await 90 "the stop ends, or names the start" \
+        eval "test -e $RUN/takeover || listed '^problem: .*container.service is activating'"
+    on vm1 'touch /run/go'
+    takeover_without_reset
+}
+
+lease_ends_during_start() {
+    begin_container_start
+    pull_cable vm1
+    takeover_after_reset
+}
