@@ -50,6 +50,7 @@ pub use barrier::{
 };
 pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 pub use history::{EndReason, PastHolder, Revoker};
+pub use key_log::{ChangedKey, DiffAnswer, PrefixChange, PrefixLogAnswer};
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ForgetAnswer,
@@ -86,7 +87,9 @@ pub use services::{
 };
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use timed::TimedLockAnswer;
-pub use timed_views::{FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed};
+pub use timed_views::{
+    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed,
+};
 pub use tokens::{
     JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaseView, PastHolder, Place, text};
+use super::{ElectionView, LeaseView, PastHolder, Place, text};
 
 /// When a timed lock ends, unless it is extended or released. The times are for people: they are
 /// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before
@@ -79,6 +79,30 @@ impl FullLockView {
     #[doc(hidden)]
     pub fn free(name: Bytes, revision: u64) -> Self {
         Self { name, slots: 1, holders: Vec::new(), waiters: Vec::new(), history: None, revision }
+    }
+}
+
+/// An [`ElectionView`] that shows the candidates which lead in steps as timed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullElectionView {
+    #[serde(flatten, with = "text::name")]
+    pub name: Bytes,
+    pub leader: Option<MaybeTimed<Place>>,
+    #[serde(default)]
+    pub candidates: Vec<MaybeTimed<Place>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<PastHolder>>,
+    #[serde(default)]
+    pub revision: u64,
+}
+
+impl FullElectionView {
+    pub fn new(view: ElectionView, describe: impl Fn(Place) -> MaybeTimed<Place>) -> Self {
+        let ElectionView { name, leader, candidates, history, revision } = view;
+        let candidates = candidates.into_iter().map(&describe).collect();
+        Self { name, leader: leader.map(describe), candidates, history, revision }
     }
 }
 

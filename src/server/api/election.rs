@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Revision, Token, limits};
+use quorumd_base::{LeaseId, Revision, Token, limits};
 use quorumd_client::messages::{
-    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, ReleaseAnswer,
+    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, FullElectionView, MaybeTimed,
+    Place, ReleaseAnswer, Timed,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -99,9 +100,10 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         return stream(context, slot, queue, framing, permit, account);
     }
     let encode = || {
-        context.render(|view, status| ElectionView {
-            history: Some(past_holders(view, status, &queue)),
-            ..election_view(view, status, &queue)
+        context.render(|view, status| {
+            let mut election = election_view(view, status, &queue);
+            election.history = Some(past_holders(view, status, &queue));
+            FullElectionView::new(election, |entry| mark_steps(view, entry))
         })
     };
     Ok(in_turn(&account, encode).await)
@@ -119,6 +121,12 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
         })
     };
     Ok(in_turn(&account, encode).await)
+}
+
+fn mark_steps(view: &View, entry: Place) -> MaybeTimed<Place> {
+    let lease = view.machine.lease(LeaseId(entry.lease.0));
+    let leads_in_steps = lease.is_some_and(|lease| lease.kind().is_claimed());
+    MaybeTimed::new(entry, leads_in_steps.then(Timed::default))
 }
 
 fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {

@@ -6,6 +6,7 @@
 pub(crate) mod behind;
 pub mod pause;
 pub mod queue;
+pub mod replaced;
 pub mod request;
 pub mod requirement;
 
@@ -35,8 +36,6 @@ pub struct Candidate {
     pub requirements: Vec<Requirement>,
     /// Its entry in the list of services, which has only names in UTF-8.
     pub(crate) id: Option<ServiceId>,
-    /// Further queues that the work needs under the same lease, each with its value.
-    pub(crate) claims: Vec<(Queue, String)>,
 }
 
 impl Candidate {
@@ -48,7 +47,7 @@ impl Candidate {
             HoldRequest::Lock(_) => (ServiceKind::Lock, Queue::Lock(name.clone())),
         };
         let id = String::from_utf8(name.into()).ok().map(|name| ServiceId { kind, name });
-        Self { request, queue, preference: None, requirements: Vec::new(), id, claims: Vec::new() }
+        Self { request, queue, preference: None, requirements: Vec::new(), id }
     }
 
     /// Lets this candidate obey pauses, drains, moves and priorities.
@@ -97,11 +96,13 @@ impl Candidate {
         })
     }
 
-    /// Acquires the further queues, and returns false if one is held. Waiting for one queue while
-    /// holding another could stop the users of both.
+    /// Enters the replaced queues, and returns false if one has a rival. Waiting for one queue
+    /// while holding another could stop the users of both.
     pub(crate) async fn claim(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
-        for (queue, text) in &self.claims {
-            if !queue.claim(client, lease, text).await? {
+        for requirement in &self.requirements {
+            if let Requirement::NoRival(replaced) = requirement
+                && !replaced.claim(client, lease).await?
+            {
                 return Ok(false);
             }
         }

@@ -5,7 +5,7 @@
 //! the election `address/NAME`.
 //!
 //! A service excludes the units `quorumd-elect@`, `quorumd-lock@` and `quorumd-address@` that it
-//! replaces. It is a candidate only while none of them runs, and acquires all their queues under
+//! replaces. It is a candidate only while none of them runs, and enters all their queues under
 //! its own lease before it starts anything.
 
 mod agreement;
@@ -16,7 +16,7 @@ pub(super) mod guard;
 pub(super) mod health;
 pub(super) mod lease_note;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use self::lease_note::LeaseRecorder;
 use super::Queue;
 use super::address::work::AddressTask;
 use super::candidate::Candidate;
+use super::candidate::replaced::{Replaced, Rivals};
 use super::candidate::request::HoldRequest;
 use super::candidate::requirement::Requirement;
 use super::exit::{Failure, SUCCESS, USAGE};
@@ -187,19 +188,23 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
 
     if let Some(info) = info {
         let value = |queue: &Queue| match (queue, &address) {
-            (Queue::Lock(_), _) => info.clone(),
             (Queue::Election(name), Some(address)) if name.starts_with(b"address/") => {
                 address.clone()
             }
-            (Queue::Election(_), _) => host.clone(),
+            _ => host.clone(),
         };
         let is_followed =
             |queue: &Queue| matches!(&follows, Some(Requirement::HeldHere(it)) if it == queue);
         let replaced = replaced_queues(&id.name, options).filter(|queue| !is_followed(queue));
-        let claims: BTreeMap<Queue, String> = replaced.map(|it| (it.clone(), value(&it))).collect();
-        requirements
-            .extend(claims.keys().map(|it| Requirement::OnlyHeldBy(it.clone(), info.clone())));
-        candidate.claims = claims.into_iter().collect();
+        for queue in BTreeSet::from_iter(replaced) {
+            let is_named = options.replaces.contains(&queue);
+            requirements.push(Requirement::NoRival(Replaced {
+                rivals: if is_named { Rivals::All } else { Rivals::Untimed },
+                info: info.clone(),
+                value: value(&queue),
+                queue,
+            }));
+        }
     }
 
     candidate.requirements.extend(follows);

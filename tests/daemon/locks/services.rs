@@ -3,6 +3,7 @@
 //! with a real systemd.
 
 mod health;
+mod taken_names;
 mod unmanaged;
 
 use std::fs;
