@@ -37,7 +37,7 @@ class Admin(Case):
         self.assertNotIn(made.token, repr(made))
         self.assertIn(made.id, [token.id for token in self.other.tokens().tokens])
         self.assertEqual(self.other.revoke_token(made.id).state, "revoked")
-        self.assertEqual(self.other.create_token(hosts=3).hosts_left, 3)
+        self.assertRaises(quorumd.Problem, self.other.create_token, hosts=3, name="n4")
         self.assertGreater(self.other.create_token(ephemeral=60).remaining_ms, 86_400_000)
 
     def test_backup_restore_and_a_new_authority(self) -> None:

@@ -4,7 +4,7 @@
 //! `audited` has the index of the last line. The line comes first: a crash may repeat it, but
 //! the file never hides one that was not written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use quorumd_base::{
     DRAINED_KEY, Feature, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY,
     limits, log,
 };
-use quorumd_client::messages::{Drained, HexId, Move, Reboots};
 use quorumd_engine::replica::{AuditRecord, Intervention, Takeover};
 use quorumd_engine::state::{Event, EventKind, Operation, QueueKind};
 use quorumd_support::os::{replace_file, time_text};
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{Ended, Node};
 
@@ -122,7 +122,7 @@ fn describe(intervention: &Intervention, name_of: &dyn Fn(NodeId) -> String) -> 
 
 fn takeover(takeover: &Takeover, name_of: &dyn Fn(NodeId) -> String) -> String {
     let Takeover { lease, node, uid, queue } = takeover;
-    let lease = format!("lease {} of uid {uid} on {}", HexId(lease.get()), name_of(*node));
+    let lease = format!("lease {lease} of uid {uid} on {}", name_of(*node));
     let Some(queue) = queue else { return format!("revoked {lease}") };
     let kind = match queue.kind {
         QueueKind::Barrier => "barrier",
@@ -130,6 +130,28 @@ fn takeover(takeover: &Takeover, name_of: &dyn Fn(NodeId) -> String) -> String {
         QueueKind::Lock => "lock",
     };
     format!("forced {lease} out of the {kind} {}", quoted(&queue.name))
+}
+
+// The only fields of the stored records that may appear in the journal.
+
+#[derive(Deserialize)]
+struct Drained {
+    hosts: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Move {
+    to: String,
+}
+
+#[derive(Deserialize)]
+struct Reboots {
+    rebooting: Vec<RebootSlot>,
+}
+
+#[derive(Deserialize)]
+struct RebootSlot {
+    node: String,
 }
 
 fn control(event: &Event) -> Vec<String> {
@@ -146,7 +168,7 @@ fn control(event: &Event) -> Vec<String> {
         vec![format!("{} {}", verb("paused", "resumed"), quoted(name))]
     } else if let Some(name) = key.strip_prefix(MOVE_PREFIX.as_bytes()) {
         vec![match serde_json::from_slice(&event.record.value) {
-            Ok(Move { to, .. }) => format!("began to move {} to {}", quoted(name), quoted(to)),
+            Ok(Move { to }) => format!("began to move {} to {}", quoted(name), quoted(to)),
             Err(_) => format!("cancelled the move of {}", quoted(name)),
         }]
     } else {
