@@ -48,6 +48,15 @@ play_changes_nothing() {
     is "$(wc -w <<<"$MACHINES")" "recap | grep -c ' changed=0 '" || failed "changes: $(recap)"
     is "$before" daemons_and_files || failed "a daemon was restarted, or a file was written"
 }
+
+# previews COUNT OPTION...: a dry run must announce changes on so many hosts, and make none.
+previews() {
+    local before
+    before=$(daemons_and_files)
+    play_succeeds --check --diff "${@:2}"
+    is "$1" "recap | matches -c ' changed=[1-9]'" || failed "announced changes: $(recap)"
+    is "$before" daemons_and_files || failed "a dry run has restarted a daemon, or written a file"
+}
 daemons_and_files() {
     on_all systemctl show --property=InvocationID quorumd.service &&
         on_all find /etc/quorumd -type f ! -name '*.member' -printf '%p %C@\n'
@@ -91,17 +100,32 @@ installed_version() { inside "$1" dpkg-query --show --showformat='${Version}' qu
 running_version() { json_of "$1" 'it["version"]' status; }
 has_no_node() { is "" "find $RUN/$1/etc $RUN/$1/lib -type f"; }
 
+share_a_secret() {
+    cmp "$RUN"/web{1,2}/etc/cluster.secret
+    cmp "$RUN"/web{1,3}/etc/cluster.secret
+    until_so 30 "all voters sign certificates" is "web1 web2 web3" "key_holders web3"
+}
+
 role_bootstraps() {
     local name
     for name in $MACHINES; do
         blank_machine "$name"
         record_arguments "$name"
     done
+    previews 3 --extra-vars '{quorumd_services: {web: {units: [web]}}}'
+    inside web1 test ! -e /usr/bin/quorumd
+    shown "a dry run on empty hosts installs nothing"
+
     play_succeeds
     is "web1=voter web2=voter web3=voter" "member_roles web3"
-    is "web1 web2" "key_holders web3"
+    is blue "json_of web3 'it[\"cluster\"]' status"
+    share_a_secret
+    for name in $MACHINES; do
+        prints '^voters:.*web1.*web2.*web3' cat "$RUN/$name/etc/quorumd.yaml"
+        prints '^bootstrap: never$' cat "$RUN/$name/etc/quorumd.yaml"
+    done
     inside web1 quorumctl doctor >&2
-    shown "the role installs three voters, two of which have the CA key, and doctor finds no problem"
+    shown "the role installs three voters with one secret, and doctor finds no problem"
 }
 
 role_adds_learner() {
@@ -231,6 +255,10 @@ ansible_upgrade() {
     record_addresses
     start_writers
 
+    previews 3
+    is "$released" "installed_version web1"
+    shown "a dry run announces the upgrade"
+
     echo 'lisen: ":7400"' >>"$RUN/web2/etc/quorumd.yaml"
     play_fails lisen
     is "$current" "installed_version web1"
@@ -275,13 +303,56 @@ ansible_upgrade() {
 ansible_setup() {
     role_bootstraps
     play_changes_nothing
-    shown "a second run changes nothing"
+    previews 0
+    shown "a second run changes nothing, and a dry run announces nothing"
     role_adds_learner
-    role_follows_rotation
     MACHINES="$MACHINES web4" role_keeps_secrets
     role_notices_second_cluster
 }
 
+# A cluster from the commands of the manual, with each way to write a list.
+ansible_secret() {
+    local name cluster
+    for name in $MACHINES; do
+        blank_machine "$name"
+        inside "$name" dpkg -i /shared/quorumd.deb >/dev/null 2>&1
+    done
+    declare_voters
+    MACHINES=web2 put_file /etc/quorumd/quorumd.yaml voters: '  - web1' '  # rack 2' '  - web2' \
+        '  - web3' '# by hand' 'secret_file: /etc/quorumd/cluster.secret'
+    on_all systemctl enable --quiet --now quorumd.service
+    for name in $MACHINES; do until_so 60 "$name is ready" ready "$name"; done
+    cluster=$(cluster_id web1)
+
+    inside web2 quorumctl ca rotate >/dev/null
+    previews 3
+    play_succeeds
+    share_a_secret
+    exits 1 cmp "$RUN"/{shared,web1/etc}/cluster.secret
+    prints '^  # rack 2$' cat "$RUN/web2/etc/quorumd.yaml"
+    shown "the role adopts a cluster with a secret, and distributes the new one after a rotation"
+
+    blank_machine web1
+    play_succeeds --limit web1
+    is "$cluster" "cluster_id web1"
+    is "web1=voter web2=voter web3=voter" "member_roles web1"
+    share_a_secret
+    shown "the reinstalled first host returns with the secret"
+
+    blank_machine web4
+    sed -i '/^web3$/a web4' "$RUN/ansible/voters.ini"
+    play_fails 'must be an IP address with a port' --limit web4 --extra-vars 'quorumd_listen="a b"'
+    inside web4 test ! -e /etc/quorumd/quorumd.yaml
+    play_succeeds --limit web4
+    is "web1=voter web2=voter web3=voter web4=voter" "member_roles web4"
+    for name in $MACHINES; do
+        prints '^voters:.*web1.*web2.*web3.*web4=' cat "$RUN/$name/etc/quorumd.yaml"
+    done
+    prints '^# by hand$' cat "$RUN/web2/etc/quorumd.yaml"
+    shown "an invalid configuration is not installed, and a new voter gets into every list"
+}
+
+# A cluster from `quorumd init` and `join`, which the role must recognize without being told.
 ansible_reinstall() {
     local MACHINES="$MACHINES web4" name
     for name in $MACHINES; do
@@ -289,17 +360,30 @@ ansible_reinstall() {
         record_arguments "$name"
     done
     printf '%s\n' '[quorumd_learners]' web4 >"$RUN/ansible/learners.ini"
-    play_succeeds
+    play_succeeds --extra-vars '{quorumd_ca_hosts: [web1, web2]}'
     role_replaces_first_host
+    role_follows_rotation
     role_keeps_secrets
 }
 
-# wants_service SETTINGS: makes these the settings of the service `rolled` in the inventory.
+# wants_service SETTINGS [UNIT]: makes these the settings of the service `rolled` in the inventory.
 wants_service() {
     mkdir -p "$RUN/ansible/group_vars"
-    echo "quorumd_services: {rolled: {units: [rolled], $1}}" >"$RUN/ansible/group_vars/all.yml"
+    echo "quorumd_services: {rolled: {units: [${2:-rolled}], $1}}" >"$RUN/ansible/group_vars/all.yml"
 }
 supervisor_ids() { on_all systemctl show --property=InvocationID quorumd-service@rolled; }
+
+# The service runs on web1, which the role has started first. No host may take a member's address.
+role_stops_at_first_standby() {
+    local before
+    before=$(MACHINES="web1 web3" supervisor_ids)
+    wants_service "addresses: [$NET.12], interface: eth0"
+    play_fails 'Back on the previous file: web2.' --tags services --extra-vars quorumd_wait_seconds=1
+    lacks eth0 cat "$RUN"/web?/etc/services/rolled.yaml
+    is "$before" 'MACHINES="web1 web3" supervisor_ids'
+    until_so 30 "rolled has two standbys" has_standbys rolled 2
+    shown "the first unfit standby gets its previous file back, and the other hosts are not touched"
+}
 
 ansible_services() {
     local name before
@@ -314,10 +398,22 @@ ansible_services() {
     shown "the role starts a service with two standbys, and a second run changes nothing"
 
     wants_service 'ttl: soon'
-    play_fails 'failed to validate' --tags services
+    play_fails 'rolled failed to validate' --tags services
     lacks soon cat "$RUN"/web?/etc/services/rolled.yaml
     is "$before" supervisor_ids
     shown "an invalid service file is installed nowhere"
+
+    MACHINES="web1 web2" worker_unit partial
+    wants_service 'ttl: 30s' partial
+    play_fails 'systemd cannot load partial' --tags services --check
+    play_fails 'systemd cannot load partial' --tags services
+    lacks partial cat "$RUN"/web?/etc/services/rolled.yaml
+    wants_service 'ttl: 40s'
+    previews 3 --tags services
+    is "$before" supervisor_ids
+    shown "a unit that one host lacks changes no host, and neither does a dry run"
+
+    role_stops_at_first_standby
 
     inside web3 tee /etc/quorumd/services/rolled.yaml <<<'units: [' >/dev/null
     wants_service 'ttl: 30s, check: {command: [test, -d, /], timeout: 1m}'
@@ -325,7 +421,15 @@ ansible_services() {
     until_so 10 "rolled works" works rolled
     is 2 "starts rolled"
     is "None None" "json_of web1 'it[\"note\"], it[\"problem\"]' services rolled"
+    shown "a changed service file reaches all hosts with a single move"
+
+    put_file broken.service '[Service]' Type=exec ExecStart=/missing
+    wants_service 'ttl: 30s' broken
+    play_fails 'The rollout of rolled has failed' --tags services
+    lacks broken cat "$RUN"/web?/etc/services/rolled.yaml
+    until_so 60 "rolled works" works rolled
+    until_so 30 "rolled has two standbys" has_standbys rolled 2
     end_service rolled
     no_overlap rolled
-    shown "a changed service file reaches all hosts with a single move"
+    shown "after a move to a unit that cannot start, all standbys have the previous file again"
 }

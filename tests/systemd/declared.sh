@@ -1,13 +1,19 @@
 # The part of `scenario` in which the packaged units form a cluster from one secret.
 
-one_secret() {
+# Writes the secret and the configuration with the commands of the manual.
+declare_voters() {
     local name
-    for name in $MACHINES; do wipe "$name"; done
     inside web1 quorumd secret - >"$RUN/shared/cluster.secret"
     for name in $MACHINES; do
         manual_says 'install --owner' printf | sed 's/q\([123]\)/web\1/g' |
             inside "$name" env --chdir=/shared bash -e
     done
+}
+
+one_secret() {
+    local name
+    for name in $MACHINES; do wipe "$name"; done
+    declare_voters
     echo 'socket: {path: /run/apps/quorumd.sock}' >>"$RUN/web3/etc/quorumd.yaml"
     prints 'node web2 of cluster main can start' inside web2 quorumd check
     on_all systemctl start quorumd.service

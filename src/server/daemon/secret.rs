@@ -12,14 +12,14 @@ use super::run_options::CONFIG;
 use crate::config::has_data;
 use crate::pki::{Authority, Pin, read_pem};
 
-/// The name of a cluster with a new secret, as the default of `quorumd init`.
-const CLUSTER: &str = "main";
-
 /// The command line options of `quorumd secret`.
 #[derive(Args, Debug)]
 pub struct SecretOptions {
     /// File to create, with mode 0600; "-" prints the secret
     file: PathBuf,
+    /// Name of the new cluster
+    #[arg(long, conflicts_with = "current", default_value = "main")]
+    cluster: String,
     /// Write the secret that this voter's cluster has now, as after `quorumctl ca rotate`
     #[arg(long)]
     current: bool,
@@ -34,8 +34,11 @@ pub fn secret(options: &SecretOptions) -> ExitCode {
 }
 
 fn write(options: &SecretOptions) -> Result<(), Failure> {
-    let authority =
-        if options.current { current(&options.config)? } else { Authority::create(CLUSTER)? };
+    let authority = if options.current {
+        current(&options.config)?
+    } else {
+        Authority::create(&options.cluster)?
+    };
     if options.file == Path::new("-") {
         let written = std::io::stdout().write_all(authority.secret().as_bytes());
         return Ok(written.context("cannot print the secret")?);

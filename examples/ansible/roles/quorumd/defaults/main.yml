@@ -4,8 +4,9 @@ quorumd_deb: "{{ playbook_dir }}/quorumd.deb"
 quorumd_voters: "{{ groups['quorumd_voters'] }}"
 quorumd_learners: "{{ groups['quorumd_learners'] | default([]) }}"
 
-# The voters that get the CA key. By default they are a majority, so that every quorum has the key.
-quorumd_ca_hosts: "{{ quorumd_voters[: quorumd_voters | length // 2 + 1] }}"
+# If this is set, a new cluster uses `quorumd init` and `join` instead of a secret, and only these
+# voters get the CA key. In an existing cluster of that kind, the default is a majority.
+# quorumd_ca_hosts: [web1, web2]
 
 # These three apply only when a node is created.
 quorumd_cluster: main

@@ -30,8 +30,31 @@
     fail_msg: "There is no cluster yet: run the playbook on {{ quorumd_voters[0] }} first."
     quiet: true
 
-- name: Bootstrap the cluster
+- name: Bootstrap the cluster with a CA key that only some voters get
   ansible.builtin.command: >-
     quorumd init --cluster {{ quorumd_cluster | quote }} --name {{ inventory_hostname | quote }}
     --listen {{ quorumd_listen | quote }} --advertise {{ quorumd_advertise | quote }}
+  register: quorumd_init
   changed_when: true
+  when: quorumd_ca_hosts is defined or not quorumd_is_recent | bool
+
+# The first voter lists only itself, so that it is ready before the play turns to the next host.
+- name: Bootstrap the cluster with a secret
+  when: quorumd_init is skipped
+  block:
+    - name: Create the secret
+      ansible.builtin.shell: |
+        set -e
+        file=/etc/quorumd/cluster.secret
+        rm -f $file.new
+        quorumd secret --cluster {{ quorumd_cluster | quote }} $file.new
+        chown quorumd $file.new
+        mv $file.new $file
+      changed_when: true
+
+    - name: Configure the first voter
+      ansible.builtin.include_tasks: configure.yml
+      vars:
+        quorumd_host: "{{ inventory_hostname }}"
+        quorumd_text: "{{ lookup('template', 'voter.yaml.j2') }}"
+        quorumd_peers: []

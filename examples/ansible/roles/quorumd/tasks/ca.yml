@@ -5,6 +5,7 @@
   ansible.builtin.command: quorumctl ca status --output json
   register: quorumd_ca
   changed_when: false
+  check_mode: false
 
 # For a moment, the cluster still lists a reinstalled host with the key that it had.
 - name: Look for the CA key on this host
@@ -12,9 +13,11 @@
     path: /etc/quorumd/ca/ca.key
     get_checksum: false
   register: quorumd_ca_key
+  changed_when: >-
+    not quorumd_ca_key.stat.exists or inventory_hostname not in (quorumd_ca.stdout | from_json).signers
 
 - name: Copy the CA key
-  when: inventory_hostname not in signers or not quorumd_ca_key.stat.exists
+  when: quorumd_ca_key is changed and not ansible_check_mode
   vars:
     signers: "{{ (quorumd_ca.stdout | from_json).signers }}"
     sources: "{{ quorumd_voters | select('in', signers) | reject('eq', inventory_hostname) | list }}"
@@ -27,10 +30,13 @@
         quiet: true
 
     # Unlike slurp and copy, tar leaves no temporary file with the key on the machine that runs
-    # Ansible. It keeps the owner by name, and the modes.
+    # Ansible. It keeps the owner by name, and the modes. A voter with a secret has it among its data.
     - name: Read the CA key
       ansible.builtin.shell:
-        cmd: set -o pipefail; tar --create --directory=/etc/quorumd ca | base64
+        cmd: |
+          set -eo pipefail
+          if [ -e /etc/quorumd/ca ]; then cd /etc/quorumd; else cd /var/lib/quorumd; fi
+          tar --create ca | base64
         executable: /bin/bash
       delegate_to: "{{ item }}"
       loop: "{{ sources }}"
@@ -56,18 +62,15 @@
       no_log: true
 
     - name: Configure the daemon to sign certificates
-      ansible.builtin.shell: |
-        set -e
-        config=/etc/quorumd/quorumd.yaml
-        grep -q '^ca:' $config || printf '\nca: {dir: ca}\n' >>$config
-        quorumctl reload
+      ansible.builtin.include_tasks: configure.yml
+      when: "'ca' not in quorumd_own_settings"
+      vars:
+        quorumd_host: "{{ inventory_hostname }}"
+        quorumd_text: "{{ quorumd_own_file.content | b64decode }}\nca: {dir: ca}"
+
+    - name: Reload the daemon
+      ansible.builtin.command: quorumctl reload
       changed_when: true
 
-    - name: Wait until the cluster knows that this host has the CA key
-      ansible.builtin.command: quorumctl ca status --output json
-      register: quorumd_ca_after
-      changed_when: false
-      until: >-
-        quorumd_ca_after.rc == 0 and inventory_hostname in (quorumd_ca_after.stdout | from_json).signers
-      retries: "{{ quorumd_wait_seconds }}"
-      delay: 1
+    - name: Wait until the daemon uses the CA key
+      ansible.builtin.import_tasks: signer.yml

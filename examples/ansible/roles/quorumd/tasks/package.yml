@@ -6,11 +6,15 @@
     src: "{{ quorumd_deb }}"
     dest: /var/cache/quorumd.deb
     mode: "0644"
+    validate: dpkg-deb --contents %s
+  register: quorumd_copy
 
 - name: Read the version of the package
   ansible.builtin.command: dpkg-deb --field /var/cache/quorumd.deb Version
   register: quorumd_wanted
   changed_when: false
+  check_mode: false
+  when: not (ansible_check_mode and quorumd_copy is changed)
 
 # With the status, because a failed upgrade leaves the new version half-configured.
 - name: Read the installed version
@@ -19,6 +23,13 @@
   register: quorumd_installed
   changed_when: false
   failed_when: quorumd_installed.rc not in [0, 1]
+  check_mode: false
+
+- name: Preview the installation
+  ansible.builtin.debug:
+    msg: "{{ quorumd_deb }} would be installed, unless this host has its version."
+  changed_when: true
+  when: ansible_check_mode and quorumd_installed.stdout != 'installed ' ~ quorumd_wanted.stdout | default('')
 
 # Unlike the apt module, this needs no python3-apt.
 - name: Install the package
@@ -27,7 +38,7 @@
     /var/cache/quorumd.deb
   environment:
     DEBIAN_FRONTEND: noninteractive
-  when: quorumd_installed.stdout != 'installed ' ~ quorumd_wanted.stdout
+  when: not ansible_check_mode and quorumd_installed.stdout != 'installed ' ~ quorumd_wanted.stdout
   changed_when: true
 
 # The package restarts nothing where policy-rc.d forbids it.
@@ -40,3 +51,4 @@
         exit 1
     esac
   changed_when: false
+  check_mode: false

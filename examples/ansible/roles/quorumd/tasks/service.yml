@@ -1,97 +1,110 @@
-# Installs the file of one service, and applies it with at most one move.
+# Checks the new file of one service on all its hosts, and only then rolls it out.
 
-# A file that differs only in its comments or layout stays, because a new one would cost a move.
-- name: Read the installed file of {{ quorumd_service }}
-  ansible.builtin.slurp:
-    src: "{{ quorumd_file }}"
-  register: quorumd_installed_file
-  failed_when: false
-
-- name: Compare its settings
+- name: Forget the previous service
   ansible.builtin.set_fact:
-    quorumd_file_is_current: >-
-      {{ quorumd_installed_file.content | default('') | b64decode | from_yaml
-      == quorumd_settings }}
-  register: quorumd_comparison
-  # A file that is not YAML is replaced.
-  ignore_errors: true
+    quorumd_plan: {}
 
-- name: Create the directory of the service files
-  ansible.builtin.file:
-    path: /etc/quorumd/services
-    state: directory
-    mode: "0755"
-
-- name: Validate and install the file
-  ansible.builtin.copy:
-    content: "{{ quorumd_settings | to_nice_json(ensure_ascii=false) }}\n"
-    dest: "{{ quorumd_file }}"
-    mode: "0644"
-    validate: quorumctl service {{ quorumd_service | quote }} --check --config %s
-  when: quorumd_comparison is failed or not quorumd_file_is_current | bool
-
-- name: Look for warnings, such as an unknown unit
-  ansible.builtin.command: quorumctl service {{ quorumd_service | quote }} --check
-  register: quorumd_check
-  changed_when: false
-
-- name: Show the warnings
-  ansible.builtin.debug:
-    var: quorumd_check.stderr_lines
-  when: quorumd_check.stderr != ''
-
-- name: Start the supervisor at boot
-  ansible.builtin.systemd:
-    name: "{{ quorumd_unit }}"
-    enabled: true
-
-# Unlike a handler, this also finds what a failed run has left undone.
-- name: Find the supervisors that are stopped or older than their file
-  ansible.builtin.shell: |
-    set -e
-    unit={{ quorumd_unit | quote }}
-    systemctl is-active --quiet "$unit" || { echo stopped && exit; }
-    started=$(systemctl show --timestamp=us+utc --value --property=ExecMainStartTimestamp "$unit")
-    find -L {{ quorumd_file | quote }} -newermt "$started"
-  register: quorumd_outdated
-  changed_when: false
-
-- name: Find the active host
-  ansible.builtin.command: quorumctl services service/{{ quorumd_service | quote }} --output json
-  register: quorumd_before
-  changed_when: false
-  # Status 3: the service is new.
-  failed_when: quorumd_before.rc not in [0, 3]
-  when: quorumd_outdated.stdout != ''
-
-- name: Apply the file
-  when: quorumd_outdated.stdout != ''
+- name: Plan the change on each host
+  when: quorumd_service in quorumd_services
   vars:
-    quorumd_is_active: >-
-      {{ quorumd_before.rc == 0 and inventory_hostname in (quorumd_before.stdout | from_json).hosts }}
+    # In base64, because Ansible would turn JSON in a variable back into a dictionary.
+    quorumd_content: "{{ (quorumd_settings | to_nice_json(ensure_ascii=false) ~ '\n') | b64encode }}"
   block:
-    - name: Apply the file on the standbys
-      ansible.builtin.import_tasks: supervisor.yml
-      when: not quorumd_is_active | bool
+    # A file that differs only in its comments or layout stays, because a new one would cost a move.
+    - name: Read the installed file of {{ quorumd_service }}
+      ansible.builtin.slurp:
+        src: "{{ quorumd_file }}"
+      register: quorumd_installed_file
+      failed_when: false
 
-    # A standby may have preempted the active host with its new file.
-    - name: Check where the service runs now
-      ansible.builtin.command: quorumctl services service/{{ quorumd_service | quote }} --output json
-      register: quorumd_after
+    - name: Compare its settings
+      ansible.builtin.set_fact:
+        quorumd_file_is_current: >-
+          {{ quorumd_installed_file.content | default('') | b64decode | from_yaml
+          == quorumd_settings }}
+      register: quorumd_comparison
+      # A file that is not YAML is replaced.
+      ignore_errors: true
+
+    # `--check` only warns about what a host lacks, and some of its other warnings are guesses.
+    - name: Check the new file, its units and its interface
+      ansible.builtin.shell:
+        cmd: |
+          refuse() { echo {{ quorumd_service | quote }} "failed to validate: $*" >&2 && exit 1; }
+          is_loaded() { [ "$(systemctl show --value --property=LoadState -- "$1")" = loaded ]; }
+          {% if ansible_check_mode %}
+          [ -x /usr/bin/quorumctl ] || { echo 'not checked: quorumd is not installed yet' >&2 && exit; }
+          {% endif %}
+          file=$(mktemp) && trap 'rm "$file"' EXIT && base64 --decode >"$file" || exit
+          quorumctl service {{ quorumd_service | quote }} --check --config "$file" ||
+              refuse correct quorumd_services
+          for unit in {{ [quorumd_settings.units | default([])] | flatten | map('quote') | join(' ') }}; do
+          {% if not ansible_check_mode %}
+              is_loaded "$unit" || systemctl daemon-reload
+          {% endif %}
+              is_loaded "$unit" || refuse "systemd cannot load $unit: install it, or correct its name"
+          done
+          interface={{ quorumd_settings.interface | default('') | quote }}
+          [ -e "/sys/class/net/$interface" ] || refuse "there is no interface $interface"
+        stdin: "{{ quorumd_content }}"
+      register: quorumd_check
       changed_when: false
-      when: quorumd_is_active | bool
+      check_mode: false
 
-    # If the new file does not work, the move fails, and the service returns to the old settings.
-    - name: Move the service to a standby
-      ansible.builtin.command: >-
-        quorumctl move service/{{ quorumd_service | quote }} --wait {{ quorumd_wait_seconds }}s
+    - name: Show the warnings
+      ansible.builtin.debug:
+        var: quorumd_check.stderr_lines
+      when: quorumd_check.stderr != ''
+
+    # Unlike a handler, this also finds what an interrupted run has left undone.
+    - name: Find the supervisors that are stopped, disabled or older than their file
+      ansible.builtin.shell: |
+        unit={{ quorumd_unit | quote }}
+        systemctl is-enabled --quiet "$unit" || echo disabled
+        systemctl is-active --quiet "$unit" || { echo stopped && exit; }
+        started=$(systemctl show --timestamp=us+utc --value --property=ExecMainStartTimestamp "$unit")
+        file={{ quorumd_file | quote }}
+        [ ! -e "$file" ] || find -L "$file" -newermt "$started" -printf 'older\n'
+      register: quorumd_supervisor
+      changed_when: false
+      check_mode: false
+
+    - name: Plan a restart of the supervisor
+      ansible.builtin.set_fact:
+        quorumd_plan:
+          host: "{{ inventory_hostname }}"
+          old: "{{ quorumd_installed_file.content | default('') }}"
+          new: "{{ quorumd_installed_file.content if is_current | bool else quorumd_content }}"
+          was: "{{ quorumd_supervisor.stdout_lines }}"
+          follows: "{{ 'follows' in quorumd_settings }}"
       changed_when: true
-      when:
-        - quorumd_is_active | bool
-        - inventory_hostname in (quorumd_after.stdout | from_json).hosts
-        - (quorumd_after.stdout | from_json).candidates | length > 1
-        - "'follows' not in quorumd_settings"
+      when: not is_current | bool or quorumd_supervisor.stdout not in ['', 'disabled']
+      vars:
+        is_current: "{{ quorumd_comparison is not failed and quorumd_file_is_current | bool }}"
 
-    - name: Apply the file on the host that was active
-      ansible.builtin.import_tasks: supervisor.yml
-      when: quorumd_is_active | bool
+    - name: Create the directory of the service files
+      ansible.builtin.file:
+        path: /etc/quorumd/services
+        state: directory
+        mode: "0755"
+      when: quorumd_installed_file.content is undefined
+
+    - name: Start the current supervisor at boot
+      ansible.builtin.systemd:
+        name: "{{ quorumd_unit }}"
+        enabled: true
+      when: not quorumd_plan and quorumd_supervisor.stdout == 'disabled'
+
+    - name: Preview the file
+      ansible.builtin.copy:
+        content: "{{ quorumd_plan.new | b64decode | string }}"
+        dest: "{{ quorumd_file }}"
+        mode: "0644"
+      when: ansible_check_mode and quorumd_plan.old | default('') != ''
+
+# One host acts for all, because Ansible would finish a task on every host before it stops.
+- name: Roll out the file
+  ansible.builtin.include_tasks: rollout.yml
+  when: not ansible_check_mode and inventory_hostname == quorumd_plans[0].host | default('')
+  vars:
+    quorumd_plans: "{{ ansible_play_hosts | map('extract', hostvars, 'quorumd_plan') | select | list }}"

@@ -7,9 +7,18 @@
     fail_msg: "A service could move once for each host: remove `serial` from this play."
     quiet: true
 
+- name: Tell the other hosts about the services of this one
+  ansible.builtin.set_fact:
+    quorumd_service_names: "{{ quorumd_services | list }}"
+
 - name: Roll out one service at a time
-  ansible.builtin.include_tasks: service.yml
-  loop: "{{ quorumd_services | sort }}"
+  ansible.builtin.include_tasks:
+    file: service.yml
+    apply:
+      any_errors_fatal: true
+  loop: >-
+    {{ ansible_play_hosts | map('extract', hostvars, 'quorumd_service_names') | flatten
+    | unique(case_sensitive=true) | sort }}
   loop_control:
     loop_var: quorumd_service
   vars:
