@@ -21,7 +21,7 @@ info:
       `text/event-stream`, the `data` of each event is one JSON message. The schema of a stream
       describes one line or one event.
     - **Strict requests**: The daemon refuses unknown query parameters and unknown JSON fields.
-    - **Optional fields**: In a request, null means the same as an absent field.
+    - **Optional fields**: In a request, null means the same as an absent field or optional body.
     - **New fields**: Later versions may add fields, messages and values to answers. Ignore those
       that your program does not know.
     - **Access**: `x-access` says who may send a request: `anyone` who can connect, an
@@ -46,6 +46,7 @@ security:
   - token: []
   - {}
 
+# Give each operation one tag: generators define its types once for each tag.
 tags:
   - name: keys
     description: Keys, transactions and watches.
@@ -67,8 +68,6 @@ tags:
     description: The certificate authority and join tokens.
   - name: monitoring
     description: Health checks and metrics.
-  - name: streams
-    description: Requests that can be answered with a stream.
 
 paths:
   /v1/kv/{key}:
@@ -79,8 +78,8 @@ paths:
       tags: [keys]
       summary: Read a key
       description: |-
-        The answer is the value itself. With `Accept: application/json`, the answer is a JSON
-        document with the value and its revisions.
+        The answer is the value itself. With `Accept: application/json`, the answer is a
+        `Record` with the value and its revisions.
 
         To follow a key, repeat the request with `wait_after` and the `Quorumd-Revision` of the last
         answer, which can also be a 304 or a 404.
@@ -118,11 +117,9 @@ paths:
             Quorumd-Version: {$ref: "#/components/headers/Quorumd-Version"}
             Quorumd-Lease: {$ref: "#/components/headers/Quorumd-Lease"}
           content:
-            # Generators decode the first type, and most send no `Accept`.
+            # With JSON as a second type, generated Go would request it and return it as the value.
             application/octet-stream:
               schema: {type: string, format: binary}
-            application/json:
-              schema: {$ref: "#/components/schemas/Record"}
         "304":
           description: >-
             The key has not changed. The headers about the key are absent if the key does not exist.
@@ -311,6 +308,7 @@ paths:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
       requestBody:
+        required: true
         content:
           application/json:
             schema: {$ref: "#/components/schemas/TxnRequest"}
@@ -328,7 +326,7 @@ paths:
   /v1/watch:
     get:
       operationId: watchKeys
-      tags: [keys, streams]
+      tags: [keys]
       summary: Watch keys for changes
       description: |-
         The stream contains every change exactly once, in the order of revisions. The request needs
@@ -426,7 +424,7 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
     post:
       operationId: grantLease
-      tags: [leases, streams]
+      tags: [leases]
       summary: Grant a lease
       description: |-
         With `"bind": "connection"`, the answer is a stream of the states of the lease, and the
@@ -554,7 +552,7 @@ paths:
       - {$ref: "#/components/parameters/lease"}
     get:
       operationId: followLease
-      tags: [leases, streams]
+      tags: [leases]
       summary: Follow the states of a lease
       description: >-
         The stream ends after the state `lost` or `error`. With `Accept: text/event-stream`, the
@@ -612,7 +610,7 @@ paths:
       - {$ref: "#/components/parameters/lease"}
     post:
       operationId: tetherLease
-      tags: [leases, streams]
+      tags: [leases]
       summary: End a lease when its process closes this connection
       description: >-
         The stream is that of `GET /v1/leases/{lease}/events`, but the lease ends when the caller
@@ -698,7 +696,7 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
     post:
       operationId: acquireLock
-      tags: [locks, streams]
+      tags: [locks]
       summary: Acquire a lock
       description: |-
         The request waits until the caller holds the lock. Callers are served in the order of their
@@ -735,6 +733,7 @@ paths:
           description: With `for`, extend the timed lock that has this token.
           schema: {$ref: "#/components/schemas/Number"}
         - {$ref: "#/components/parameters/pid"}
+        - {$ref: "#/components/parameters/detach"}
       requestBody:
         content:
           application/json:
@@ -823,7 +822,7 @@ paths:
         example: web
     get:
       operationId: getElection
-      tags: [elections, streams]
+      tags: [elections]
       summary: Show the leader and the candidates of an election
       description: >-
         With `watch=true`, the answer is a stream with the present leader and every later change of
@@ -861,7 +860,7 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
     post:
       operationId: campaign
-      tags: [elections, streams]
+      tags: [elections]
       summary: Take part in an election
       description: |-
         The request waits until the caller leads. Callers are served in the order of their requests.
@@ -880,6 +879,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/detach"}
       requestBody:
         content:
           application/json:
@@ -1103,7 +1103,7 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
     post:
       operationId: enterBarrier
-      tags: [barriers, streams]
+      tags: [barriers]
       summary: Wait at a barrier
       description: |-
         The request waits until `count` participants have arrived. Then the barrier releases all of
@@ -1377,7 +1377,7 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
     put:
       operationId: changeMembers
-      tags: [cluster, streams]
+      tags: [cluster]
       summary: Change the members of the cluster
       description: |-
         The body lists all members to have after the change. Any number of members may change at
@@ -1534,6 +1534,43 @@ paths:
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/log:
+    get:
+      operationId: getPrefixLog
+      tags: [keys]
+      summary: Show who changed the keys with a prefix
+      description: For the next page, pass the revision and the key of the last change.
+      x-access: rules
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The beginning of the keys.
+          schema: {type: string}
+        - name: revision
+          in: query
+          description: Leave out the changes after this revision.
+          schema: {$ref: "#/components/schemas/Number"}
+        - name: start_after
+          in: query
+          description: Within `revision`, begin after this key.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: Maximum number of items. The page also ends after 4 MiB.
+          schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: A page of the changes that are remembered, including deletions.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/PrefixLogAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
     delete:
       operationId: forgetPrefix
       tags: [keys]
@@ -1560,6 +1597,46 @@ paths:
           content:
             application/json:
               schema: {$ref: "#/components/schemas/ForgetAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
+  /v1/diff:
+    get:
+      operationId: diffPrefix
+      tags: [keys]
+      summary: Compare the keys with a prefix with an earlier revision
+      description: The current states are not read at one revision, so write with conditions.
+      x-access: rules
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The beginning of the keys.
+          schema: {type: string}
+        - name: since
+          in: query
+          required: true
+          description: The earlier revision, which may be compacted.
+          schema: {$ref: "#/components/schemas/Number"}
+        - name: start_after
+          in: query
+          description: Begin after this key.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: Maximum number of items. The page also ends after 4 MiB.
+          schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: A page of the keys that have changed.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/DiffAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
   /v1/compact:
@@ -1737,6 +1814,10 @@ paths:
         the present authority.
       x-access: administrator
       parameters:
+        - name: force
+          in: query
+          description: Confirms that agents need new tokens. Required if a member serves agents.
+          schema: {type: boolean}
         - {$ref: "#/components/parameters/timeout"}
       responses:
         "200":
@@ -1914,8 +1995,10 @@ paths:
       x-access: anyone
       responses:
         "200":
-          description: The metrics in the OpenMetrics text format.
+          description: The metrics in the text format 0.0.4, or in OpenMetrics if `Accept` prefers it.
           content:
+            text/plain:
+              schema: {type: string}
             application/openmetrics-text:
               schema: {type: string}
         default: {$ref: "#/components/responses/Problem"}
@@ -2022,6 +2105,14 @@ components:
         within 10 minutes, the daemon returns the first outcome and does not apply the request
         again. Never share a key: two callers that request a lock with the same key both hold it.
       schema: {type: string, pattern: "^[!-~]{1,128}$"}
+    detach:
+      name: detach
+      in: query
+      description: >-
+        With `lease`, only enter the queue. The response comes at once, with `valid_for_ms` 0, and
+        does not mean that the caller is the holder. The entry stays until it is released or its
+        lease ends.
+      schema: {type: boolean}
     pid:
       name: pid
       in: query
@@ -2089,7 +2180,6 @@ components:
       type: integer
       format: int64
       minimum: 0
-      maximum: 18446744073709551615
       examples: [42]
     # tests/openapi.rs writes the rest from src/client/messages/, and keeps the examples.
     AccessAnswer:
@@ -2411,6 +2501,16 @@ components:
         - `joint`: The new members are in force, but the change is not committed, or still needs a majority of the previous voters too.
       enum: ["catching_up","joint"]
       type: "string"
+    ChangedKey:
+      description: "A key that has changed since a revision."
+      properties:
+        current: {"$ref":"#/components/schemas/KeyChange","description":"The last change of the key."}
+        former: {"$ref":"#/components/schemas/KeyChange","description":"The change whose value the key had at that revision. Absent if it had none, or if `lost`."}
+        key: {"description":"The name of the key.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        lost: {"description":"True if the state of the key at that revision is no longer remembered.","type":"boolean"}
+      required: ["current","lost"]
+      type: "object"
     ClusterAnswer:
       description: "The response to `GET /v1/cluster`, with what the leader knows about members that are down."
       examples:
@@ -2475,7 +2575,7 @@ components:
       examples:
       - {"revision":40}
       properties:
-        revision: {"description":"The oldest revision that stays readable. The history before it is deleted.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        revision: {"description":"The oldest revision that stays readable. The history before it is deleted.","format":"int64","minimum":0,"type":"integer"}
       required: ["revision"]
       type: "object"
     Compare:
@@ -2490,7 +2590,7 @@ components:
         key: {"description":"The key whose field is compared.","type":"string"}
         key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         op: {"$ref":"#/components/schemas/CompareOp","description":"The comparison operator."}
-        value: {"anyOf":[{"type":"string"},{"description":"A JSON number.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}],"description":"The right operand: a number for revisions and `version`, an id as a string for `lease`, and a string or `value_base64` for `value`."}
+        value: {"anyOf":[{"type":"string"},{"description":"A JSON number.","format":"int64","minimum":0,"type":"integer"}],"description":"The right operand: a number for revisions and `version`, an id as a string for `lease`, and a string or `value_base64` for `value`."}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["field","op"]
       type: "object"
@@ -2512,6 +2612,17 @@ components:
         deleted: {"description":"Number of keys that were deleted.","format":"int64","type":"integer"}
         revision: {"description":"The store's revision after the deletion.","format":"int64","type":"integer"}
       required: ["deleted","revision"]
+      type: "object"
+    DiffAnswer:
+      description: "The response to `GET /v1/diff`."
+      properties:
+        compacted: {"description":"True if `since` is compacted, so that deleted keys may be missing.","type":"boolean"}
+        evicted: {"description":"True if the store has probably dropped keys that were deleted since then, of any prefix.","type":"boolean"}
+        keys: {"description":"The keys that have changed, in key order.","items":{"$ref":"#/components/schemas/ChangedKey"},"type":"array"}
+        more: {"description":"True if another page follows.","type":"boolean"}
+        revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
+        unchanged: {"description":"The number of other keys that exist in the range of this page.","format":"int64","type":"integer"}
+      required: ["keys","unchanged","more","compacted","evicted","revision"]
       type: "object"
     DurationText:
       description: "A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`."
@@ -2603,7 +2714,7 @@ components:
         edit: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"Since when and how the file on disk differs from the one that the supervisor runs."}
         has_work: {"description":"True if the file has units or addresses.","type":"boolean"}
         settings: {"additionalProperties":{"type":"string"},"description":"A text for each setting that must be the same on all hosts.","type":"object"}
-        since_ms: {"description":"Since when this host has these settings, in milliseconds since 1970. If the previous report has the same settings, its time is kept.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        since_ms: {"description":"Since when this host has these settings, in milliseconds since 1970. If the previous report has the same settings, its time is kept.","format":"int64","minimum":0,"type":"integer"}
       required: ["settings","since_ms","has_work"]
       type: "object"
     ForgetAnswer:
@@ -2650,7 +2761,8 @@ components:
       description: "An id or a hash: 1 to 16 lower-case hexadecimal digits."
       examples:
       - "1f"
-      pattern: "^[0-9a-f]{1,16}$"
+      maxLength: 16
+      pattern: "^[0-9a-f]+$"
       type: "string"
     Incarnation: {"description":"The identity of a node's data directory: 16 lower-case hexadecimal digits with leading zeros, so that two of them can be compared as text.","pattern":"^[0-9a-f]{16}$","type":"string"}
     JoinView:
@@ -2787,7 +2899,7 @@ components:
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has given no lease deadline, or if the deadline has passed.","format":"int64","type":["integer","null"]}
-        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream."}
+        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}` also sets it for a candidate that leads in steps."}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
         valid_for_ms: {"description":"Time in milliseconds until the lease deadline, before which no other caller can acquire what the lease protects. 0 if the deadline has passed, null if this node has given none.","format":"int64","type":["integer","null"]}
@@ -2882,7 +2994,7 @@ components:
     MemberView:
       description: "A member of the cluster."
       properties:
-        active: {"description":"True if the member responded to the leader recently. Only in the leader's response.","type":"boolean"}
+        active: {"description":"True if the member responded to the leader recently. Other nodes than the leader set it only in their status, and only to false.","type":"boolean"}
         address: {"description":"The address at which other members connect to this one: `host:port`.","type":"string"}
         becomes: {"$ref":"#/components/schemas/RoleAfterChange","description":"The role that the member will have after the current change. Absent if its role does not change."}
         incarnation: {"$ref":"#/components/schemas/Incarnation","description":"The incarnation of the member: the identity of its data directory."}
@@ -2951,7 +3063,7 @@ components:
       - {"force":false,"index":12,"learners":["n3"],"supersede":false,"voters":["n1","n2",{"address":"10.0.0.4:7400","name":"n4"}]}
       properties:
         force: {"description":"Change the membership even if too few of the new voters are reachable to form a quorum.","type":"boolean"}
-        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the current members.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
+        index: {"description":"The `index` of the members that the request is based on. The request fails if they have changed since then. Default: the current members.","format":"int64","minimum":0,"type":["integer","null"]}
         learners: {"description":"All members that will receive the log but not vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
         supersede: {"description":"Replace a current change whose new voters have not caught up yet.","type":"boolean"}
         voters: {"description":"All members that will vote.","items":{"$ref":"#/components/schemas/WantedMember"},"type":"array"}
@@ -3022,7 +3134,7 @@ components:
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
-        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream."}
+        timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}` also sets it for a candidate that leads in steps."}
         token: {"description":"The fencing token of the queue entry. Every later entry has a greater one.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","format":"int64","type":["integer","null"]}
         value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
@@ -3093,6 +3205,30 @@ components:
         required: ["state","position","token","lease","holders"]
         title: "PlaceMessage waiting"
         type: "object"
+    PrefixChange:
+      description: "One change below a prefix."
+      properties:
+        key: {"description":"The name of the key.","type":"string"}
+        key_base64: {"contentEncoding":"base64","description":"`key` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+        lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The lease that the key was attached to by this change. Null if none."}
+        node: {"description":"The name of the node that received the request. Null if there was no request, or if that node is no longer a member.","type":["string","null"]}
+        revision: {"description":"The revision of the change.","format":"int64","type":"integer"}
+        time_ms: {"description":"The time on the leader's clock, in milliseconds since 1970. Null if the change was made in format 1, which stores neither time, node nor user.","format":"int64","type":["integer","null"]}
+        type: {"$ref":"#/components/schemas/KeyChangeKind","description":"What happened to the key."}
+        uid: {"description":"The id of the user on that node. Null if no user requested the change.","format":"int64","type":["integer","null"]}
+        value: {"description":"The new value. Absent if the key was deleted.","type":"string"}
+        value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
+      required: ["revision","type","lease","time_ms","node","uid"]
+      type: "object"
+    PrefixLogAnswer:
+      description: "The response to `GET /v1/log?prefix=`."
+      properties:
+        changes: {"description":"The changes: the newest revision first, and each revision in key order.","items":{"$ref":"#/components/schemas/PrefixChange"},"type":"array"}
+        compacted: {"description":"True if the page reaches into compacted revisions, of which changes may be missing.","type":"boolean"}
+        more: {"description":"True if further changes are remembered.","type":"boolean"}
+        revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
+      required: ["changes","more","compacted","revision"]
+      type: "object"
     Problem:
       description: "A description of an error."
       examples:
@@ -3229,7 +3365,7 @@ components:
     ServiceFailure:
       description: "A failure of a service on one host."
       properties:
-        at_ms: {"description":"When it happened, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        at_ms: {"description":"When it happened, in milliseconds since 1970.","format":"int64","minimum":0,"type":"integer"}
         detail: {"description":"A description for people.","type":"string"}
       required: ["at_ms","detail"]
       type: "object"
@@ -3275,8 +3411,8 @@ components:
         file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file or address file that the supervisor runs. Ignored before format 4."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
         needed_ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The time to live that the service needs on this host, if its own is too short for the `renewal_delay_ms` of the last response. Ignored before format 4."}
-        overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":["integer","null"]}
-        since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","maximum":18446744073709551615,"minimum":0,"type":"integer"}
+        overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","minimum":0,"type":["integer","null"]}
+        since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","minimum":0,"type":"integer"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
       required: ["state","since_ms"]
       type: "object"
@@ -3383,7 +3519,7 @@ components:
       description: "The disk space and the memory that this node uses."
       properties:
         data_dir: {"description":"The path of the data directory.","type":"string"}
-        free_bytes: {"description":"Free space on the disk of the data directory, in bytes.","format":"int64","type":"integer"}
+        free_bytes: {"description":"Free space on the disk of the data directory, in bytes. 2^53 - 1 if it reports no size.","format":"int64","type":"integer"}
         history_bytes: {"description":"Memory for the history of changes, in bytes.","format":"int64","type":"integer"}
         last_write_ms: {"description":"Duration of the last write to the log file, in milliseconds, rounded down.","format":"int64","type":"integer"}
         live_bytes: {"description":"Memory for the current keys and values, in bytes.","format":"int64","type":"integer"}

@@ -51,6 +51,7 @@ const ANSWERS: &[Root] = roots! {
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
+    DiffAnswer PrefixLogAnswer
     ForgetAnswer RevokeLeasesAnswer FullReportAnswer ServicesAnswer
 };
 
@@ -70,7 +71,8 @@ fn the_schemas_are_those_of_the_types() {
     for name in ["LeaseView", "Place"] {
         schemas[name]["properties"]["timed"] = json!({
             "$ref": "#/components/schemas/Timed",
-            "description": "Present for a timed lock, except in the messages of a stream.",
+            "description": "Present for a timed lock, except in the messages of a stream. \
+                `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
         });
     }
     schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
@@ -181,6 +183,9 @@ fn add_base64(schema: &mut Schema) {
 
 /// In a response, a field that may be absent is never null, and later versions may add fields.
 fn adapt_answer(schema: &mut Schema) {
+    if schema.get("maximum").is_none() && schema.as_value()["minimum"] == 0 {
+        schema.remove("minimum");
+    }
     schema.ensure_object().retain(|key, value| key != "additionalProperties" || *value != false);
     let required = schema.as_value()["required"].as_array().cloned().unwrap_or_default();
     let Some(Value::Object(fields)) = schema.get_mut("properties") else { return };
@@ -194,14 +199,12 @@ fn adapt_answer(schema: &mut Schema) {
     }
 }
 
-/// States the greatest number that a request may contain.
+/// States the greatest number that a request may contain, unless that is beyond `int64`: generated
+/// code that compares with such a number does not compile.
 fn limit_integer(schema: &mut Schema) {
-    let maximum = match schema.get("format").and_then(Value::as_str) {
-        Some("uint32") => u32::MAX.into(),
-        Some("uint64") => u64::MAX,
-        _ => return,
-    };
-    schema.ensure_object().entry("maximum").or_insert(maximum.into());
+    if schema.as_value()["format"] == "uint32" {
+        schema.ensure_object().entry("maximum").or_insert(u32::MAX.into());
+    }
 }
 
 /// Replaces the widths of integers, and removes the defaults with which our client reads older
@@ -211,9 +214,6 @@ fn remove_rust_details(schema: &mut Schema) {
         schema.insert("format".to_owned(), "int64".into());
     }
     schema.remove("default");
-    if schema.get("maximum").is_none() && schema.as_value()["minimum"] == 0 {
-        schema.remove("minimum");
-    }
 }
 
 /// Writes YAML with one line for each field and each example, so that a change is a short diff.

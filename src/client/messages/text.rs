@@ -71,7 +71,11 @@ impl<'de> Deserialize<'de> for DurationText {
 /// An id or a hash: 1 to 16 lower-case hexadecimal digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(with = "String", extend("pattern" = "^[0-9a-f]{1,16}$")))]
+// Generated Go puts the pattern in a struct tag, where a comma as in `{1,16}` can end it.
+#[cfg_attr(
+    feature = "schema",
+    schemars(with = "String", extend("pattern" = "^[0-9a-f]+$", "maxLength" = 16))
+)]
 pub struct HexId(pub u64);
 
 impl FromStr for HexId {

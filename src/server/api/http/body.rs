@@ -26,12 +26,21 @@ pub struct RequestBody {
     rest: Option<Incoming>,
     account: Option<Account>,
     may_wait: bool,
+    meter: Option<Box<dyn Fn(usize) + Send + Sync>>,
 }
 
 impl RequestBody {
     pub fn new(body: Incoming) -> Self {
         let rest = Some(body).filter(|body| !body.is_end_stream());
-        Self { rest, account: None, may_wait: true }
+        Self { rest, account: None, may_wait: true, meter: None }
+    }
+
+    /// Creates the body of an agent's request, which reports its bytes and is never read in vain.
+    pub fn metered(body: Incoming, meter: impl Fn(usize) + Send + Sync + 'static) -> Self {
+        let mut body = Self::new(body);
+        body.meter = Some(Box::new(meter));
+        body.forbid_waiting();
+        body
     }
 
     /// Sets the account in which [`read`] reserves the memory of this body.
@@ -70,6 +79,9 @@ impl RequestBody {
     /// Returns the next part, or `None` at the end. Cancel-safe.
     pub async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
         let frame = self.rest.as_mut()?.frame().await;
+        if let (Some(meter), Some(Ok(frame))) = (&self.meter, &frame) {
+            meter(frame.data_ref().map_or(0, Bytes::len));
+        }
         if !matches!(frame, Some(Ok(_))) {
             self.rest = None;
         }
@@ -80,6 +92,7 @@ impl RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         if let Some(mut rest) = self.rest.take()
+            && self.meter.is_none()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
@@ -129,11 +142,25 @@ pub async fn read(mut body: RequestBody, max: usize, what: &str) -> Result<Bytes
     Ok(whole.map_or(first, BytesMut::freeze))
 }
 
-/// Reads a JSON body. An empty body counts as `{}`. The `Content-Type` is ignored, because curl
-/// sends the media type of forms by default.
+/// Reads a JSON body. An empty body counts as `{}`, and so does `null`, which generated clients
+/// send for an omitted body. The `Content-Type` is ignored, because curl sends the media type of
+/// forms by default.
 pub async fn json<T: DeserializeOwned>(body: RequestBody, max: usize) -> Result<T, ApiError> {
     let text = read(body, max, "the request").await?;
-    let text = if text.is_empty() { b"{}".as_slice() } else { without_byte_order_mark(&text) };
+    let is_null = without_byte_order_mark(&text).trim_ascii() == b"null";
+    parse_object(if is_null { b"{}".as_slice() } else { &text[..] })
+}
+
+/// Like [`json`], but refuses `null`, for a request that would succeed without doing anything.
+pub async fn non_null_json<T: DeserializeOwned>(
+    body: RequestBody,
+    max: usize,
+) -> Result<T, ApiError> {
+    parse_object(&read(body, max, "the request").await?)
+}
+
+fn parse_object<T: DeserializeOwned>(text: &[u8]) -> Result<T, ApiError> {
+    let text = if text.is_empty() { b"{}".as_slice() } else { without_byte_order_mark(text) };
     // serde also accepts a list with the fields in the order of the Rust type. That order may
     // change, so clients must not depend on it.
     if text.trim_ascii_start().starts_with(b"[") {
