@@ -57,6 +57,10 @@ mutations! {
     AckBeforeLogBegins,
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
+    /// A restarted agent forgets that it has asked a member to shorten a lease.
+    AgentForgetsShortening,
+    /// A restarted agent takes a candidate out of its queue during a step.
+    AgentForgetsStep,
     /// A new leader counts each lease from the last renewal that it has seen itself.
     AgesInVotesIgnored,
     /// A voter that missed the election reports the ages of leases only when it accepts an append.

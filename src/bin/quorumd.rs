@@ -28,8 +28,12 @@ extern "C" fn disable_huge_pages() {
 enum Command {
     /// Run one node in the foreground
     Run(daemon::RunOptions),
+    /// Run a sidecar that is no member, and has only the rights of its token
+    Agent(daemon::AgentOptions),
     /// Create the secret with which voters form a cluster
     Secret(daemon::SecretOptions),
+    /// Create the token of an agent, and print the key for its rule
+    AgentToken(daemon::AgentTokenOptions),
     /// Validate a configuration file and print its errors, without starting a node
     Check {
         /// Configuration file
@@ -71,7 +75,9 @@ fn main() -> ExitCode {
     };
     match command {
         Command::Run(options) => daemon::run_with(&options),
+        Command::Agent(options) => daemon::agent(&options),
         Command::Secret(options) => daemon::secret(&options),
+        Command::AgentToken(options) => daemon::agent_token(&options),
         Command::Check { config, user } => daemon::check(&config, user.as_deref()),
         Command::Dev(options) => daemon::dev(&options),
         Command::Init(options) => daemon::init(&options),

@@ -11,6 +11,7 @@
 //! | [`host`] | local processes: their identity, their access rights and their leases |
 //! | [`telemetry`] | logs and metrics |
 //! | [`api`] | the HTTP API and the etcd-compatible API |
+//! | [`agent`] | the sidecar that forwards to a member |
 //! | [`config`] | the configuration file |
 //! | [`daemon`] | starts, reloads and stops the process |
 //!
@@ -18,6 +19,7 @@
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 
+pub mod agent;
 pub mod api;
 pub mod config;
 pub mod daemon;

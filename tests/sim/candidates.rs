@@ -8,6 +8,7 @@ use quorumd_base::{LeaseId, Span, Token};
 use quorumd_engine::replica::{StepRequest, Ticket, Worker, ttl_for_step};
 use quorumd_engine::state::Candidacy;
 
+use crate::agents::Agents;
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::grants_end::{Grant, GrantsEnd};
 use crate::invariants::steps_exclusive::keeps_entry_for;
@@ -31,6 +32,7 @@ pub struct Candidates {
     pub are_slow: bool,
     /// The callers of timed locks, which join the same runs.
     pub timed: TimedCallers,
+    pub agents: Agents,
     pub grants: GrantsEnd,
     /// How often each case was reached.
     pub counts: BTreeMap<&'static str, u64>,
@@ -156,7 +158,10 @@ impl Cluster {
         }
 
         let deadline = self.deadline(host);
-        self.begin_lead(host, LeadRequest { program, method, step, sent: self.now, deadline });
+        self.begin_lead(
+            host,
+            LeadRequest { program, agent: None, method, step, sent: self.now, deadline },
+        );
     }
 
     fn draw_step(&mut self, program: usize) -> StepRequest {

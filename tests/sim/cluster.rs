@@ -31,6 +31,10 @@ use crate::workload::Workload;
 /// An event of the simulation.
 #[derive(Debug)]
 pub enum SimEvent {
+    /// An agent and its program act.
+    Agent(usize),
+    /// The request with this number reaches a member.
+    AgentRequest(u64),
     /// A daemon looks for the leases that its earlier boots bound to processes.
     Adopt { node: usize, boot: u64 },
     /// The response to a hello arrives at the node that dialled.
@@ -233,6 +237,9 @@ impl Cluster {
             // These runs are longer, so the other clients do less.
             self.workload.think_max *= 4;
             self.begin_candidates();
+            if self.plan.seed % 5 < 2 {
+                self.begin_agents();
+            }
         }
         self.plan(500_000, SimEvent::Fault);
         self.plan(300_000, SimEvent::Operator);
@@ -301,6 +308,8 @@ impl Cluster {
             SimEvent::AnswerArrives { from, to, link, answer } => {
                 self.answer_arrives(from, to, link, &answer);
             }
+            SimEvent::Agent(agent) => self.agent_step(agent),
+            SimEvent::AgentRequest(number) => self.agent_request_arrives(number),
             SimEvent::Candidate(program) => self.candidate_step(program),
             SimEvent::Client(client) => {
                 let rng = self.workload.rng.fork();

@@ -1,7 +1,9 @@
 //! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
 
 use quorumd_base::{Feature, Instant, LeaseId, Priority};
-use quorumd_engine::replica::{Event, Handover, RequestError, StepAction, StepRequest, Ticket};
+use quorumd_engine::replica::{
+    AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Ticket,
+};
 use quorumd_engine::state::{Operation, Outcome};
 
 use crate::cluster::{Cluster, SimEvent};
@@ -14,7 +16,9 @@ const HAND_OVER_EVERY: u64 = 250_000;
 /// An open request of a candidate.
 #[derive(Debug)]
 pub struct LeadRequest {
+    /// The program, or its agent.
     pub program: usize,
+    pub agent: Option<AgentStep>,
     pub method: Method,
     /// A `DELETE` uses only the identity and the election.
     pub step: StepRequest,
@@ -71,34 +75,53 @@ impl Cluster {
         let process = node.process.as_mut().expect("it serves a request");
         let view = read(&process.view);
         let candidacy = &request.step.candidacy;
-        let candidate = view.machine.candidate(node.id, &candidacy.queue(), &candidacy.identity)?;
+        let owner = request.agent.map_or(node.id, |step| step.agent);
+        let candidate = view.machine.candidate(owner, &candidacy.queue(), &candidacy.identity)?;
+        if request.agent.is_some() {
+            let by = Some(candidacy.uid);
+            return Some(Operation::Release { queue: candidate.queue, token: candidate.token, by });
+        }
 
         self.candidates.count("candidates left");
         process.steps.leave(&candidate, request.step.arrived)
     }
 
+    /// An agent's program calls at its own pace.
+    fn not_granted(&mut self, request: &LeadRequest) {
+        if request.agent.is_none() {
+            self.repeat_soon(request.program);
+        }
+    }
+
     fn decide_step(&mut self, host: usize, mut request: LeadRequest) {
-        if self.candidates.barred.contains(&host) {
-            return self.repeat_soon(request.program);
+        if request.agent.is_none() && self.candidates.barred.contains(&host) {
+            return self.not_granted(&request);
         }
 
         let now = self.nodes[host].clock.instant(self.now);
         let process = self.nodes[host].process.as_mut().expect("it serves a request");
-        let action = process.steps.decide(&mut request.step, &read(&process.view), now);
+        let action = match request.agent {
+            Some(step) => step.decide(&mut request.step, &read(&process.view), now),
+            None => process.steps.decide(&mut request.step, &read(&process.view), now),
+        };
         match action {
             StepAction::Grant(token) => {
                 let queue = request.step.candidacy.queue();
-                let entry = read(&process.view).machine.place(&queue, token);
+                let lease = read(&process.view).machine.entry_lease(&queue, token).cloned();
+                let lease = lease.expect("a leader has an entry");
                 self.oracle.numbers.granted(read(&process.view).machine.epoch(), token);
-                self.step_granted(&request, entry.expect("a leader has an entry").lease, token);
+                match request.agent {
+                    Some(_) => self.agent_granted(host, &request, &lease, token),
+                    None => self.step_granted(&request, lease.id, token),
+                }
             }
             StepAction::Refuse(..) => {
                 self.candidates.count("steps refused");
                 self.oracle.steps.refused(self.now);
-                self.repeat_soon(request.program);
+                self.not_granted(&request);
             }
-            StepAction::Outdated(_) => self.repeat_soon(request.program),
-            _ if now >= request.deadline => self.repeat_soon(request.program),
+            StepAction::Outdated(_) => self.not_granted(&request),
+            _ if now >= request.deadline => self.not_granted(&request),
             StepAction::Renew(lease) => self.submit_work(host, Work::Renew(lease), Some(request)),
             StepAction::Submit(write) => self.submit_work(host, Work::Write(write), Some(request)),
         }
@@ -172,6 +195,7 @@ impl Cluster {
                     ticket,
                     operation,
                     idempotency: None,
+                    agent: request.as_ref().and_then(|it| Some(it.agent?.agent)),
                     uid: None,
                     priority: Priority::Application,
                     deadline,
@@ -203,7 +227,7 @@ impl Cluster {
         match (request.method, work, result) {
             (_, _, Err(_)) => {
                 self.candidates.count("lead requests failed");
-                self.repeat_soon(request.program);
+                self.not_granted(&request);
             }
             // The lease has ended. This node must apply that before it joins again.
             (Method::Post, Work::Renew(_), Ok(Outcome::Refused(_))) => {
@@ -212,9 +236,9 @@ impl Cluster {
             (Method::Post, ..) => self.decide_step(host, request),
             (Method::Delete, Work::Read, _) => match self.leave(host, &request) {
                 Some(release) => self.submit_work(host, Work::Write(release), Some(request)),
-                None => self.repeat_soon(request.program),
+                None => self.not_granted(&request),
             },
-            (Method::Delete, ..) => self.repeat_soon(request.program),
+            (Method::Delete, ..) => self.not_granted(&request),
         }
     }
 

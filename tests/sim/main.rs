@@ -11,6 +11,7 @@
 )]
 
 mod adoption;
+mod agents;
 mod bulk;
 mod candidates;
 mod clocks;
@@ -175,6 +176,7 @@ fn candidates_reach_their_cases() {
         ("leaders exited", 1),
         ("leaders silent", 1),
         ("leaders kept through a restart", 1),
+        ("leaders kept at another member", 1),
         ("silences timed", 1),
         ("slow callers served", 1),
         ("timed locks granted", 20),

@@ -17,6 +17,8 @@ use crate::trace::Keep;
 const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AckBeforeLogBegins, Lean::Snapshots),
     (Mutation::AgesOnlyWithAck, Lean::Damage),
+    (Mutation::AgentForgetsShortening, Lean::Steps),
+    (Mutation::AgentForgetsStep, Lean::Steps),
     (Mutation::AnswerOfEarlierTermCounts, Lean::Elections),
     (Mutation::AppendCommitsUnproven, Lean::Elections),
     (Mutation::AppliedRequestAppended, Lean::Snapshots),

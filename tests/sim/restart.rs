@@ -213,6 +213,7 @@ impl Cluster {
             ticket,
             operation,
             idempotency: None,
+            agent: None,
             uid: None,
             priority: Priority::System,
             deadline,

@@ -331,7 +331,15 @@ impl Cluster {
         let (priority, deadline) = (Priority::Application, self.deadline(host));
         self.handle(
             host,
-            Event::Submit { ticket, operation, idempotency, uid: None, priority, deadline },
+            Event::Submit {
+                ticket,
+                operation,
+                idempotency,
+                agent: None,
+                uid: None,
+                priority,
+                deadline,
+            },
         );
     }
 

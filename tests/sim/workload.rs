@@ -331,7 +331,8 @@ impl Cluster {
         let deadline = self.deadline(node);
         let uid = Some(client as u32);
         let priority = [Priority::Application, Priority::Supervisor, Priority::System][client % 3];
-        let event = Event::Submit { ticket, operation, idempotency, uid, priority, deadline };
+        let event =
+            Event::Submit { ticket, operation, idempotency, agent: None, uid, priority, deadline };
         self.handle(node, event);
     }
 

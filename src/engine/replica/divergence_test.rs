@@ -25,6 +25,7 @@ fn command(index: u64, value: &str) -> Command {
         request: RequestId { node: NodeId(99), boot: Boot(1), sequence },
         floor: Sequence(1),
         idempotency: None,
+        agent: None,
         uid: None,
         operation: put(&format!("old{index}"), value),
     }

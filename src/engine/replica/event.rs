@@ -133,6 +133,8 @@ pub enum Event {
         idempotency: Option<IdempotencyKey>,
         /// The user whom the changed keys remember.
         uid: Option<u32>,
+        /// The host of the agent that has sent the write.
+        agent: Option<NodeId>,
         /// How much of the reserves the write may use.
         priority: Priority,
         /// The time at which the request times out.

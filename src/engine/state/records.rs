@@ -37,7 +37,7 @@ pub struct Lease {
     /// The host lease that is the parent of this lease. When the host lease ends, this lease ends
     /// too.
     pub parent: Option<LeaseId>,
-    /// The node whose API created the lease.
+    /// The node or agent whose API created the lease.
     pub node: NodeId,
     /// The boot of that node which created the lease, or adopted it last.
     pub boot: Boot,

@@ -59,6 +59,7 @@ fn state() -> StateMachine {
             request: RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(sequence) },
             floor: Sequence(2),
             idempotency: (sequence % 3 == 0).then_some(key),
+            agent: None,
             uid: None,
             operation,
         };

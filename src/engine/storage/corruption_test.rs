@@ -210,6 +210,7 @@ pub(super) fn apply_sample_commands(state: &mut StateMachine, sequence: &mut u64
             request: RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(*sequence) },
             floor: Sequence(2),
             idempotency: sequence.is_multiple_of(5).then_some(key),
+            agent: None,
             uid: None,
             operation,
         };

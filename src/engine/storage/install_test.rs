@@ -41,8 +41,14 @@ fn machine(entries: u64) -> StateMachine {
             },
         };
         let request = RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(number) };
-        let command =
-            Command { request, floor: Sequence(number), idempotency: None, uid: None, operation };
+        let command = Command {
+            request,
+            floor: Sequence(number),
+            idempotency: None,
+            agent: None,
+            uid: None,
+            operation,
+        };
         machine.apply(Index(number), term_of(number), WallMillis(number), &command);
     }
     machine

@@ -391,6 +391,7 @@ fn damage_under_a_running_process_is_found_when_a_snapshot_is_read() {
             request: RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(sequence) },
             floor: Sequence(sequence),
             idempotency: None,
+            agent: None,
             uid: None,
             operation,
         };

@@ -42,6 +42,7 @@ impl Node {
             request,
             floor: Sequence(index.get()),
             idempotency: None,
+            agent: None,
             uid: None,
             operation,
         };

@@ -20,6 +20,7 @@
 //! `etcd/` serves the etcd-compatible API on a separate port.
 
 mod access;
+mod agents;
 mod backup;
 mod barrier;
 mod ca;
@@ -64,6 +65,7 @@ mod user_leases;
 mod waiter_test;
 mod watch;
 
+pub use agents::port::AgentPort;
 pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};
@@ -72,3 +74,16 @@ pub use shared::services::{ReloadRequest, Services};
 
 /// Another path to [`quorumd_client::messages`], which released programs import.
 pub use quorumd_client::messages as types;
+
+/// The parts with which `agent/` serves the same API.
+pub(crate) mod for_agent {
+    pub(crate) use super::agents::protocol;
+    pub(crate) use super::http::body::{RequestBody, read as read_body};
+    pub(crate) use super::http::loopback::LoopbackAuth;
+    pub(crate) use super::http::params::{Params, path_bytes};
+    pub(crate) use super::http::problem::ApiError;
+    pub(crate) use super::http::response::{encode, text};
+    pub(crate) use super::http::stream::Body;
+    pub(crate) use super::lead::{PARAMETERS as LEAD_PARAMETERS, identity};
+    pub(crate) use super::shared::workers::{Dependents, Workers};
+}

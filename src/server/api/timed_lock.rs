@@ -13,6 +13,7 @@ use quorumd_engine::state::{
     Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
 
+use super::agents::grants::{refuse_pid, worker_of};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -22,6 +23,7 @@ use super::shared::context::Context;
 use super::shared::new_lease::new_lease;
 use super::shared::permit::{Requester, use_queue};
 use super::shared::split::check_not_split;
+use super::shared::taken_names::name_service;
 use super::shared::timed::serve;
 use super::shared::workers::NamedPid;
 use crate::host::Caller;
@@ -42,6 +44,8 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
+    refuse_pid(context, &request)?;
+    let agents_worker = worker_of(context, &request);
     let mut pid = context.workers.named_by(&request.caller, &params)?;
 
     let account = request.account();
@@ -49,6 +53,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     account.release_body();
     let entry = queue_entry(&request.caller, queue.clone(), payload)?;
     let mut timed = TimedRequest::new(entry, idempotency.clone(), length, wait, arrived);
+    timed.worker = agents_worker;
 
     check_not_split(context).await?;
     context.require(Feature::Claims, "a lock with \"for\"", timeout).await?;
@@ -63,7 +68,8 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         pid = NamedPid::Ignored("a lock ends with its process once all members are upgraded");
     }
 
-    let granted = serve(context, timed, pid.clone(), permit, timeout).await?;
+    let granted = serve(context, timed, pid.clone(), permit, timeout).await;
+    let granted = granted.map_err(|error| name_service(&context.node, &queue, error))?;
     let (token, until) = granted.ok_or_else(|| gone(extended, idempotency.as_ref()))?;
     let version = StoreVersion::of(&context.node.view());
     let mut answer =

@@ -14,6 +14,7 @@
 //! compares both with the code.
 
 mod access;
+mod agents;
 mod check;
 mod declared;
 mod file;
@@ -27,10 +28,12 @@ mod own_address;
 mod config_test;
 
 pub use access::empty_access;
+pub use agents::Agents;
 pub use check::{load, parse};
 pub(crate) use declared::has_data;
 pub use declared::{Bootstrap, Declared};
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
+pub(crate) use options::{SOCKET_MODE, SOCKET_PATH};
 pub(crate) use own_address::is_local;
 pub use quorumd_support::yaml::{ConfigError, Finding};

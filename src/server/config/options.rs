@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use quorumd_base::{Span, limits};
 use quorumd_engine::{raft, replica};
 
-use super::{Bootstrap, Declared};
+use super::{Agents, Bootstrap, Declared};
 use crate::api;
 use crate::enroll::AuthorityOptions;
 use crate::host::AccessRuleOptions;
@@ -70,6 +70,8 @@ pub struct Config {
     pub log: LogOptions,
     /// The access rules of the local API. `None` if the file has no section `access`.
     pub access: Option<Vec<AccessRuleOptions>>,
+    /// The port and the rules for agents.
+    pub agents: Agents,
     /// The time after which an orderly stop becomes an abrupt one.
     pub shutdown_grace: Span,
 }
@@ -155,8 +157,8 @@ pub(super) const TLS_CERT: &str = "/etc/quorumd/tls/node.crt";
 pub(super) const TLS_KEY: &str = "/etc/quorumd/tls/node.key";
 pub(super) const TLS_CA: &str = "/etc/quorumd/tls/ca.crt";
 pub(crate) const DATA_DIR: &str = "/var/lib/quorumd";
-pub(super) const SOCKET_PATH: &str = "/run/quorumd/quorumd.sock";
-pub(super) const SOCKET_MODE: u32 = 0o660;
+pub(crate) const SOCKET_PATH: &str = "/run/quorumd/quorumd.sock";
+pub(crate) const SOCKET_MODE: u32 = 0o660;
 pub(super) const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 pub(super) const CERTIFICATE_LIFE: Span = Span::from_secs(90 * 24 * 60 * 60);
 pub(super) const SHUTDOWN_GRACE: Span = Span::from_secs(10);

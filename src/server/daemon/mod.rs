@@ -6,6 +6,7 @@
 //!   goes through the steps in reverse.
 //! - A node with `voters` or `token_file` sets itself up at its start (`volume`, `learner`), from
 //!   the file of `secret` or from a join token.
+//! - `agent` is `quorumd agent`, which starts no node.
 //! - `check` does the checks of a start, and starts nothing.
 //! - `reload` reads the files of a running daemon again, and applies the settings that may change.
 //! - `init` and `join` create the files of a node (`node_files`), and start nothing.
@@ -16,6 +17,8 @@
 //!   ends with its parent process (`parent`).
 
 mod admission;
+mod agent;
+mod agent_token;
 mod arguments;
 mod check;
 mod daemon_user;
@@ -45,6 +48,8 @@ mod watchdog;
 mod dev_files_test;
 
 pub use crate::node::Allocator;
+pub use agent::{AgentOptions, agent};
+pub use agent_token::{AgentTokenOptions, agent_token};
 pub use arguments::parse_arguments;
 pub use check::check;
 pub use dev::{DevOptions, dev};

@@ -89,7 +89,7 @@ pub(super) fn or_generated(path: &Path) -> PathBuf {
 }
 
 /// Returns an option, or else its variable. Templates leave unused variables empty.
-fn value(option: &Option<String>, variable: &str) -> Option<String> {
+pub(super) fn value(option: &Option<String>, variable: &str) -> Option<String> {
     option
         .clone()
         .or_else(|| env::var(format!("QUORUMD_{variable}")).ok().filter(|it| !it.is_empty()))

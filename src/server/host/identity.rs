@@ -67,7 +67,7 @@ impl ProcessIdentity {
     }
 
     /// Returns the number by which a daemon recognizes the process without seeing its id.
-    pub(super) fn inode(&self) -> Option<u64> {
+    pub(crate) fn inode(&self) -> Option<u64> {
         match self.mark {
             Mark::Inode(inode) if self.is_of_this_kernel() == Some(true) => Some(inode),
             _ => None,

@@ -48,8 +48,14 @@ impl Scene {
     fn apply(&mut self, operation: Operation) -> Outcome {
         let index = self.store.applied_index().next();
         let request = RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(index.get()) };
-        let command =
-            state::Command { request, floor: Sequence(0), idempotency: None, uid: None, operation };
+        let command = state::Command {
+            request,
+            floor: Sequence(0),
+            idempotency: None,
+            agent: None,
+            uid: None,
+            operation,
+        };
         self.store.apply(index, Term(1), self.store.wall(), &command).outcome
     }
 

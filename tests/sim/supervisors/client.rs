@@ -141,6 +141,7 @@ impl Cluster {
                 ticket,
                 operation,
                 idempotency: None,
+                agent: None,
                 uid: None,
                 priority: Priority::Supervisor,
                 deadline,

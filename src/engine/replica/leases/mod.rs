@@ -8,6 +8,7 @@
 //! | the holder's node | `guards.rs` | what is released when a request ends |
 //! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
 //! | the holder's node | `timed/` | when a timed lock is granted, and when it ends |
+//! | an agent and any member | `agents/` | the same for the steps of an agent's callers |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
 //! | each node | `renewal_times.rs` | when each lease was last renewed |
 //! | the voters | `elections.rs`, `age_pages.rs` | how these times reach the next leader |
@@ -18,6 +19,7 @@
 mod age_pages;
 #[cfg(test)]
 mod age_pages_test;
+pub(super) mod agents;
 pub(super) mod elections;
 pub(super) mod entries;
 pub(super) mod expiry;

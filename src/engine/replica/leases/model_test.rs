@@ -260,6 +260,7 @@ impl Entry {
             request: RequestId { node, boot, sequence },
             floor: sequence,
             idempotency: None,
+            agent: None,
             uid: None,
             operation,
         };

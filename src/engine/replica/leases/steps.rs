@@ -24,7 +24,7 @@ use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine, 
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
 
 /// A lease that is longer than its steps need is shortened if that saves more than this.
-const WORTH_SHORTENING: Span = Span::from_secs(5);
+pub(super) const WORTH_SHORTENING: Span = Span::from_secs(5);
 const EXITED: &str = "its process has exited";
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
@@ -168,29 +168,36 @@ impl StepRecord {
     }
 
     fn release(&mut self, candidate: &Candidate<'_>, reason: Departure<'_>) -> Operation {
-        let (cause, has_failed) = match reason {
-            Departure::Exited => (EXITED, self.end.is_some()),
-            Departure::Obstacle(obstacle) => (obstacle, false),
-            Departure::Outdated => (OUTDATED, false),
-            Departure::Silent => (SILENT, self.end.is_some()),
-        };
-        let release = Operation::RevokeWithCause {
-            lease: candidate.lease.id,
-            by: candidate.lease.uid,
-            cause: cause[..cause.floor_char_boundary(limits::INFO_BYTES_MAX)].to_owned(),
-            has_failed,
-        };
+        let release = reason.revocation(candidate.lease, self.end.is_some());
         self.release.insert(release).clone()
     }
 }
 
 /// Why the daemon takes a candidate out of its queue.
-#[derive(Clone, Copy)]
-enum Departure<'a> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure<'a> {
+    /// The process that it has named has exited.
     Exited,
+    /// It may not lead, for this reason.
     Obstacle(&'a str),
+    /// It needs a new token.
     Outdated,
+    /// It has stopped calling.
     Silent,
+}
+
+impl Departure<'_> {
+    /// Returns the write that ends the candidate's lease, and keeps this reason in the history.
+    pub fn revocation(self, lease: &Lease, has_led: bool) -> Operation {
+        let (cause, has_failed) = match self {
+            Self::Exited => (EXITED, has_led),
+            Self::Obstacle(obstacle) => (obstacle, false),
+            Self::Outdated => (OUTDATED, false),
+            Self::Silent => (SILENT, has_led),
+        };
+        let cause = cause[..cause.floor_char_boundary(limits::INFO_BYTES_MAX)].to_owned();
+        Operation::RevokeWithCause { lease: lease.id, by: lease.uid, cause, has_failed }
+    }
 }
 
 impl Steps {

@@ -143,8 +143,14 @@ impl LastMember {
         // Opening the files counted as a boot. These are the only requests of that boot.
         let command = |sequence, operation| {
             let request = RequestId { node: identity.node, boot: self.log.boot, sequence };
-            let command =
-                Command { request, floor: sequence, idempotency: None, uid: None, operation };
+            let command = Command {
+                request,
+                floor: sequence,
+                idempotency: None,
+                agent: None,
+                uid: None,
+                operation,
+            };
             Payload::Command(stamp_command(self.all.wall, &encode_command(&command)))
         };
         let payloads = [
@@ -233,6 +239,7 @@ mod tests {
             request: RequestId { node: NodeId(9), boot: Boot(1), sequence },
             floor: Sequence(1),
             idempotency: None,
+            agent: None,
             uid: None,
             operation: Operation::Put {
                 key: Bytes::from(format!("k{index}")),

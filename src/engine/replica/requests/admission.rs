@@ -109,6 +109,7 @@ impl Admission {
             return Ok(());
         }
 
+        let origin = origin.or_agent(command.agent);
         match self.verdict(origin, &command, machine) {
             Verdict::Allowed => {}
             Verdict::Forbidden => return Err(ForwardRefusal::Forbidden),
@@ -180,7 +181,8 @@ impl Admission {
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
-        if command.operation.needed_feature().is_some_and(|it| !it.is_in(machine.format())) {
+        let needed = [command.operation.needed_feature(), command.agent.map(|_| Feature::Agents)];
+        if needed.into_iter().flatten().any(|it| !it.is_in(machine.format())) {
             return Err(ForwardRefusal::Malformed);
         }
 

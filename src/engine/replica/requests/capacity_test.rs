@@ -101,8 +101,15 @@ impl Pair {
     fn run(&mut self, priority: Priority, operation: Operation) -> Result<Outcome, RequestError> {
         let ticket = Ticket(u64::from(u32::MAX) + self.cluster.answers.len() as u64);
         let deadline = self.cluster.now + TTL;
-        let event =
-            Event::Submit { ticket, operation, idempotency: None, uid: None, priority, deadline };
+        let event = Event::Submit {
+            ticket,
+            operation,
+            idempotency: None,
+            agent: None,
+            uid: None,
+            priority,
+            deadline,
+        };
         self.cluster.event(self.follower, event);
         self.cluster.advance(Span::from_millis(20));
         self.cluster.answer(self.follower, ticket).expect("the request has ended").clone()

@@ -94,6 +94,14 @@ pub(super) fn first_number(boot: Boot) -> u64 {
     boot.get() << 32
 }
 
+/// What a [`Command`] says about its caller. The node's own requests have none.
+#[derive(Debug, Default)]
+pub(super) struct Submitter {
+    pub(super) idempotency: Option<IdempotencyKey>,
+    pub(super) uid: Option<u32>,
+    pub(super) agent: Option<NodeId>,
+}
+
 /// A request that is finished.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FinishedRequest {
@@ -127,8 +135,7 @@ impl PendingRequests {
         &mut self,
         ticket: Ticket,
         operation: Operation,
-        idempotency: Option<IdempotencyKey>,
-        uid: Option<u32>,
+        submitter: Submitter,
         priority: Priority,
         now: Instant,
     ) -> Result<(), RequestError> {
@@ -138,7 +145,7 @@ impl PendingRequests {
         if self.pending.len() >= max || window >= limits::DEDUPE_WINDOW_MAX as u64 {
             return Err(RequestError::TooManyRequests);
         }
-        self.add(operation, idempotency, uid, priority, now, Some(ticket));
+        self.add(operation, submitter, priority, now, Some(ticket));
         Ok(())
     }
 
@@ -155,7 +162,9 @@ impl PendingRequests {
         let ticket = finished.and_then(|finished| finished.ticket);
         // No limit may stop a request of which a part is applied.
         let priority = Priority::System;
-        let sequence = self.add(rest, part.idempotency.clone(), part.uid, priority, now, ticket);
+        let submitter =
+            Submitter { idempotency: part.idempotency.clone(), uid: part.uid, agent: part.agent };
+        let sequence = self.add(rest, submitter, priority, now, ticket);
         let pending = self.pending.get_mut(&sequence).expect("the request was just added");
         if ticket.is_some() {
             // No rejection names attempt 0, so the caller can never be told "not applied".
@@ -170,7 +179,7 @@ impl PendingRequests {
             self.waiting_batches.push_back((operation, now));
             self.start_next_batch();
         } else {
-            self.add(operation, None, None, Priority::System, now, None);
+            self.add(operation, Submitter::default(), Priority::System, now, None);
         }
     }
 
@@ -178,7 +187,7 @@ impl PendingRequests {
         if self.pending_batches.len() < PENDING_BATCHES_MAX
             && let Some((operation, submitted)) = self.waiting_batches.pop_front()
         {
-            self.add(operation, None, None, Priority::System, submitted, None);
+            self.add(operation, Submitter::default(), Priority::System, submitted, None);
         }
     }
 
@@ -205,8 +214,7 @@ impl PendingRequests {
     fn add(
         &mut self,
         operation: Operation,
-        idempotency: Option<IdempotencyKey>,
-        uid: Option<u32>,
+        Submitter { idempotency, uid, agent }: Submitter,
         priority: Priority,
         now: Instant,
         ticket: Option<Ticket>,
@@ -219,7 +227,7 @@ impl PendingRequests {
 
         let request = RequestId { node: self.node, boot: self.boot, sequence };
         let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
-        let command = Command { request, floor, idempotency, uid, operation };
+        let command = Command { request, floor, idempotency, agent, uid, operation };
         let pending = Pending {
             ticket,
             command: encode_command(&command),
@@ -439,7 +447,7 @@ mod tests {
     use quorumd_base::{Boot, Instant, LeaseId, NodeId, Priority, Term, limits};
     use quorumd_testkit::caught_by;
 
-    use super::PendingRequests;
+    use super::{PendingRequests, Submitter};
     use crate::replica::{RequestError, Ticket};
     use crate::state::Operation;
     use crate::wire::ForwardRefusal;
@@ -448,7 +456,13 @@ mod tests {
         let mut requests = PendingRequests::new(NodeId(1), Boot(boot));
         let operation = Operation::NodeBooted;
         requests
-            .submit(Ticket(1), operation, None, None, Priority::Application, Instant::ZERO)
+            .submit(
+                Ticket(1),
+                operation,
+                Submitter::default(),
+                Priority::Application,
+                Instant::ZERO,
+            )
             .expect("there is room");
         let mut taken = requests.take_queued(usize::MAX, Instant::ZERO);
         let taken = taken.pop().expect("it waited");
@@ -461,7 +475,9 @@ mod tests {
         let mut tickets = (1..).map(Ticket);
         let accepted = [Priority::Application, Priority::Supervisor, Priority::System].map(|it| {
             let submit = |ticket| {
-                requests.submit(ticket, Operation::NodeBooted, None, None, it, Instant::ZERO).ok()
+                requests
+                    .submit(ticket, Operation::NodeBooted, Submitter::default(), it, Instant::ZERO)
+                    .ok()
             };
             tickets.by_ref().map_while(submit).count()
         });

@@ -79,7 +79,14 @@ impl Scene {
     fn deliver_late_copy(&mut self) {
         let (request, operation) = (self.request(), put("once", "v"));
         let sequence = request.sequence;
-        let command = Command { request, floor: sequence, idempotency: None, uid: None, operation };
+        let command = Command {
+            request,
+            floor: sequence,
+            idempotency: None,
+            agent: None,
+            uid: None,
+            operation,
+        };
         let copy = ForwardedCommand {
             sequence,
             attempt: 1,

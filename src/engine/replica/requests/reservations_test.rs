@@ -33,7 +33,14 @@ impl Store {
         self.sequence += 1;
         let sequence = Sequence(self.sequence);
         let request = RequestId { node: NodeId(node), boot: Boot(1), sequence };
-        Command { request, floor: Sequence(1), idempotency: None, uid: None, operation }
+        Command {
+            request,
+            floor: Sequence(1),
+            idempotency: None,
+            agent: None,
+            uid: None,
+            operation,
+        }
     }
 
     fn apply(&mut self, node: u64, operation: Operation) -> Outcome {

@@ -68,6 +68,7 @@ fn write() {
         ticket: TICKET,
         operation: put("k", "v"),
         idempotency: None,
+        agent: None,
         uid: None,
         priority: Priority::Application,
         deadline,

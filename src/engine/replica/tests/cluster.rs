@@ -30,6 +30,8 @@ use crate::wire::{
 pub(crate) struct Cluster {
     pub(crate) replicas: BTreeMap<NodeId, Replica>,
     pub(crate) now: Instant,
+    /// The agent for which the nodes submit.
+    pub(crate) agent: Option<NodeId>,
     /// What the wall clocks of these nodes showed at `Instant::ZERO`, in milliseconds.
     pub(crate) clocks_at_start: BTreeMap<NodeId, u64>,
     pub(crate) answers: BTreeMap<(NodeId, Ticket), Result<Outcome, RequestError>>,
@@ -83,6 +85,7 @@ impl Cluster {
         let mut cluster = Self {
             replicas: BTreeMap::new(),
             now: Instant::ZERO,
+            agent: None,
             clocks_at_start: BTreeMap::new(),
             answers: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -422,6 +425,7 @@ impl Cluster {
                 ticket,
                 operation,
                 idempotency,
+                agent: self.agent,
                 uid: None,
                 priority: Priority::Application,
                 deadline,

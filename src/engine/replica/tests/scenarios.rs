@@ -147,6 +147,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
         request: RequestId { node: NodeId(9), boot: Boot(1), sequence: Sequence(1) },
         floor: Sequence(1),
         idempotency: None,
+        agent: None,
         uid: None,
         operation: put("k", "1"),
     };
@@ -165,6 +166,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
             ticket,
             operation,
             idempotency,
+            agent: None,
             uid: None,
             priority: Priority::Application,
             deadline,

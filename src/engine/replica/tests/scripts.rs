@@ -245,6 +245,7 @@ impl Script {
             ticket,
             operation,
             idempotency,
+            agent: None,
             uid: None,
             priority: Priority::Application,
             deadline,

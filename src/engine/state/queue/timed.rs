@@ -46,7 +46,7 @@ impl StateMachine {
         acquire: &Acquire,
         effects: &mut Effects,
     ) -> Outcome {
-        let outcome = self.acquire(command.request, acquire, effects);
+        let outcome = self.acquire(command.owner(), acquire, effects);
         let Outcome::Acquired { lease, ahead, .. } = outcome else { return outcome };
 
         let claim = self.claim_by(command.request, effects);

@@ -36,6 +36,7 @@ impl Log {
             request: RequestId { node: NodeId(1), boot: self.boot, sequence },
             floor: sequence,
             idempotency,
+            agent: None,
             uid: None,
             operation,
         };

@@ -25,7 +25,14 @@ fn apply_as(
     let index = machine.applied_index().next();
     let request = RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(index.get()) };
     let idempotency = key.map(|key| IdempotencyKey::new(0, key));
-    let command = Command { request, floor: request.sequence, idempotency, uid: None, operation };
+    let command = Command {
+        request,
+        floor: request.sequence,
+        idempotency,
+        agent: None,
+        uid: None,
+        operation,
+    };
     let stamp = Stamp { log: WallMillis(index.get()), wall: wall.map(WallMillis) };
     let outcome = machine.apply(index, Term(1), stamp, &command).outcome;
     check(machine);

@@ -43,7 +43,7 @@ impl Generator {
             IdempotencyKey::new(uid, &format!("key-{}", self.rng.below(12)))
         });
         let operation = if booted { Operation::NodeBooted } else { self.operation(model) };
-        let command = Command { request, floor, idempotency, uid: None, operation };
+        let command = Command { request, floor, idempotency, agent: None, uid: None, operation };
         self.sent.push(command.clone());
         command
     }

@@ -125,7 +125,7 @@ impl Runner {
         let key: Option<String> = take(args, "key")?;
         let idempotency = key.map(|key| IdempotencyKey::new(uid, &key));
         let operation = self.operation(name, args)?;
-        let command = Command { request, floor, idempotency, uid: None, operation };
+        let command = Command { request, floor, idempotency, agent: None, uid: None, operation };
         let index = self.machine.applied_index().next();
         let before = self.machine.revision();
         let applied = self.machine.apply(index, self.term, self.wall, &command);

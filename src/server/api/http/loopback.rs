@@ -69,7 +69,7 @@ impl LoopbackAuth {
     }
 
     /// Refuses a request from a web page, without a local `Host`, or without a required token.
-    fn check(&self, parts: &Parts) -> Result<(), ApiError> {
+    pub fn check(&self, parts: &Parts) -> Result<(), ApiError> {
         if is_from_web_page(&parts.headers) {
             return Err(ApiError::forbidden("web pages may not use this port"));
         }

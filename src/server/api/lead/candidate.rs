@@ -8,6 +8,8 @@ use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
 use quorumd_engine::state::{Outcome, QueueKind, QueueName};
 use ring::digest::{SHA256, digest};
 
+use super::agent;
+use crate::api::agents::protocol::StepOrder;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
@@ -19,7 +21,7 @@ use crate::host::{Caller, ProcessIdentity};
 use crate::node::{Clock, Consistency};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
-pub(super) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
+pub(crate) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
@@ -30,10 +32,16 @@ pub(super) struct NamedCandidate {
     pub(super) id: Option<String>,
     /// What the lease stores, to be found again by a restarted daemon.
     pub(super) identity: String,
+    /// What an agent has added.
+    pub(super) order: Option<StepOrder>,
 }
 
 impl NamedCandidate {
-    pub(super) fn of(request: &ApiRequest, params: &Params<'_>) -> Result<Self, ApiError> {
+    pub(super) fn of(
+        context: &Context,
+        request: &ApiRequest,
+        params: &Params<'_>,
+    ) -> Result<Self, ApiError> {
         let queue = request.queue(QueueKind::Election)?;
         let name = text(&queue.name, "the name")?;
         let id = params.bytes("id").map(|id| text(&id, "\"id\"")).transpose()?;
@@ -43,8 +51,18 @@ impl NamedCandidate {
             return Err(ApiError::invalid(format!("\"id\" must have 1 to {max} bytes")));
         }
 
-        let identity = identity(&request.caller, &name, id.as_deref())?;
-        Ok(Self { queue, service: ServiceId { kind: ServiceKind::Election, name }, id, identity })
+        let order = agent::order_of(context, request)?;
+        let identity = match &order {
+            Some(order) => order.identity.clone(),
+            None => identity(&request.caller, &name, id.as_deref())?,
+        };
+        Ok(Self {
+            queue,
+            service: ServiceId { kind: ServiceKind::Election, name },
+            id,
+            identity,
+            order,
+        })
     }
 }
 
@@ -53,7 +71,7 @@ fn text(bytes: &[u8], what: &str) -> Result<String, ApiError> {
 }
 
 /// The result is stored, so a new version must compute the same one to keep the leader.
-fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
+pub(crate) fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
     let process = || caller.process.as_ref()?.identity().lasting_name();
     let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
         return Err(ApiError::invalid(
@@ -73,14 +91,15 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
     let arrived = Clock.instant();
     let params = request.params(PARAMETERS)?;
     let timeout = params.timeout()?;
-    let NamedCandidate { queue, service, identity, .. } = NamedCandidate::of(&request, &params)?;
+    let NamedCandidate { queue, service, identity, order, .. } =
+        NamedCandidate::of(context, &request, &params)?;
     context.permit(&request.subject, vec![use_queue(&queue)])?;
 
-    // A daemon that has just started may not know the entry yet.
+    // A daemon that has just started may not know the entry yet, nor may an agent's new member.
     let node = &context.node;
-    let own = node.status().replica.node;
+    let own = node.owner();
     let token = || Some(node.view().machine.candidate(own, &queue, &identity)?.token);
-    if token().is_none() {
+    if token().is_none() || order.is_some() {
         node.barrier(Consistency::Linearizable, timeout).await?;
     }
     if let Some(token) = token() {
@@ -90,15 +109,21 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
 
     let release = context.grants.with_steps(|steps, view| {
         let candidate = view.machine.candidate(own, &queue, &identity)?;
-        steps.leave(&candidate, arrived)
+        match &order {
+            Some(order) => agent::release(context, order, &candidate, &service, &view.machine),
+            None => steps.leave(&candidate, arrived),
+        }
     });
     let released = match release {
         Some(release) => {
-            matches!(node.submit(release, None, timeout).await?, Outcome::Released { .. })
+            let outcome = node.submit(release, None, timeout).await?;
+            matches!(outcome, Outcome::Released { .. } | Outcome::Revoked { .. })
         }
         None => false,
     };
-    applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
+    if order.is_none() {
+        applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
+    }
 
     let version = StoreVersion::of(&node.view());
     Ok(json(StatusCode::OK, &LeaveAnswer::new(released, version.revision.get()), version))

@@ -2,13 +2,17 @@
 //!
 //! `replica/leases/steps.rs` makes the decisions, and these files carry them out: `step.rs` for a
 //! request, and `handover.rs` between requests. `services/applications.rs` lists the candidates.
+//! `agent.rs` has what differs for a candidate behind an agent.
 
+mod agent;
 mod candidate;
 mod handover;
 mod probe;
 mod step;
 
+pub(super) use agent::is_queued;
 pub(super) use candidate::leave;
+pub(crate) use candidate::{PARAMETERS, identity};
 pub(super) use handover::hand_over;
 pub(super) use probe::{check, get};
 pub(super) use step::request_step;

@@ -5,7 +5,9 @@ use quorumd_base::{Span, Token, limits};
 use quorumd_engine::replica::PromiseState;
 use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
+use super::agent::with_note;
 use super::step::{leader, leads};
+use crate::api::agents::protocol::StepNote;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::shared::context::Context;
@@ -58,7 +60,13 @@ pub(crate) async fn check(context: &Context, name: Bytes) -> ApiResult {
 
     match found {
         Leader::Valid(token) | Leader::Unconfirmed(token) => {
-            Ok(leads(node, &queue, token, &NamedPid::Absent))
+            let response = leads(node, &queue, token, &NamedPid::Absent);
+            if context.agent.is_none() {
+                return Ok(response);
+            }
+            let leader =
+                node.view().machine.entry_lease(&queue, token).and_then(|it| it.process.clone());
+            Ok(with_note(response, StepNote { leader, ..StepNote::default() }))
         }
         Leader::NotHere => Err(ApiError::unavailable("no program on this host leads the election")),
     }
@@ -66,10 +74,11 @@ pub(crate) async fn check(context: &Context, name: Bytes) -> ApiResult {
 
 fn local_leader(context: &Context, queue: &QueueName) -> Leader {
     let status = context.node.status();
+    let owner = context.node.owner();
     context.grants.with_steps(|steps, view| {
         let Some(entry) = view.machine.holders(queue).pop() else { return Leader::NotHere };
         let lease = view.machine.lease(entry.lease).expect("a queue entry ends with its lease");
-        let is_here = lease.node == status.replica.node;
+        let is_here = lease.node == owner;
         if !is_here || lease.awaits_first_step() || steps.is_leaving(lease.id) {
             return Leader::NotHere;
         }

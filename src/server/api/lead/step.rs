@@ -7,11 +7,15 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
 use quorumd_base::{Feature, Instant, LeaseId, Span, Token};
 use quorumd_client::messages::{LeadAnswer, Place};
-use quorumd_engine::replica::{RequestError, StepAction, StepRequest, ttl_for_step};
-use quorumd_engine::state::{Candidacy, Outcome, QueueName, Refusal};
+use quorumd_engine::replica::{
+    AgentStep, CandidateLease, RequestError, StepAction, StepRequest, ttl_for_step,
+};
+use quorumd_engine::state::{Candidacy, Lease, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
+use super::agent;
 use super::candidate::{NamedCandidate, PARAMETERS};
+use crate::api::agents::protocol::StepNote;
 use crate::api::http::body;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -22,6 +26,7 @@ use crate::api::services::{applications, standby};
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, use_queue};
 use crate::api::shared::split::check_not_split;
+use crate::api::shared::taken_names::name_service;
 use crate::api::shared::views::entry_view;
 use crate::api::shared::workers::NamedPid;
 use crate::host::{Caller, Process};
@@ -68,7 +73,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         return Err(ApiError::invalid("a step needs no \"ttl\": give its length, as in ?for=5s"));
     }
     let params = request.params(PARAMETERS)?;
-    let candidate = NamedCandidate::of(&request, &params)?;
+    let candidate = NamedCandidate::of(context, &request, &params)?;
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
     let mut step = step_request(&request.caller, &candidate, &params)?;
     let pid = context.workers.named_by(&request.caller, &params)?;
@@ -127,6 +132,9 @@ impl Campaign<'_> {
         let node = &self.context.node;
         check_not_split(self.context).await?;
         self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
+        if self.candidate.order.is_some() {
+            return self.serve_agent(request).await;
+        }
         applications::check_room(self.context, self.uid, &self.candidate.service)?;
 
         let decision = self.decide(request).await?;
@@ -141,8 +149,43 @@ impl Campaign<'_> {
                 }
                 Ok(leads(node, &self.candidate.queue, token, &self.pid))
             }
-            Decision::Refused(reason) if self.wait == Span::ZERO => Err(self.refusal(reason)),
             Decision::Refused(reason) => self.refuse_later(reason).await,
+        }
+    }
+
+    async fn serve_agent(&self, request: StepRequest) -> ApiResult {
+        let node = &self.context.node;
+        let NamedCandidate { queue, identity, .. } = &self.candidate;
+        let owner = node.owner();
+        let is_queued = || node.view().machine.candidate(owner, queue, identity).is_some();
+
+        match self.decide(request).await? {
+            Decision::Granted(token) => {
+                let describe = |lease: &Lease| CandidateLease::of(token, lease).map(Into::into);
+                let lease = node.view().machine.entry_lease(queue, token).and_then(describe);
+                let note = StepNote { lease, ..StepNote::default() };
+                Ok(agent::with_note(leads(node, queue, token, &self.pid), note))
+            }
+            // The agent must learn this soon, however long its caller would wait.
+            Decision::Refused(reason @ (Reason::Barred | Reason::Outdated(_))) if is_queued() => {
+                let refusal = self.refusal(reason).with_leader(leader(node, queue)).with_applied();
+                sleep(self.wait.min(applications::CHECK_OBSTACLE_EVERY).as_duration()).await;
+                let note = StepNote { must_leave: true, ..StepNote::default() };
+                Ok(agent::with_note(refusal.into_response(), note))
+            }
+            Decision::Refused(reason) => self.refuse_later(reason).await,
+        }
+    }
+
+    fn next_action(&self, request: &mut StepRequest, now: Instant) -> StepAction {
+        let Context { node, grants, .. } = &**self.context;
+        match &self.candidate.order {
+            Some(order) => {
+                let step =
+                    AgentStep { agent: node.owner(), shorten: order.shorten.map(Into::into) };
+                step.decide(request, &node.view(), now)
+            }
+            None => grants.with_steps(|steps, view| steps.decide(request, view, now)),
         }
     }
 
@@ -162,8 +205,8 @@ impl Campaign<'_> {
             let now = Clock.instant();
             let left = deadline.since(now);
             let grants = &self.context.grants;
-            let action = grants.with_steps(|steps, view| steps.decide(&mut request, view, now));
-            self.pid.check_alive(grants)?;
+            let action = self.next_action(&mut request, now);
+            self.pid.check_alive(&**grants)?;
             match action {
                 StepAction::Grant(token) => return Ok(Decision::Granted(token)),
                 StepAction::Refuse(lease, token) => {
@@ -185,6 +228,9 @@ impl Campaign<'_> {
                         Outcome::Acquired { lease, .. } => joined = Some(lease),
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
+                    if self.candidate.order.is_some() {
+                        continue;
+                    }
                     grants.candidate_joined.notify_one();
 
                     // The report precedes the first step, so that no drain overlooks a leader.
@@ -196,6 +242,9 @@ impl Campaign<'_> {
 
     /// Serves `wait`. This never grants a step, which the wait would already have used up.
     async fn refuse_later(&self, reason: Reason) -> ApiResult {
+        if self.wait == Span::ZERO {
+            return Err(self.refusal(reason));
+        }
         let _slot = self.context.stream_slot(self.uid)?;
         tokio::select! {
             result = self.until_worth_repeating(reason) => result?,
@@ -253,12 +302,18 @@ impl Campaign<'_> {
     }
 
     async fn mark_as_standby(&self) {
+        if self.candidate.order.is_some() {
+            return;
+        }
         let timeout = self.timeout.min(MARK_WITHIN);
         standby::mark(&self.context.node, &self.candidate.service, self.ttl, timeout).await;
     }
 
     fn obstacle(&self) -> Option<String> {
         let node = &self.context.node;
+        if self.candidate.order.is_some() {
+            return agent::obstacle(self.context, &self.candidate.service, &node.view().machine);
+        }
         let status = node.status();
         applications::obstacle(&node.view().machine, &status.name, &self.candidate.service)
             .or_else(|| self.context.handovers.order_for(&self.candidate.service))
@@ -285,7 +340,7 @@ impl Campaign<'_> {
         if are_processes && host == node.status().name && uid == Some(self.uid) {
             detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
         }
-        ApiError::step_refused(detail)
+        name_service(node, &self.candidate.queue, ApiError::step_refused(detail))
     }
 }
 

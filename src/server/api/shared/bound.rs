@@ -16,19 +16,19 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use quorumd_base::{Priority, Span};
+use quorumd_base::Span;
 use quorumd_engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
 use quorumd_engine::state::{IdempotencyKey, Operation, Outcome};
 use tokio::runtime::Handle;
 
 use crate::api::http::connection::{Activity, Phase};
 use crate::host::Host;
+use crate::node::Node;
 
 /// Creates the guards for leases and queue entries that are bound to connections.
 #[derive(Clone)]
 pub struct ReleaseGuards {
     shared: Arc<BoundInner>,
-    priority: Priority,
 }
 
 struct BoundInner {
@@ -47,24 +47,19 @@ pub struct ReleaseGuard {
 impl ReleaseGuards {
     pub fn new(host: Host) -> Self {
         let shared = Arc::new(BoundInner { host, guards: Mutex::default() });
-        Self { shared, priority: Priority::Application }
-    }
-
-    /// Returns a handle of the same guards that submits with this priority.
-    pub fn with_priority(&self, priority: Priority) -> Self {
-        Self { shared: self.shared.clone(), priority }
+        Self { shared }
     }
 
     /// Submits an operation that creates a lease or a queue entry. Returns the outcome and the
     /// guard. If this future is dropped, the guard is dropped as soon as the outcome is known.
     pub fn submit(
         &self,
+        node: Node,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
         timeout: Span,
     ) -> impl Future<Output = Submitted> + Send {
         let shared = self.shared.clone();
-        let node = shared.host.node().with_priority(self.priority);
         Submission(Some(Box::pin(async move {
             let creates = Creates::of(&operation);
             let outcome = node.submit(operation, idempotency, timeout).await?;

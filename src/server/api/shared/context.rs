@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::agent::AgentHost;
 use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::grants::Grants;
@@ -82,9 +83,11 @@ impl Default for Options {
 #[derive(Clone)]
 pub struct Context {
     pub services: Services,
-    /// How much of the reserve the request may use. `node` and `bound` submit with this priority.
+    /// How much of the reserve the request may use. `node` submits with this priority.
     pub priority: Priority,
     pub node: Node,
+    /// The agent through which the request has come.
+    pub agent: Option<Arc<AgentHost>>,
     pub options: Options,
     pub metrics: Arc<RequestMetrics>,
     /// Ends leases and queue entries when their connection closes.
@@ -135,6 +138,7 @@ impl Context {
             services,
             priority,
             node,
+            agent: None,
             options,
             metrics,
             bound,
@@ -159,8 +163,12 @@ impl Context {
             return self.clone();
         }
         let node = self.node.with_priority(priority);
-        let bound = self.bound.with_priority(priority);
-        Arc::new(Self { priority, node, bound, ..Self::clone(self) })
+        Arc::new(Self { priority, node, ..Self::clone(self) })
+    }
+
+    /// Returns the same context for the requests of an agent.
+    pub fn for_agent(&self, agent: Arc<AgentHost>) -> Arc<Self> {
+        Arc::new(Self { node: self.node.for_agent(agent.id), agent: Some(agent), ..self.clone() })
     }
 
     /// Returns the same context for a request on a spare connection.
@@ -195,6 +203,11 @@ impl Context {
     pub fn stream_slot(self: &Arc<Self>, uid: u32) -> Result<StreamSlot, ApiError> {
         if let Some(shortage) = self.shortage {
             return Err(ApiError::too_many(shortage.detail()));
+        }
+
+        // The port for agents counts their streams, and they take none from this host's callers.
+        if self.agent.is_some() {
+            return Ok(StreamSlot { context: self.clone(), uid });
         }
 
         let mut streams = self.streams();

@@ -10,6 +10,7 @@ use quorumd_engine::state::Operation;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::workers::Dependents;
 use crate::node::{Clock, Node};
 
 /// The time that an operation gets to reach the leader.
@@ -59,20 +60,6 @@ impl Grants {
         result
     }
 
-    /// Ends the grants that have named a process.
-    pub fn worker_exited(&self, worker: Worker) {
-        self.with_locks(|locks, _, now| locks.worker_exited(worker, now));
-        if self.with_steps(|steps, _| steps.worker_exited(worker)) {
-            self.candidate_exited.notify_one();
-        }
-    }
-
-    /// Returns true if the exit of a process would end anything.
-    pub fn depends_on(&self, worker: Worker) -> bool {
-        self.with_locks(|locks, view, _| locks.depends_on(worker, &view.machine))
-            || self.with_steps(|steps, _| steps.depends_on(worker))
-    }
-
     /// Ends timed locks. Runs as long as the API is served.
     pub async fn end_locks(&self) -> Infallible {
         loop {
@@ -106,5 +93,19 @@ impl Grants {
 
     fn is_behind(&self) -> bool {
         self.node.status().replica.why_behind().is_some()
+    }
+}
+
+impl Dependents for Grants {
+    fn worker_exited(&self, worker: Worker) {
+        self.with_locks(|locks, _, now| locks.worker_exited(worker, now));
+        if self.with_steps(|steps, _| steps.worker_exited(worker)) {
+            self.candidate_exited.notify_one();
+        }
+    }
+
+    fn depends_on(&self, worker: Worker) -> bool {
+        self.with_locks(|locks, view, _| locks.depends_on(worker, &view.machine))
+            || self.with_steps(|steps, _| steps.depends_on(worker))
     }
 }

@@ -11,6 +11,7 @@
 //! - Steps and timed locks: `grants.rs` has what this daemon has granted, `timed.rs` serves one
 //!   request for a timed lock, and `workers.rs` watches the processes that `pid` names.
 
+pub(super) mod agent;
 pub(super) mod bound;
 pub(super) mod changes;
 pub(super) mod context;
@@ -29,6 +30,7 @@ pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod services;
 pub(super) mod split;
+pub(super) mod taken_names;
 pub(super) mod timed;
 mod usage;
 pub(super) mod validity;

@@ -57,8 +57,14 @@ pub fn follow_process(
 }
 
 /// Converts `bind` of a request. Refuses values that only responses may have.
-pub fn bind(bind: BindView, pid: Option<u32>) -> Result<Bind, ApiError> {
+pub fn bind(context: &Context, bind: BindView, pid: Option<u32>) -> Result<Bind, ApiError> {
     match bind {
+        BindView::Connection | BindView::Process if context.agent.is_some() => {
+            Err(ApiError::invalid(
+                "an agent binds no lease to a connection or a process: use a lock with \"for\", \
+             /v1/lead, or a lease that you renew and pass in \"lease\"",
+            ))
+        }
         BindView::Process => Ok(Bind::Process),
         BindView::Node => Err(ApiError::invalid("\"bind\": only the daemon uses \"node\"")),
         _ if pid.is_some() => Err(ApiError::invalid("\"pid\" requires \"bind\": \"process\"")),

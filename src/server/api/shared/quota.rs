@@ -38,7 +38,8 @@ impl Context {
         let started = Instant::now();
         let claims = self.claim_quotas(requester, &operation).await?;
         let Requester { idempotency, timeout, .. } = requester.since(started);
-        let submitted = self.bound.submit(operation, idempotency.cloned(), timeout).await?;
+        let submitted =
+            self.bound.submit(self.node.clone(), operation, idempotency.cloned(), timeout).await?;
         claims.into_iter().for_each(Claim::finish);
         Ok(submitted)
     }
@@ -65,7 +66,7 @@ impl Context {
         requester: &Requester<'_>,
         operation: &Operation,
     ) -> Result<Option<Claim>, ApiError> {
-        let node = self.node.status().replica.node;
+        let node = self.node.owner();
         let uid = requester.subject.uid();
         let started = Instant::now();
         let deadline = started + requester.timeout.as_duration();

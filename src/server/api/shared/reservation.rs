@@ -71,7 +71,8 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
     let node = status.replica.node;
     let term = status.replica.term;
     let votes = status.replica.members.iter().any(|member| member.node == node && member.voter);
-    let origin = Origin { node, name: Some(&status.name), votes, leads: false, term };
+    let origin = Origin { node, name: Some(&status.name), votes, leads: false, term }
+        .or_agent(context.agent.as_ref().map(|agent| agent.id));
     let view = context.node.view();
     Reservations::read(&view.machine).allow(origin, &operation, &view.machine)
 }
@@ -80,6 +81,12 @@ pub fn is_free(context: &Context, wanted: &RequiredRight) -> bool {
 pub fn refusal(context: &Context, wanted: &RequiredRight) -> Option<ApiError> {
     if is_free(context, wanted) {
         return None;
+    }
+
+    if context.agent.is_some() {
+        return Some(ApiError::forbidden(
+            "the name is reserved for members, and nothing was applied",
+        ));
     }
 
     let overlaps = |patterns: &[String], range: &KeyRange| {

@@ -40,7 +40,8 @@ pub async fn serve(
     permit: AccessPermit,
     timeout: Span,
 ) -> Granted {
-    request.worker = pid.worker();
+    request.worker = request.worker.or(pid.worker());
+    request.is_remote = context.agent.is_some();
     let queue = request.queue().clone();
 
     // The task outlives a caller that disconnects during a write, and cleans up after it.
@@ -101,7 +102,7 @@ impl Attempt {
             let now = Clock.instant();
             let grants = &self.context.grants;
             let action = grants.with_locks(|locks, view, now| locks.decide(request, view, now));
-            self.pid.check_alive(grants)?;
+            self.pid.check_alive(&**grants)?;
             match action {
                 TimedAction::Grant(token, until) => {
                     if !request.is_extension() {

@@ -7,6 +7,7 @@
 //! | by default | a stream | ends with the connection |
 //! | binds to its process | one response | outlives the request |
 //! | names a lease, as the supervisor does | one response, or a stream by `Accept` | outlives it |
+//! | names a lease, with `detach` | one response at once | outlives it, as does a waiting one |
 
 mod stream;
 
@@ -19,7 +20,7 @@ use quorumd_client::messages::{
     BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
 };
 use quorumd_engine::replica::{
-    Loss, Promise, Reporting, RequestEnd, RequestError, Standing, Waiter,
+    Loss, Promise, PromiseState, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
 use quorumd_engine::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -33,6 +34,7 @@ use super::context::Context;
 use super::memory::Account;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
+use super::taken_names::name_service;
 use super::validity::valid_for;
 use super::views::entry_view;
 use crate::api::http::connection::Activity;
@@ -80,6 +82,8 @@ pub struct Head {
     /// True if the caller requested a stream by its media type. Then a request under an existing
     /// lease gets a stream too.
     wants_stream: bool,
+    /// True if the queue entry waits without its request.
+    is_detached: bool,
     connection: Arc<Activity>,
     account: Account,
 }
@@ -87,10 +91,12 @@ pub struct Head {
 impl Head {
     /// Reads the head of a request.
     pub fn of(request: &ApiRequest) -> Result<Self, ApiError> {
+        let params = request.params(&["detach"])?;
         Ok(Self {
             caller: request.caller.clone(),
             subject: request.subject.clone(),
-            timeout: request.params(&[])?.timeout()?,
+            timeout: params.timeout()?,
+            is_detached: params.flag("detach")?,
             idempotency: request.idempotency()?,
             framing: Framing::of(&request.parts.headers),
             wants_stream: Framing::is_stream_requested(&request.parts.headers),
@@ -107,6 +113,10 @@ pub async fn acquire(
     request: QueueRequest,
     permit: AccessPermit,
 ) -> ApiResult {
+    if head.is_detached {
+        return enter_detached(context, head, request, permit).await;
+    }
+
     let slot = context.stream_slot(head.caller.uid)?;
     let framing = head.framing;
     let connection = head.connection.clone();
@@ -128,6 +138,29 @@ pub async fn acquire(
     let mut response = framing.response(StatusCode::OK, body);
     stamp(response.headers_mut(), context.stamp(revision));
     Ok(response)
+}
+
+/// Joins a queue, and responds at once with no time for which the caller may rely on holding.
+async fn enter_detached(
+    context: &Arc<Context>,
+    head: Head,
+    request: QueueRequest,
+    permit: AccessPermit,
+) -> ApiResult {
+    let is_barrier = request.queue.kind == QueueKind::Barrier;
+    let (Some(lease), None, false) = (request.lease, request.wait, is_barrier) else {
+        return Err(ApiError::invalid(
+            "\"detach\" is for a lock or an election, with \"lease\" and without \"wait\"",
+        ));
+    };
+
+    let name = request.queue.name.clone();
+    let (waiting, mut guard, revision) = enter(context, head, request, permit).await?;
+    guard.end(RequestEnd::HandedOver);
+
+    let token = waiting.waiter.token.get();
+    let response = HeldAnswer { name, token, lease, valid_for_ms: 0, revision: revision.get() };
+    Ok(json(StatusCode::OK, &response, context.stamp(revision)))
 }
 
 /// Who waits in [`hold`], and on which connection.
@@ -155,6 +188,7 @@ pub async fn hold(
         idempotency: None,
         framing: Framing::Ndjson,
         wants_stream: false,
+        is_detached: false,
         connection,
         account,
     };
@@ -182,7 +216,7 @@ async fn enter(
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     context.check_lease_owners(&requester, named).await?;
-    let (holder, process) = holder(&head, &request)?;
+    let (holder, process) = holder(context, &head, &request)?;
 
     // A confirmation renews the lease, so it comes after all checks of the request.
     let may_be_bound = |id: &LeaseId| {
@@ -219,7 +253,8 @@ async fn enter(
     {
         return Err(ApiError::barrier_incomplete(holders.len() as u64, request.slots));
     }
-    let (lease, token, revision) = match context.accepted_outcome(outcome)? {
+    let explain = |error| name_service(&context.node, &request.queue, error);
+    let (lease, token, revision) = match context.accepted_outcome(outcome).map_err(explain)? {
         Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
         other => return Err(idempotency_conflict(&other)),
     };
@@ -251,7 +286,9 @@ async fn enter(
 /// Confirms a lease for which this node has no deadline yet. Without a deadline, the caller cannot
 /// be told how long its queue entry is valid. Fails for a lease that is bound on another host.
 async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
-    if context.node.promise(lease).is_some()
+    // An agent may have renewed the lease through other members since it last used this one.
+    let is_current = |it: Promise| context.agent.is_none() || it.state == PromiseState::Active;
+    if context.node.promise(lease).is_some_and(is_current)
         || context.node.keepalive(lease, timeout).await?.is_some()
     {
         return Ok(());
@@ -280,7 +317,11 @@ fn unconfirmed(error: RequestError) -> ApiError {
 
 /// Returns the lease for the queue entry, and the process that the queue entry is bound to, if
 /// there is one.
-fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
+fn holder(
+    context: &Context,
+    head: &Head,
+    request: &QueueRequest,
+) -> Result<(Holder, Option<Arc<Process>>), ApiError> {
     if let Some(lease) = request.lease {
         if request.ttl.is_some() || request.bind.is_some() || request.pid.is_some() {
             let detail =
@@ -295,7 +336,7 @@ fn holder(head: &Head, request: &QueueRequest) -> Result<(Holder, Option<Arc<Pro
         return Ok((Holder::Existing(LeaseId(lease.0)), None));
     }
 
-    let bind = bind(request.bind.unwrap_or(BindView::Connection), request.pid)?;
+    let bind = bind(context, request.bind.unwrap_or(BindView::Connection), request.pid)?;
     if bind == Bind::None {
         return Err(ApiError::invalid(
             "\"bind\": to use keepalives, create a lease first and pass it in \"lease\"",
@@ -479,7 +520,9 @@ impl Waiting {
         // If the outcome is unknown, the guard of the queue entry makes sure that it leaves the
         // queue.
         match self.context.node.submit(operation, None, self.timeout).await? {
-            Outcome::Released { .. } => Err(timed_out),
+            Outcome::Released { .. } => {
+                Err(name_service(&self.context.node, &self.waiter.queue, timed_out))
+            }
             _ => Ok(()),
         }
     }

@@ -13,7 +13,6 @@ use quorumd_engine::replica::Worker;
 use quorumd_support::os::watch_readable;
 use tokio::io::unix::AsyncFd;
 
-use super::grants::Grants;
 use crate::api::http::params::Params;
 use crate::api::http::problem::ApiError;
 use crate::host::{Caller, Process, is_reserved_file};
@@ -22,9 +21,17 @@ use crate::host::{Caller, Process, is_reserved_file};
 const CHECK_EVERY: Duration = Duration::from_secs(30);
 const NO_FILES: &str = "the daemon has too many open files";
 
+/// The grants of a daemon or an agent.
+pub trait Dependents: Send + Sync {
+    /// Ends the grants that have named a process.
+    fn worker_exited(&self, worker: Worker);
+    /// Returns true if the exit of a process would end anything.
+    fn depends_on(&self, worker: Worker) -> bool;
+}
+
 /// The watched processes, by their ids in the daemon's PID namespace.
 pub struct Workers {
-    grants: Arc<Grants>,
+    grants: Arc<dyn Dependents>,
     watches: Mutex<HashMap<u32, Arc<Watch>>>,
     numbers_used: AtomicU64,
 }
@@ -66,7 +73,7 @@ impl NamedPid {
 
     /// Fails if the process has exited. This must follow each decision, which may have bound a
     /// grant to the process after its exit was reported.
-    pub fn check_alive(&self, grants: &Grants) -> Result<(), ApiError> {
+    pub fn check_alive(&self, grants: &impl Dependents) -> Result<(), ApiError> {
         match self {
             Self::Watched(watch) if watch.has_exited.load(Ordering::SeqCst) => {
                 grants.worker_exited(watch.worker);
@@ -78,7 +85,7 @@ impl NamedPid {
 }
 
 impl Workers {
-    pub fn new(grants: Arc<Grants>) -> Self {
+    pub fn new(grants: Arc<dyn Dependents>) -> Self {
         Self { grants, watches: Mutex::default(), numbers_used: AtomicU64::new(0) }
     }
 
@@ -147,8 +154,12 @@ impl Workers {
     }
 }
 
-/// Returns the watch of a process. Two living processes with one id are the same.
+/// Returns the watch of a process. Before Linux 6.9, only a poll tells that an id was not reused.
 fn find(watches: &HashMap<u32, Arc<Watch>>, process: &Process) -> Option<Arc<Watch>> {
     let watch = watches.get(&process.pid())?;
-    (watch.process.is_alive() && process.is_alive()).then(|| watch.clone())
+    let is_same = match process.identity().inode() {
+        Some(inode) => watch.process.identity().inode() == Some(inode),
+        None => watch.process.is_alive() && process.is_alive(),
+    };
+    is_same.then(|| watch.clone())
 }

@@ -14,7 +14,7 @@ use crate::replica::{View, Worker};
 use crate::state::{Lease, Operation, QueueName, StateMachine};
 
 /// A lock outlasts its granted time by this much, for an extension that is a little late.
-const GRACE: Span = Span::from_millis(750);
+pub const GRACE: Span = Span::from_millis(750);
 /// How often a daemon looks whether the grants of other daemons are over.
 const LOOK_EVERY: Span = Span::from_millis(50);
 /// How often a daemon looks whether its release or its claim was applied.
@@ -128,7 +128,11 @@ impl TimedGrants {
         }
         if let TimedAction::Grant(_, until) = action {
             let earlier_end = record.end.unwrap_or(now);
-            record.end = Some(earlier_end.or_later(request.arrived.after(until + GRACE)));
+            let end = match request.lease(&view.machine) {
+                Some(lease) if request.is_remote => now.after(lease.ttl),
+                _ => request.arrived.after(until + GRACE),
+            };
+            record.end = Some(earlier_end.or_later(end));
             record.has_exited = false;
 
             let earlier_worker = record.worker.map(|(worker, _)| worker);
@@ -158,12 +162,17 @@ impl TimedGrants {
 
     /// Ends the grants of a process that has exited.
     pub fn worker_exited(&mut self, worker: Worker, now: Moment) {
+        self.end_grants(worker, true, now);
+    }
+
+    /// Ends the grants that have named `worker`, which an agent uses for the grants of one lock.
+    pub fn end_grants(&mut self, worker: Worker, has_exited: bool, now: Moment) {
         for lease in Vec::from_iter(self.leases_of(worker)) {
             self.by_worker.remove(&(worker, lease));
             let record = self.records.get_mut(&lease).expect("the index has only records");
             record.end = record.worker.take().map(|(_, earlier_end)| earlier_end);
             mutant!(ExitEndsAllGrants, record.end = Some(now));
-            record.has_exited = true;
+            record.has_exited = has_exited;
             self.set_timer(lease, Some(now.instant));
         }
     }

@@ -11,6 +11,8 @@
 //!   nothing more under that generation (`grants.rs`).
 //! - So only the daemon of the newest claim can release. It first waits until each earlier daemon
 //!   has sent its void release, or until that daemon's claim has run out (`claims.rs`).
+//!
+//! A grant to an agent's caller lasts as long as the lease, unless the agent reports its end.
 
 pub(crate) mod claims;
 pub(crate) mod grants;
@@ -31,22 +33,26 @@ pub struct Moment {
 
 impl Moment {
     /// Returns the time that has passed on the slower clock.
-    fn since(self, earlier: Self) -> Span {
+    pub fn since(self, earlier: Self) -> Span {
         mutant!(TimedLockIgnoresWait, return self.instant.since(earlier.instant));
         self.instant.since(earlier.instant).min(self.slewed.since(earlier.slewed))
     }
 
     /// Returns the time until both clocks have reached `end`.
-    fn until(self, end: Self) -> Span {
+    pub fn until(self, end: Self) -> Span {
         mutant!(TimedLockIgnoresWait, return end.instant.since(self.instant));
         end.instant.since(self.instant).max(end.slewed.since(self.slewed))
     }
 
-    fn after(self, span: Span) -> Self {
+    /// Returns the moment at which both clocks have counted `span` more.
+    #[must_use]
+    pub fn after(self, span: Span) -> Self {
         Self { instant: self.instant + span, slewed: self.slewed + span }
     }
 
-    fn or_later(self, other: Self) -> Self {
+    /// Returns the moment at which both moments have passed.
+    #[must_use]
+    pub fn or_later(self, other: Self) -> Self {
         Self { instant: self.instant.max(other.instant), slewed: self.slewed.max(other.slewed) }
     }
 }

@@ -13,6 +13,9 @@ use crate::state::{
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
 /// time that is left for the work.
 const WRITE_ALLOWANCE: Span = Span::from_millis(500);
+/// The longest grant to an agent's waiter, whose agent may have lost this node meanwhile. An agent
+/// that receives it extends it at once.
+const REMOTE_OFFER_MAX: Span = Span::from_secs(5);
 /// How often the lease of a waiter is renewed.
 const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
 
@@ -44,6 +47,8 @@ enum Purpose {
 pub struct TimedRequest {
     /// The process that does all the work under this grant.
     pub worker: Option<Worker>,
+    /// True if the caller is behind an agent, and counts by the clocks of another kernel.
+    pub is_remote: bool,
     pub(super) queue: QueueName,
     pub(super) token: Option<Token>,
     pub(super) arrived: Moment,
@@ -111,6 +116,7 @@ impl TimedRequest {
     fn with(purpose: Purpose, queue: QueueName, arrived: Moment) -> Self {
         Self {
             worker: None,
+            is_remote: false,
             queue,
             token: None,
             arrived,
@@ -191,6 +197,9 @@ impl TimedRequest {
             }
         }
 
+        if is_first_grant && self.is_remote {
+            self.length = self.length.min(REMOTE_OFFER_MAX);
+        }
         let granted = if is_first_grant {
             Span::ZERO
         } else if matches!(self.purpose, Purpose::Keepalive) {
@@ -239,7 +248,7 @@ impl TimedRequest {
     }
 
     /// Returns the time to grant, if the lease covers it and some of it is left. The past needs no
-    /// margin, because it is measured on the caller's own clocks.
+    /// margin if it is measured on the caller's own clocks.
     fn grant(&self, lease: &Lease, sent: Instant, now: Moment) -> Option<Span> {
         let waited = now.since(self.arrived);
         let lateness = now.instant.since(sent + WRITE_ALLOWANCE + self.extra_allowance);
@@ -247,6 +256,7 @@ impl TimedRequest {
         let covered = on_slowest_clock((sent + reliable_part(lease.ttl)).since(now.instant));
 
         let left = needed.max(self.kept.less(waited)).min(covered);
+        let waited = if self.is_remote { covered_by(waited) } else { waited };
         (left >= needed && left > Span::ZERO).then_some(waited + left)
     }
 }

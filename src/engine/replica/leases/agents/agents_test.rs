@@ -1,0 +1,164 @@
+//! Tests a candidate whose agent sends its requests to different replicas.
+
+use bytes::Bytes;
+use quorumd_base::{NodeId, Span, Token};
+use quorumd_testkit::caught_by;
+
+use crate::replica::tests::cluster::Cluster;
+use crate::replica::{
+    AgentCandidate, AgentDeparture, AgentDuty, AgentStep, CandidateLease, StepAction, StepRequest,
+    Worker, ttl_for_step,
+};
+use crate::state::Candidacy;
+
+const AGENT: NodeId = NodeId(77);
+const TIMEOUT: Span = Span::from_secs(5);
+const SHORT: Span = Span::from_secs(1);
+const LONG: Span = Span::from_secs(20);
+
+struct Agent {
+    cluster: Cluster,
+    members: [NodeId; 2],
+    candidate: AgentCandidate,
+}
+
+impl Agent {
+    fn new() -> Self {
+        let (mut cluster, leader) = Cluster::upgraded();
+        cluster.agent = Some(AGENT);
+        let members = [leader, cluster.node_other_than(leader)];
+        Self { cluster, members, candidate: AgentCandidate::default() }
+    }
+
+    /// Lets a member serve a request, without the agent's knowledge.
+    fn serve(
+        &mut self,
+        member: usize,
+        step: Span,
+        shorten: Option<CandidateLease>,
+    ) -> CandidateLease {
+        let node = self.members[member];
+        let candidacy = Candidacy {
+            name: "billing".into(),
+            identity: "a".to_owned(),
+            ttl: ttl_for_step(step),
+            pid: None,
+            uid: 7,
+            info: String::new(),
+            value: Bytes::new(),
+        };
+        let arrived = self.cluster.now;
+        let mut request = StepRequest { candidacy, step, arrived, value: None, worker: None };
+        for _ in 0..5 {
+            let order = AgentStep { agent: AGENT, shorten };
+            let action = order.decide(&mut request, &self.cluster.replicas[&node].view(), arrived);
+            match action {
+                StepAction::Grant(_) => return self.lease(),
+                StepAction::Submit(operation) => _ = self.cluster.submit(node, operation, TIMEOUT),
+                StepAction::Renew(lease) => _ = self.cluster.keepalive(node, lease, TIMEOUT),
+                other => panic!("{other:?}"),
+            }
+            self.cluster.settle();
+        }
+        panic!("the request makes no progress");
+    }
+
+    fn step(&mut self, member: usize, step: Span, worker: Option<Worker>) -> Token {
+        let shorten = self.candidate.begin(worker, step, self.cluster.now);
+        let lease = self.serve(member, step, shorten);
+        self.candidate.granted(worker, step, Some(lease), self.cluster.now);
+        self.candidate.finish(worker, step, self.cluster.now);
+        lease.token
+    }
+
+    fn lease(&self) -> CandidateLease {
+        let view = self.cluster.replicas[&self.members[0]].view();
+        let candidate = view.machine.candidates(AGENT).next().unwrap();
+        CandidateLease::of(candidate.token, candidate.lease).unwrap()
+    }
+
+    fn restart(&mut self) {
+        self.candidate = AgentCandidate::resume(self.candidate.kept(), self.cluster.now);
+    }
+
+    fn duty(&self) -> AgentDuty {
+        self.candidate.duty(self.cluster.now)
+    }
+}
+
+#[test]
+fn another_member_grants_the_next_step_without_a_write() {
+    let mut agent = Agent::new();
+    let token = agent.step(0, SHORT, None);
+    let before = agent.lease();
+    agent.cluster.advance(SHORT);
+
+    assert_eq!(agent.step(1, SHORT, None), token);
+    assert_eq!(agent.lease(), before);
+    for node in agent.members {
+        assert_eq!(agent.cluster.replicas[&node].view().machine.candidates(node).count(), 0);
+    }
+}
+
+#[test]
+fn a_lease_is_shortened_when_its_long_step_has_ended() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, None);
+    agent.step(1, SHORT, None);
+    assert_eq!(agent.lease().ttl, ttl_for_step(LONG));
+
+    agent.cluster.advance(Span::from_secs(24));
+    agent.step(1, SHORT, None);
+    assert_eq!(agent.lease().ttl, ttl_for_step(SHORT));
+}
+
+#[test]
+fn a_late_request_shortens_no_later_step() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, None);
+    agent.cluster.advance(Span::from_secs(24));
+    let late = agent.candidate.begin(None, SHORT, agent.cluster.now);
+    assert!(late.is_some());
+
+    agent.restart();
+    agent.step(1, LONG, None);
+    assert_eq!(agent.serve(0, SHORT, late).ttl, ttl_for_step(LONG));
+}
+caught_by!(AgentForgetsShortening, a_late_request_shortens_no_later_step());
+
+#[test]
+fn an_order_for_a_generation_to_come_causes_no_writes() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, None);
+    let lease = agent.lease();
+    assert_eq!(
+        agent.serve(0, SHORT, Some(CandidateLease { generation: u64::MAX, ..lease })),
+        lease
+    );
+}
+
+#[test]
+fn a_restarted_agent_waits_for_the_longest_step() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, None);
+    agent.step(0, SHORT, None);
+    agent.restart();
+    agent.candidate.refused(true);
+
+    let end = agent.cluster.now + ttl_for_step(LONG);
+    assert_eq!(agent.duty(), AgentDuty::Stay(Some(end)));
+    assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(AgentDeparture::Barred));
+}
+caught_by!(AgentForgetsStep, a_restarted_agent_waits_for_the_longest_step());
+
+#[test]
+fn a_candidate_leaves_when_all_its_processes_have_exited() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, Some(Worker(1)));
+    agent.step(0, LONG, Some(Worker(2)));
+
+    agent.candidate.worker_exited(Worker(2));
+    assert!(matches!(agent.duty(), AgentDuty::Stay(_)));
+    agent.candidate.worker_exited(Worker(1));
+    assert_eq!(agent.duty(), AgentDuty::Leave(AgentDeparture::Exited));
+}

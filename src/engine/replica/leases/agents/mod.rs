@@ -1,0 +1,17 @@
+//! Decides the steps of candidates behind an agent, which may change its member at any time.
+//!
+//! Members remember nothing about such a candidate (`member.rs`), so a change moves nothing. The
+//! agent remembers the steps (`candidate.rs`). Each of its requests may reach a member at any later
+//! time. A step is safe because the queue entry outlasts it:
+//!
+//! - The lease cannot expire, because it was renewed after the request arrived, and its deadline
+//!   covers the step.
+//! - No member releases the entry by itself. Before the agent sends a release, it gives up the
+//!   candidate's identity, and passes on no further step under it.
+//! - No member shortens the lease by itself. The agent names the generation to shorten, and then
+//!   requests only steps under a later generation.
+
+#[cfg(test)]
+mod agents_test;
+pub(crate) mod candidate;
+pub(crate) mod member;

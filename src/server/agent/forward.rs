@@ -1,0 +1,208 @@
+//! Sends one request to the current member. If that member fails, the request is sent to the next
+//! one only if a second execution changes nothing for the caller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
+use http::request::Parts;
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Either, Full};
+use hyper::body::Incoming;
+use quorumd_base::{Span, limits};
+use quorumd_engine::replica::Moment;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::dial::{Link, ORIGIN, jittered};
+use super::uplink::{Health, Uplink};
+use crate::api::for_agent::{ApiError, Body, Params, encode};
+use crate::node::Clock;
+
+/// The longest wait for a member. With the time until a silent one is given up, a long poll ends
+/// within ten seconds.
+const MEMBER_WAIT_MAX: Span = Span::from_secs(5);
+/// The least `timeout` with which a request is sent again.
+const REPEATED_TIMEOUT_MIN: Span = Span::from_secs(1);
+/// Bounds the repetitions of a request that breaks each connection.
+const ATTEMPTS_MAX: usize = 4;
+/// The longest pause between two attempts of a release.
+const RELEASE_PAUSE: Duration = Duration::from_millis(500);
+
+/// A whole body, or a stream from the member.
+pub(super) type Reply = Response<Either<Body, Incoming>>;
+
+/// A request on its way to a member.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) query: String,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    pub(super) arrived: Moment,
+}
+
+impl Call {
+    /// Takes only the headers of the API, so that no caller speaks for the agent.
+    pub(super) fn of(parts: &Parts, body: Bytes) -> Self {
+        let passed = parts.headers.iter().filter(|(name, _)| {
+            [ACCEPT, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH].contains(name)
+                || ["idempotency-key", "last-event-id", "quorumd-takeover"].contains(&name.as_str())
+        });
+        Self {
+            method: parts.method.clone(),
+            query: parts.uri.query().unwrap_or_default().to_owned(),
+            headers: passed.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            body,
+            ..Self::delete(parts.uri.path().to_owned())
+        }
+    }
+
+    /// Returns a request of the agent itself.
+    pub(super) fn delete(path: String) -> Self {
+        let (query, headers, body) = Default::default();
+        Self { method: Method::DELETE, path, query, headers, body, arrived: Clock.moment() }
+    }
+
+    /// Returns the part of the query that has this parameter.
+    pub(super) fn param(&self, name: &str) -> Option<&str> {
+        self.query.split('&').find(|part| part.split('=').next() == Some(name))
+    }
+
+    /// Replaces or removes a parameter. The value must need no escapes.
+    pub(super) fn set_param(&mut self, name: &str, value: Option<String>) {
+        let new = value.map(|value| format!("{name}={value}"));
+        let others = self.query.split('&').filter(|part| part.split('=').next() != Some(name));
+        self.query = Vec::from_iter(others.chain(new.as_deref())).join("&");
+    }
+
+    pub(super) fn duration(&self, name: &str) -> Result<Option<Span>, ApiError> {
+        Params::parse(self.param(name), &[name])?.duration(name)
+    }
+
+    /// Callers count a grant from when they sent the request, so a later one covers that time too.
+    fn is_repeatable(&self) -> bool {
+        let is_below = |prefix| self.path.starts_with(prefix);
+        let is_renewal = (is_below("/v1/leases/") && self.path.ends_with("/keepalive"))
+            || (is_below("/v1/locks/") && self.param("token").is_some());
+        self.method.is_safe()
+            || is_below("/v1/lead/")
+            || (self.method == Method::POST && is_renewal)
+    }
+
+    /// Returns the same request with what is left of its times.
+    fn after(&self, elapsed: Span) -> Result<Self, ApiError> {
+        let mut call = self.clone();
+        for (name, least) in [("timeout", REPEATED_TIMEOUT_MIN), ("wait", Span::ZERO)] {
+            if let Some(time) = self.duration(name)? {
+                let left = time.less(elapsed).max(least.min(time));
+                call.set_param(name, Some(format!("{}ms", left.as_millis())));
+            }
+        }
+        Ok(call)
+    }
+
+    fn request(&self) -> Result<Request<Full<Bytes>>, ApiError> {
+        let uri = format!("{ORIGIN}{}?{}", self.path, self.query).try_into();
+        let mut request = Request::new(Full::new(self.body.clone()));
+        *request.uri_mut() = uri.map_err(|_| ApiError::invalid("the URL is invalid"))?;
+        *request.method_mut() = self.method.clone();
+        *request.headers_mut() = self.headers.clone();
+        Ok(request)
+    }
+}
+
+impl Uplink {
+    /// Returns the member's response, and when the request was last sent.
+    pub(super) async fn forward(&self, call: &Call) -> Result<(Reply, Moment), ApiError> {
+        let timeout = call.duration("timeout")?.unwrap_or(limits::TIMEOUT_DEFAULT);
+        let is_write = !call.method.is_safe();
+        let is_repeatable = call.is_repeatable();
+        // A member that is not ready may still renew leases.
+        let least = if is_repeatable { Health::Unready } else { Health::Ready };
+
+        for attempt in 0..ATTEMPTS_MAX {
+            let elapsed = || Clock.moment().since(call.arrived);
+            let left = || timeout.less(elapsed()).max(timeout.min(REPEATED_TIMEOUT_MIN));
+            let link = match self.link(least, left().min(MEMBER_WAIT_MAX).as_duration()).await {
+                Ok(link) => link,
+                Err(error) if attempt == 0 => return Err(error),
+                Err(_) => break,
+            };
+
+            let sent = Clock.moment();
+            let request =
+                if attempt == 0 { call.request() } else { call.after(elapsed())?.request() };
+            let overdue = async {
+                sleep(left().as_duration()).await;
+                self.until_lost(&link, Health::Unready).await;
+            };
+            tokio::select! {
+                biased;
+                result = exchange(&link, request?) => match result {
+                    // The member would say that nothing was applied, which it cannot know.
+                    Ok(reply) if attempt > 0 && is_write && !is_decided(reply.status()) => break,
+                    Ok(reply) => return Ok((reply, sent)),
+                    // The session learns of a broken connection a moment later.
+                    Err(_) => sleep(Duration::from_millis(5)).await,
+                },
+                () = self.until_lost(&link, Health::Silent), if is_repeatable => {}
+                () = overdue => {}
+            }
+            if !is_repeatable {
+                break;
+            }
+        }
+
+        Err(match is_write {
+            false => self.unavailable(),
+            true => ApiError::outcome_unknown("the agent has lost its member during this request"),
+        })
+    }
+
+    /// Sends a release until a member has decided it, or until the lease has expired anyway.
+    pub(super) async fn release(self: Arc<Self>, call: Call, ttl: Span) {
+        let _pending = self.releases.read().await;
+        while Clock.moment().since(call.arrived) <= ttl {
+            if self.forward(&call).await.is_ok_and(|(reply, _)| is_decided(reply.status())) {
+                return;
+            }
+            sleep(jittered(RELEASE_PAUSE)).await;
+        }
+    }
+}
+
+/// Returns false if the same request may succeed later.
+pub(super) fn is_decided(status: StatusCode) -> bool {
+    !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Reads the whole response unless it is a stream, so that no caller gets half of one.
+async fn exchange(link: &Link, request: Request<Full<Bytes>>) -> hyper::Result<Reply> {
+    let (mut head, body) = link.send(request).await?.into_parts();
+    head.version = http::Version::HTTP_11;
+    let body = match head.headers.contains_key(CONTENT_LENGTH) {
+        true => Either::Left(Body::full(body.collect().await?.to_bytes())),
+        false => Either::Right(body),
+    };
+    Ok(Response::from_parts(head, body))
+}
+
+/// Returns the JSON of a response with status 200.
+pub(super) fn granted<T: DeserializeOwned>(reply: &Reply) -> Option<T> {
+    match reply.body() {
+        Either::Left(Body::Full(json)) if reply.status() == StatusCode::OK => {
+            serde_json::from_slice(json).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Replaces the JSON of a response.
+pub(super) fn replace_json(reply: &mut Reply, value: &impl Serialize) {
+    reply.headers_mut().remove(CONTENT_LENGTH);
+    *reply.body_mut() = Either::Left(Body::full(encode(value)));
+}

@@ -1,0 +1,120 @@
+//! Keeps one small file for each candidate, so that it leads on after a restart of the agent.
+//!
+//! Nothing is synced, because the candidates do not outlive their kernel. A file counts only in the
+//! directory in which it was written: with a copy, two programs would be one candidate.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use quorumd_base::{Span, Token};
+use quorumd_engine::replica::Kept;
+use serde::{Deserialize, Serialize};
+
+use crate::host::ProcessIdentity;
+
+/// The directory, which this agent has locked.
+pub(super) struct StepFiles {
+    path: PathBuf,
+    /// Differs for each copy of the directory.
+    place: String,
+    _lock: File,
+}
+
+/// The names of one candidate.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Names {
+    /// Follows from the election, the user, and `id` or the process.
+    pub(super) local: String,
+    /// The random name by which members know the candidate. It is also the name of its file.
+    pub(super) identity: String,
+    /// The path of its requests.
+    pub(super) path: String,
+}
+
+/// A candidate of the last agent.
+pub(super) struct Found {
+    pub(super) names: Names,
+    pub(super) kept: Kept,
+    /// True if only its release remains to be sent.
+    pub(super) has_left: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Content {
+    place: String,
+    names: Names,
+    ttl_us: u64,
+    shortening: Option<(u64, u64)>,
+}
+
+impl StepFiles {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+        let lock = File::open(path)?;
+        let metadata = fs::symlink_metadata(path)?;
+        if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
+            return Err(io::Error::other("it is not a directory of this user"));
+        }
+        lock.try_lock().map_err(|_| io::Error::other("another agent uses it"))?;
+
+        let kernel = ProcessIdentity::current_kernel();
+        let place = format!("{kernel} {} {}", metadata.dev(), metadata.ino());
+        Ok(Self { path: path.to_owned(), place, _lock: lock })
+    }
+
+    /// Returns the candidates of the last agent, and removes all other files.
+    pub(super) fn load(&self) -> io::Result<Vec<Found>> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let file = entry?.path();
+            match serde_json::from_slice::<Content>(&fs::read(&file)?) {
+                Ok(it)
+                    if it.place == self.place
+                        && file.with_extension("") == self.file(&it.names) =>
+                {
+                    let shortening =
+                        it.shortening.map(|(token, generation)| (Token(token), generation));
+                    let kept = Kept { ttl: Span::from_micros(it.ttl_us), shortening };
+                    found.push(Found {
+                        names: it.names,
+                        kept,
+                        has_left: file.extension().is_some(),
+                    });
+                }
+                _ => fs::remove_file(file)?,
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) fn store(&self, names: &Names, kept: Kept) -> io::Result<()> {
+        let content = Content {
+            place: self.place.clone(),
+            names: names.clone(),
+            ttl_us: kept.ttl.as_micros(),
+            shortening: kept.shortening.map(|(token, generation)| (token.get(), generation)),
+        };
+        let draft = self.path.join("draft");
+        fs::write(&draft, serde_json::to_vec(&content)?)?;
+        fs::rename(draft, self.file(names))
+    }
+
+    pub(super) fn mark_as_left(&self, names: &Names) -> io::Result<()> {
+        unless_missing(fs::rename(self.file(names), self.file(names).with_extension("left")))
+    }
+
+    pub(super) fn remove(&self, names: &Names) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.file(names)))?;
+        unless_missing(fs::remove_file(self.file(names).with_extension("left")))
+    }
+
+    fn file(&self, names: &Names) -> PathBuf {
+        self.path.join(&names.identity)
+    }
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,316 @@
+//! Forwards the requests of `/v1/lead`, and takes candidates out of their queues.
+//! `replica/leases/agents/` makes the decisions, and says why they are safe.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use http::{Method, StatusCode};
+use quorumd_base::{Span, log};
+use quorumd_client::messages::LeadAnswer;
+use quorumd_engine::replica::{
+    AgentCandidate, AgentDeparture, AgentDuty, Kept, Worker, ttl_for_step,
+};
+use quorumd_support::os::random_bytes;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::Grants;
+use super::forward::{Call, Reply, granted, is_decided, replace_json};
+use super::step_files::{Found, Names, StepFiles};
+use super::uplink::Uplink;
+use crate::api::for_agent::protocol::{
+    STEP_HEADER, StepNote, StepOrder, read_header, write_header,
+};
+use crate::api::for_agent::{ApiError, LEAD_PARAMETERS, Params, Workers, identity, path_bytes};
+use crate::host::Caller;
+use crate::node::Clock;
+
+/// Bounds the files of a program that draws a new `id` for each request.
+const CANDIDATES_MAX: usize = 4_096;
+
+/// The candidates behind this agent, by their local names.
+pub(super) struct Candidates {
+    table: Mutex<HashMap<String, Entry>>,
+    files: StepFiles,
+    uplink: Arc<Uplink>,
+}
+
+struct Entry {
+    names: Names,
+    candidate: AgentCandidate,
+    /// What its file says.
+    stored: Option<Kept>,
+    /// Wakes the task that lets it leave.
+    changed: Arc<Notify>,
+}
+
+/// A request for a step, until it is answered or its caller disconnects.
+struct OpenRequest<'a> {
+    candidates: &'a Arc<Candidates>,
+    names: Names,
+    worker: Option<Worker>,
+    step: Span,
+}
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        let finished = self.candidates.update(&self.names, |entry| {
+            entry.candidate.finish(self.worker, self.step, Clock.instant());
+            entry.changed.notify_one();
+        });
+        if finished.is_none() {
+            // The request may have entered the queue again, after the release.
+            self.candidates.release(self.names.clone(), None, ttl_for_step(self.step));
+        }
+    }
+}
+
+/// `POST` and `DELETE` of `/v1/lead/{name}`
+pub(super) async fn respond(
+    grants: &Grants,
+    workers: &Arc<Workers>,
+    caller: &Caller,
+    name: &str,
+    mut call: Call,
+) -> Result<Reply, ApiError> {
+    let candidates = &grants.candidates;
+    let query = call.query.clone();
+    call.set_param("pid", None);
+    let params = Params::parse(Some(&query), LEAD_PARAMETERS)?;
+    // The member refuses what is not UTF-8, which must not be taken for another candidate first.
+    let text = |bytes: bytes::Bytes| bytes.escape_ascii().to_string();
+    let id = params.bytes("id").map(text);
+    let local = identity(caller, &text(path_bytes(name, "name")?), id.as_deref())?;
+    if call.method == Method::DELETE {
+        // A request that is refused must not end the candidacy.
+        params.timeout()?;
+        if !call.body.is_empty() {
+            return Err(ApiError::invalid("a DELETE request has no body"));
+        }
+        call.headers.clear();
+        return candidates.leave(&local, call).await;
+    }
+
+    let step = params.length()?.ok_or_else(|| {
+        ApiError::invalid("the query must give the length of a step, as in ?for=5s")
+    })?;
+    let pid = workers.named_by(caller, &params)?;
+    let request = candidates.begin(local, &mut call, pid.worker(), step)?;
+    pid.check_alive(grants)?;
+
+    let (mut reply, _) = candidates.uplink.forward(&call).await?;
+    let note = take_note(&mut reply);
+    let recorded =
+        candidates.update(&request.names, |Entry { candidate, .. }| match reply.status() {
+            StatusCode::OK => {
+                candidate.granted(request.worker, step, note.lease.map(Into::into), Clock.instant())
+            }
+            StatusCode::CONFLICT => candidate.refused(note.must_leave),
+            _ => {}
+        });
+
+    pid.check_alive(grants)?;
+    if reply.status() == StatusCode::OK && recorded.is_none() {
+        return Err(ApiError::step_refused("the candidate has left the queue meanwhile"));
+    }
+    if let Some(mut answer) = granted::<LeadAnswer>(&reply) {
+        (answer.watches_pid, answer.pid_ignored) = pid.fields();
+        replace_json(&mut reply, &answer);
+    }
+    Ok(reply)
+}
+
+impl Candidates {
+    /// Continues with the candidates of the last agent.
+    pub(super) fn resume(files: StepFiles, uplink: Arc<Uplink>) -> io::Result<Arc<Self>> {
+        let candidates = Arc::new(Self { table: Mutex::default(), files, uplink });
+        for Found { names, kept, has_left } in candidates.files.load()? {
+            if has_left {
+                candidates.release(names, None, kept.ttl);
+                continue;
+            }
+            let mut table = candidates.table();
+            let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
+            table.insert(entry.names.local.clone(), Entry { stored: Some(kept), ..entry });
+        }
+        Ok(candidates)
+    }
+
+    pub(super) fn worker_exited(&self, worker: Worker) {
+        for entry in self.table().values_mut().filter(|it| it.candidate.depends_on(worker)) {
+            entry.candidate.worker_exited(worker);
+            entry.changed.notify_one();
+        }
+    }
+
+    pub(super) fn depends_on(&self, worker: Worker) -> bool {
+        self.table().values().any(|entry| entry.candidate.depends_on(worker))
+    }
+
+    /// `GET /v1/lead/{name}`
+    pub(super) async fn probe(&self, call: &Call) -> Result<Reply, ApiError> {
+        let (mut reply, _) = self.uplink.forward(call).await?;
+        let is_own = |leader: String| self.table().values().any(|it| it.names.identity == leader);
+        match take_note(&mut reply).leader.is_none_or(is_own) {
+            true => Ok(reply),
+            false => Err(ApiError::unavailable("no program behind this agent leads the election")),
+        }
+    }
+
+    fn begin(
+        self: &Arc<Self>,
+        local: String,
+        call: &mut Call,
+        worker: Option<Worker>,
+        step: Span,
+    ) -> Result<OpenRequest<'_>, ApiError> {
+        let mut table = self.table();
+        if table.len() >= CANDIDATES_MAX && !table.contains_key(&local) {
+            return Err(ApiError::too_many(format!("this agent has {CANDIDATES_MAX} candidates")));
+        }
+        let entry = table.entry(local.clone()).or_insert_with(|| {
+            let names = Names { local, identity: new_identity(), path: call.path.clone() };
+            self.new_entry(names, AgentCandidate::default())
+        });
+
+        let shorten = entry.candidate.begin(worker, step, Clock.instant()).map(Into::into);
+        let stored = self.store(entry);
+        let names = entry.names.clone();
+        drop(table);
+
+        let order = StepOrder { identity: names.identity.clone(), shorten, departure: None };
+        write_header(&mut call.headers, STEP_HEADER, &order);
+        let request = OpenRequest { candidates: self, names, worker, step };
+        stored.map(|()| request).map_err(file_error)
+    }
+
+    /// Leaves no outdated file. Without one, the candidate only loses its token in a restart.
+    fn store(&self, entry: &mut Entry) -> io::Result<()> {
+        let kept = entry.candidate.kept();
+        if entry.stored != Some(kept)
+            && let Err(error) = self.files.store(&entry.names, kept)
+        {
+            log::warn!(%error, "cannot keep a candidate for the next start of this agent");
+            self.files.remove(&entry.names)?;
+        }
+        entry.stored = Some(kept);
+        Ok(())
+    }
+
+    /// Serves a `DELETE`. The release is sent until it is decided, whatever becomes of the caller.
+    async fn leave(self: &Arc<Self>, local: &str, mut call: Call) -> Result<Reply, ApiError> {
+        let entry = self.give_up(&mut self.table(), local).map_err(file_error)?;
+        let identity = entry.as_ref().map_or_else(new_identity, |it| it.names.identity.clone());
+        write_header(
+            &mut call.headers,
+            STEP_HEADER,
+            &StepOrder { identity, ..StepOrder::default() },
+        );
+
+        let Some(Entry { names, candidate, .. }) = entry else {
+            return Ok(self.uplink.forward(&call).await?.0);
+        };
+
+        let candidates = self.clone();
+        let sending = tokio::spawn(async move {
+            let reply = candidates.uplink.forward(&call).await.ok().map(|(reply, _)| reply);
+            match &reply {
+                Some(reply) if reply.status().is_success() => candidates.forget(&names),
+                _ => candidates.release(names, None, candidate.kept().ttl),
+            }
+            reply.filter(|reply| is_decided(reply.status()))
+        });
+        sending.await.ok().flatten().ok_or_else(|| {
+            ApiError::outcome_unknown("the candidate leaves as soon as a member can be reached")
+        })
+    }
+
+    /// Begins to release the queue entry of an identity that was given up.
+    fn release(self: &Arc<Self>, names: Names, departure: Option<AgentDeparture>, ttl: Span) {
+        let mut call = Call::delete(names.path.clone());
+        let order = StepOrder { identity: names.identity.clone(), shorten: None, departure };
+        write_header(&mut call.headers, STEP_HEADER, &order);
+
+        let candidates = self.clone();
+        tokio::spawn(async move {
+            candidates.uplink.clone().release(call, ttl).await;
+            candidates.forget(&names);
+        });
+    }
+
+    fn forget(&self, names: &Names) {
+        // If the file stays, the next agent repeats the release, which does nothing.
+        let _ = self.files.remove(names);
+    }
+
+    /// Makes sure that no step is passed on under a candidate's identity again.
+    fn give_up(
+        &self,
+        table: &mut HashMap<String, Entry>,
+        local: &str,
+    ) -> io::Result<Option<Entry>> {
+        if let Some(entry) = table.get(local) {
+            self.files.mark_as_left(&entry.names).or_else(|_| self.files.remove(&entry.names))?;
+            entry.changed.notify_one();
+        }
+        Ok(table.remove(local))
+    }
+
+    /// The caller holds the table until it has inserted the entry.
+    fn new_entry(self: &Arc<Self>, names: Names, candidate: AgentCandidate) -> Entry {
+        let changed = Arc::new(Notify::new());
+        tokio::spawn(self.clone().attend(names.clone(), changed.clone()));
+        Entry { names, candidate, stored: None, changed }
+    }
+
+    /// Runs as long as a candidate has this identity.
+    async fn attend(self: Arc<Self>, names: Names, changed: Arc<Notify>) {
+        while let Some(pause) = self.do_duty(&names) {
+            let _ = timeout(pause.as_duration(), changed.notified()).await;
+        }
+    }
+
+    /// Returns when to look again, or `None` if the candidate has left.
+    fn do_duty(self: &Arc<Self>, names: &Names) -> Option<Span> {
+        let mut table = self.table();
+        let entry = table.get(&names.local).filter(|it| it.names.identity == names.identity)?;
+        let ttl = entry.candidate.kept().ttl;
+        let now = Clock.instant();
+        let departure = match entry.candidate.duty(now) {
+            AgentDuty::Leave(departure) => departure,
+            AgentDuty::Stay(until) => return Some(until.map_or(ttl, |until| until.since(now))),
+        };
+
+        if let Err(error) = self.give_up(&mut table, &names.local) {
+            log::warn!(%error, "cannot remove the file of a candidate, whose lease will expire");
+            return Some(ttl);
+        }
+        self.release(names.clone(), Some(departure), ttl);
+        None
+    }
+
+    /// Returns `None` if the candidate's identity was given up.
+    fn update(&self, names: &Names, change: impl FnOnce(&mut Entry)) -> Option<()> {
+        let mut table = self.table();
+        table.get_mut(&names.local).filter(|it| it.names.identity == names.identity).map(change)
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn new_identity() -> String {
+    format!("{:032x}", u128::from_be_bytes(random_bytes()))
+}
+
+fn take_note(reply: &mut Reply) -> StepNote {
+    let note = read_header(reply.headers(), STEP_HEADER).unwrap_or_default();
+    reply.headers_mut().remove(STEP_HEADER);
+    note
+}
+
+fn file_error(error: io::Error) -> ApiError {
+    ApiError::unavailable(format!("the agent cannot change the files beside its socket: {error}"))
+}

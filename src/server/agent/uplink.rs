@@ -1,0 +1,164 @@
+//! Keeps one connection to a member, and replaces it when that member is silent or not ready, or
+//! when the token was replaced.
+//!
+//! The agent leaves a member only for one that is ready. So an election among the voters, or a
+//! pause of the agent itself, usually breaks no stream.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorumd_base::log;
+use tokio::sync::{RwLock, watch};
+use tokio::time::{sleep, timeout};
+
+use super::dial::{Dialer, Link, Session, jittered};
+use crate::api::for_agent::ApiError;
+use crate::api::for_agent::protocol::BEAT_EVERY;
+
+/// After so long without a beat, the agent looks for another member.
+const SILENT_AFTER: Duration = BEAT_EVERY.saturating_add(Duration::from_millis(700));
+/// After so much more, it breaks the streams, so that no caller takes them for current.
+const DEAD_AFTER: Duration = Duration::from_secs(3);
+/// The longest time that a member gets to become ready again, before others are dialed.
+const UNREADY_GRACE: Duration = Duration::from_millis(400);
+/// The time that the writes in flight get at a member which still responds.
+const LEAVING_GRACE: Duration = Duration::from_millis(500);
+/// So many different reasons are kept, each of which is logged once.
+const FAULTS_MAX: usize = 8;
+
+/// What the member's last beat has said.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Health {
+    Silent,
+    Unready,
+    Ready,
+}
+
+/// The connection to the current member.
+pub(super) struct Uplink {
+    current: watch::Sender<Option<(Arc<Link>, Health)>>,
+    /// Why no member was found, since the last one was.
+    faults: Mutex<VecDeque<String>>,
+    /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
+    pub(super) releases: RwLock<()>,
+}
+
+impl Uplink {
+    pub(super) fn new() -> Self {
+        Self {
+            current: watch::Sender::new(None),
+            faults: Mutex::default(),
+            releases: RwLock::default(),
+        }
+    }
+
+    /// Waits for a member that is at least so healthy.
+    pub(super) async fn link(
+        &self,
+        least: Health,
+        within: Duration,
+    ) -> Result<Arc<Link>, ApiError> {
+        let is_usable =
+            |(link, health): &(Arc<Link>, Health)| *health >= least && !link.is_closed();
+        let mut current = self.current.subscribe();
+        let found =
+            timeout(within, current.wait_for(|it| it.as_ref().is_some_and(is_usable))).await;
+        let found = found.ok().and_then(|it| Some(it.ok()?.as_ref()?.0.clone()));
+        found.ok_or_else(|| self.unavailable())
+    }
+
+    /// Waits until this link is replaced, or is less healthy than `least`.
+    pub(super) async fn until_lost(&self, link: &Arc<Link>, least: Health) {
+        let is_kept = |(current, health): &(Arc<Link>, Health)| {
+            Arc::ptr_eq(current, link) && *health >= least
+        };
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.current.subscribe().wait_for(|it| !it.as_ref().is_some_and(is_kept)).await;
+    }
+
+    /// Returns the error of a request that no member has received.
+    pub(super) fn unavailable(&self) -> ApiError {
+        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons: String = faults.iter().flat_map(|fault| ["; ", fault]).collect();
+        ApiError::unavailable(format!("this agent reaches no member that is ready{reasons}"))
+    }
+
+    /// Runs as long as the agent serves.
+    pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
+        let mut session = dialer.search(|fault| self.report(fault)).await;
+        loop {
+            log::info!(member = %session.link.address, name = %session.name, "connected to a member");
+            self.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.current.send_replace(Some((session.link.clone(), Health::Ready)));
+            session = self.follow(session, &mut dialer).await;
+        }
+    }
+
+    /// Uses a session until there is a better one, and returns that.
+    async fn follow(&self, mut session: Session, dialer: &mut Dialer) -> Session {
+        loop {
+            let mut health = self.next_health(&mut session, Health::Ready).await;
+            let has_new_token = dialer.has_new_token(&session);
+            if health == Some(Health::Ready) && !has_new_token {
+                continue;
+            }
+
+            dialer.learn(&session);
+            let grace =
+                if health == Some(Health::Unready) { UNREADY_GRACE } else { Duration::ZERO };
+            let mut search = pin!(async {
+                sleep(jittered(grace)).await;
+                dialer.search(|fault| self.report(fault)).await
+            });
+            while let Some(last) = health.filter(|&it| it != Health::Ready || has_new_token) {
+                tokio::select! {
+                    biased;
+                    next = self.next_health(&mut session, last) => health = next,
+                    better = &mut search => {
+                        if last != Health::Silent {
+                            tokio::spawn(close_later(session));
+                        }
+                        return better;
+                    }
+                }
+            }
+            if health.is_none() {
+                drop(session);
+                return search.await;
+            }
+        }
+    }
+
+    /// Waits for a beat, or for its absence. Returns `None` if the session is over.
+    async fn next_health(&self, session: &mut Session, last: Health) -> Option<Health> {
+        let patience = if last == Health::Silent { DEAD_AFTER } else { SILENT_AFTER };
+        let next = match timeout(patience, session.next_beat()).await {
+            Ok(Ok(true)) => Ok(Health::Ready),
+            Ok(Ok(false)) => Ok(Health::Unready),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) if last == Health::Silent => Err("it does not respond".to_owned()),
+            Err(_) => Ok(Health::Silent),
+        };
+        let next = next.map_err(|why| self.report(format!("{}: {why}", session.link.address))).ok();
+        if next != Some(last) {
+            self.current.send_replace(next.map(|health| (session.link.clone(), health)));
+        }
+        next
+    }
+
+    fn report(&self, fault: String) {
+        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        if !faults.contains(&fault) {
+            log::warn!(reason = %fault, "cannot use a member");
+            faults.push_front(fault);
+            faults.truncate(FAULTS_MAX);
+        }
+    }
+}
+
+async fn close_later(_session: Session) {
+    sleep(LEAVING_GRACE).await;
+}

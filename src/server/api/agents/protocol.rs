@@ -1,0 +1,96 @@
+//! What agents and members say to each other besides the API. Each side ignores unknown fields and
+//! headers, so they can be upgraded in any order.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use quorumd_base::{Span, Token};
+use quorumd_engine::replica::{AgentDeparture, CandidateLease};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Streams [`Beat`]s.
+pub const SESSION_PATH: &str = "/agent/session";
+/// `DELETE` with a number below this path ends the grants that had it in [`GRANT_HEADER`].
+pub const GRANTS_PATH: &str = "/agent/grants";
+/// The time between two beats.
+pub const BEAT_EVERY: Duration = Duration::from_millis(500);
+
+/// Tells the agent's callers, in every response, that they are behind an agent.
+pub const AGENT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent");
+/// The name of the agent's host, in every request.
+pub const HOST_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-host");
+/// A random number, under which the agent later ends this grant of a timed lock.
+pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
+/// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
+pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
+
+/// A member's sign of life.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Beat {
+    /// False if another member may serve the agent better.
+    pub ready: bool,
+    /// The agent's name in views. Only in the first beat.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// Where other members may serve agents. Only in the first beat, and after a change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
+}
+
+/// What an agent adds to a request of its candidate.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StepOrder {
+    /// Distinguishes the candidate. The agent requests no step under it after a `DELETE`.
+    pub identity: String,
+    /// Shortens the lease, if it is still in this state, to this state's time to live.
+    pub shorten: Option<LeaseState>,
+    /// Why the agent sends this `DELETE`, unless the candidate has sent it.
+    pub departure: Option<AgentDeparture>,
+}
+
+/// What a member adds to its response.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StepNote {
+    /// The lease of a granted step.
+    pub lease: Option<LeaseState>,
+    /// True if the candidate must leave the queue when its steps have ended.
+    pub must_leave: bool,
+    /// For `GET`: the identity of the leader, which may be behind another agent of the same name.
+    pub leader: Option<String>,
+}
+
+/// The lease of a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseState {
+    pub token: u64,
+    pub generation: u64,
+    pub ttl_ms: u64,
+}
+
+impl From<CandidateLease> for LeaseState {
+    fn from(CandidateLease { token, generation, ttl }: CandidateLease) -> Self {
+        Self { token: token.get(), generation, ttl_ms: ttl.as_micros().div_ceil(1_000) }
+    }
+}
+
+impl From<LeaseState> for CandidateLease {
+    fn from(LeaseState { token, generation, ttl_ms }: LeaseState) -> Self {
+        let ttl = Span::from_duration(Duration::from_millis(ttl_ms));
+        Self { token: Token(token), generation, ttl }
+    }
+}
+
+/// Reads a header with JSON. Returns `None` if it is missing or invalid.
+pub fn read_header<T: DeserializeOwned>(headers: &HeaderMap, name: HeaderName) -> Option<T> {
+    serde_json::from_slice(headers.get(name)?.as_bytes()).ok()
+}
+
+/// Sets a header to one of the values of this file.
+pub fn write_header(headers: &mut HeaderMap, name: HeaderName, value: &impl Serialize) {
+    let json = serde_json::to_vec(value).expect("these types can be serialized");
+    headers.insert(name, HeaderValue::from_bytes(&json).expect("they have no control characters"));
+}

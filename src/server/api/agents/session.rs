@@ -1,0 +1,100 @@
+//! Tells agents that this member is alive, and whether they should stay.
+//!
+//! One task encodes the beat for all agents, so a beat costs only a timer and a write.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use quorumd_base::Feature;
+use quorumd_engine::replica::MemberStatus;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::protocol::{BEAT_EVERY, Beat};
+use crate::api::health::check_ready;
+use crate::api::http::stream::{Body, Framing};
+use crate::api::shared::context::Context;
+use crate::enroll::split_block;
+use crate::node::Topic;
+
+/// What this member tells all agents.
+#[derive(Default, PartialEq)]
+pub(super) struct News {
+    beat: Beat,
+    /// The same without addresses.
+    repeated: Bytes,
+}
+
+pub(super) fn is_ready(context: &Context) -> bool {
+    let status = context.node.status();
+    check_ready(&status).is_ok()
+        && !status.is_isolated()
+        && Feature::Agents.is_in(status.replica.format)
+        && split_block(&context.node).is_none()
+}
+
+/// Keeps the news current. `port` is the one on which this member serves agents.
+pub(super) async fn publish(
+    context: &Context,
+    port: u16,
+    mut is_leaving: watch::Receiver<bool>,
+    news: watch::Sender<News>,
+) -> Infallible {
+    let mut changes = context.node.follow(Topic::Status);
+    loop {
+        let ready = !*is_leaving.borrow_and_update() && is_ready(context);
+        let beat = Beat { ready, ..Beat::default() };
+        let repeated = Framing::Ndjson.encode(None, &beat);
+        let next = News { beat: Beat { addresses: other_voters(context, port), ..beat }, repeated };
+        if *news.borrow() != next {
+            news.send_replace(next);
+        }
+
+        // A link that goes down changes no status.
+        tokio::select! {
+            () = changes.changed() => {}
+            Ok(()) = is_leaving.changed() => {}
+            () = sleep(BEAT_EVERY) => {}
+        }
+    }
+}
+
+/// Assumes that all voters use the same port. A learner names none, because it may serve agents in
+/// order to keep them away from the voters.
+fn other_voters(context: &Context, port: u16) -> Vec<String> {
+    let replica = &context.node.status().replica;
+    if !replica.membership.is_voter(replica.node) {
+        return Vec::new();
+    }
+    let others = replica.members.iter().filter(|it| it.voter && it.node != replica.node);
+    // An IP address also serves while DNS is down or stale.
+    let address = |voter: &MemberStatus| match context.node.linked_ip(&voter.name) {
+        Some(ip) => Some(SocketAddr::new(ip, port).to_string()),
+        None => Some(format!("{}:{port}", voter.address.rsplit_once(':')?.0)),
+    };
+    others.filter_map(address).collect()
+}
+
+/// Streams beats until the daemon stops.
+pub(super) fn stream(context: &Arc<Context>, mut news: watch::Receiver<News>) -> Response<Body> {
+    let mut name = context.agent.as_ref().map(|agent| agent.name.clone());
+    let body = Body::stream(|sender| async move {
+        loop {
+            let name = name.take().unwrap_or_default();
+            let beat = Beat { name, ..news.borrow_and_update().beat.clone() };
+            sender.send(Framing::Ndjson.encode(None, &beat)).await;
+
+            while timeout(BEAT_EVERY, news.changed()).await.is_err() {
+                let repeated = news.borrow().repeated.clone();
+                sender.send(repeated).await;
+            }
+            if news.has_changed().is_err() {
+                return sender.send(Framing::Ndjson.encode(None, &Beat::default())).await;
+            }
+        }
+    });
+    Framing::Ndjson.response(StatusCode::OK, body)
+}

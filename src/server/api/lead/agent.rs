@@ -1,0 +1,91 @@
+//! Reads what an agent says about its candidate, and tells the agent what it must know.
+//!
+//! Such a candidate is in no list of services, and this node keeps no record of its steps.
+
+use http::Response;
+use quorumd_base::limits;
+use quorumd_client::messages::ServiceId;
+use quorumd_engine::replica::{AgentDeparture, Departure};
+use quorumd_engine::state::{Candidate, Operation, QueueKind, StateMachine, parse_queue_key};
+
+use crate::api::agents::grants::refuse_pid;
+use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header, write_header};
+use crate::api::http::problem::ApiError;
+use crate::api::http::request::ApiRequest;
+use crate::api::http::stream::Body;
+use crate::api::services::applications;
+use crate::api::shared::context::Context;
+
+/// Returns `None` for a local caller, whatever headers it sends.
+pub(super) fn order_of(
+    context: &Context,
+    request: &ApiRequest,
+) -> Result<Option<StepOrder>, ApiError> {
+    if context.agent.is_none() {
+        return Ok(None);
+    }
+    refuse_pid(context, request)?;
+
+    let order: StepOrder = read_header(&request.parts.headers, STEP_HEADER).unwrap_or_default();
+    if !(1..=limits::PROCESS_IDENTITY_BYTES_MAX).contains(&order.identity.len())
+        || !order.identity.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return Err(ApiError::invalid(format!(
+            "an agent must name its candidate in {STEP_HEADER}"
+        )));
+    }
+    Ok(Some(order))
+}
+
+/// Returns true if the candidate of an agent's request is in the queue already.
+pub(crate) fn is_queued(context: &Context, request: &ApiRequest) -> bool {
+    let (Ok(Some(order)), Ok(queue)) =
+        (order_of(context, request), request.queue(QueueKind::Election))
+    else {
+        return false;
+    };
+    let owner = context.node.owner();
+    context.node.view().machine.candidate(owner, &queue, &order.identity).is_some()
+}
+
+/// Returns why an agent's candidate may not lead. `None` for a local one.
+pub(super) fn obstacle(
+    context: &Context,
+    service: &ServiceId,
+    machine: &StateMachine,
+) -> Option<String> {
+    applications::obstacle(machine, &context.agent.as_ref()?.name, service)
+}
+
+/// Returns the write for a `DELETE`. A further lock under the same lease keeps the entry, as it
+/// does for a local candidate.
+pub(super) fn release(
+    context: &Context,
+    order: &StepOrder,
+    candidate: &Candidate<'_>,
+    service: &ServiceId,
+    machine: &StateMachine,
+) -> Option<Operation> {
+    let &Candidate { ref queue, token, lease, .. } = candidate;
+    let has_other_locks = lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() > 1;
+    let obstacle = obstacle(context, service, machine);
+
+    let departure = match (order.departure, &obstacle) {
+        (Some(AgentDeparture::Exited | AgentDeparture::Silent), _) if has_other_locks => {
+            return None;
+        }
+        (Some(AgentDeparture::Exited), _) => Departure::Exited,
+        (Some(_), Some(obstacle)) => Departure::Obstacle(obstacle),
+        (Some(_), None) if machine.is_outdated(token) => Departure::Outdated,
+        (Some(AgentDeparture::Silent), None) => Departure::Silent,
+        (Some(AgentDeparture::Barred) | None, _) => {
+            return Some(Operation::Release { queue: queue.clone(), token, by: Some(lease.uid) });
+        }
+    };
+    Some(departure.revocation(lease, !lease.awaits_first_step()))
+}
+
+pub(super) fn with_note(mut response: Response<Body>, note: StepNote) -> Response<Body> {
+    write_header(response.headers_mut(), STEP_HEADER, &note);
+    response
+}

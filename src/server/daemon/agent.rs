@@ -1,0 +1,133 @@
+//! `quorumd agent`: reads its options, opens its sockets, and runs it on one thread.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::{PathBuf, absolute};
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::Args;
+use quorumd_base::{NODE_NAME_RULE, is_node_name, log};
+use quorumd_support::systemd::{NotifyState, notify};
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use tokio::net::TcpListener;
+
+use super::descriptors::Descriptors;
+use super::exit::{ExitCode, Failure, report_result};
+use super::run_options::value;
+use super::signals::StopSignals;
+use super::sockets::LocalSocket;
+use crate::agent::{self, Options, Sockets};
+use crate::config::{SOCKET_MODE, SOCKET_PATH, Socket};
+use crate::host::{AccessOptions, AccessRules};
+use crate::pki::AgentToken;
+use crate::telemetry::{self, LogOptions};
+
+/// The command line options of `quorumd agent`.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  quorumd agent --token-file shop.token")]
+pub struct AgentOptions {
+    /// The file with the agent's token (or set QUORUMD_TOKEN_FILE)
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<String>,
+    /// Name of this host in lists and histories (or set QUORUMD_NODE_NAME) [default: the host name]
+    #[arg(long)]
+    name: Option<String>,
+    /// The members' ports for agents, separated by commas [default: those in the token]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    members: Vec<String>,
+    /// Path of the unix socket for local programs (or set QUORUMD_SOCKET) [default:
+    /// /run/quorumd/quorumd.sock]
+    #[arg(long, value_name = "PATH")]
+    socket: Option<String>,
+    /// The group that may use the socket and the loopback port [default: the agent's group]
+    #[arg(long, value_name = "GROUP")]
+    socket_group: Option<String>,
+    /// Also serve local programs on this loopback address
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    http: Option<SocketAddr>,
+}
+
+/// Runs an agent until SIGINT or SIGTERM arrives.
+pub fn agent(options: &AgentOptions) -> ExitCode {
+    let result = start(options);
+    telemetry::flush_log();
+    report_result(result)
+}
+
+fn start(given: &AgentOptions) -> Result<(), Failure> {
+    let usage = |error| Failure::new(ExitCode::Usage, error);
+    let (options, socket) = given.check().map_err(usage)?;
+    let _log =
+        telemetry::init_logging(LogOptions::default()).map_err(|it| usage(anyhow!("{it}")))?;
+    let descriptors = Descriptors::take().map_err(usage)?;
+    umask(Mode::RWXG | Mode::RWXO);
+
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        log::warn!(%error, "cannot raise the limit on open files");
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.context("cannot start the runtime")?.block_on(async {
+        let mut signals = StopSignals::new().context("cannot listen for signals")?;
+        let local = LocalSocket::new(&socket, descriptors.local)?;
+        let cleanup = local.cleanup(&socket);
+
+        let serving = async {
+            let sockets =
+                Sockets { unix: local.listener, tcp: loopback(given.http, &socket).await? };
+            let directory = options.directory.clone();
+            log::info!(socket = %socket.path.display(), "the agent has started");
+            notify(&[NotifyState::Ready]);
+            let served = agent::serve(options, sockets, async { _ = signals.next().await }).await;
+            served.with_context(|| format!("cannot use {}", directory.display()))
+        };
+        let result = serving.await;
+        cleanup.remove();
+        Ok(result?)
+    })
+}
+
+/// Opens the port for the same users that can use the socket.
+async fn loopback(
+    address: Option<SocketAddr>,
+    socket: &Socket,
+) -> anyhow::Result<Option<(TcpListener, Arc<AccessRules>)>> {
+    let Some(address) = address else { return Ok(None) };
+    let listener =
+        TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    let socket_groups = [socket.path.metadata()?.gid()].into();
+    let rules = AccessRules::new(&AccessOptions { socket_groups, ..AccessOptions::default() });
+    Ok(Some((listener, Arc::new(rules))))
+}
+
+impl AgentOptions {
+    fn check(&self) -> anyhow::Result<(Options, Socket)> {
+        let token_file =
+            value(&self.token_file, "TOKEN_FILE").context("--token-file is missing")?;
+        let token_file = PathBuf::from(token_file);
+        let token = AgentToken::load(&token_file).map_err(|error| anyhow!("{error}"))?;
+
+        let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let name = value(&self.name, "NODE_NAME").unwrap_or_else(host_name);
+        if !is_node_name(&name) {
+            bail!("this host cannot be called {name:?}: set --name to {NODE_NAME_RULE}");
+        }
+
+        let has_port =
+            |it: &&String| it.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u16>().is_ok());
+        if let Some(address) = self.members.iter().find(|address| !has_port(address)) {
+            bail!("--members: {address:?} is not HOST:PORT");
+        }
+        if self.http.is_some_and(|address| !address.ip().is_loopback()) {
+            bail!("--http must be a loopback address, because its callers get the token's rights");
+        }
+
+        let path = absolute(value(&self.socket, "SOCKET").unwrap_or(SOCKET_PATH.to_owned()))?;
+        let directory = path.with_added_extension("candidates");
+        let socket = Socket { path, mode: SOCKET_MODE, group: self.socket_group.clone() };
+        Ok((Options { name, token, token_file, members: self.members.clone(), directory }, socket))
+    }
+}

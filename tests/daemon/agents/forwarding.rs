@@ -1,0 +1,85 @@
+//! Tests what an agent forwards, what it refuses, and whom the members see behind it.
+
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+
+use crate::support::agents::{ALL, AgentCluster};
+use crate::support::harness::{Port, expect_ctl, wait_until};
+use crate::support::http::{Stream, ask, get, post, put, read_answer};
+
+#[test]
+fn keys_and_watches_work_on_the_socket_and_the_port() {
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let port = Port::reserve();
+    let agent = site.agent_with("shop", "pod", &["--http", &port.address.to_string()]);
+    let socket = &agent.socket;
+
+    let watch = Stream::open(socket, "GET /v1/watch?prefix=a", &[], b"");
+    let large = "x".repeat(200_000);
+    assert!(put(socket, "/v1/kv/a%20b", &large).status < 300);
+    wait_until("the change arrives", || watch.line()?.text.contains("a b").then_some(()));
+    assert_eq!(get(socket, "/v1/kv/a%20b").body, site.cluster.nodes[0].get("/v1/kv/a%20b").body);
+    ask(socket, "HEAD /v1/kv/a%20b", &[], b"").expect(200);
+    ask(socket, "PUT /v1/kv/a%20b", &[("If-None-Match", "*")], b"2").expect(412);
+
+    for (header, status) in [("", 200), ("Origin: http://example.test\r\n", 403)] {
+        let mut tcp = TcpStream::connect(port.address).unwrap();
+        let host = port.address;
+        write!(tcp, "GET /v1/kv/a%20b HTTP/1.1\r\nHost: {host}\r\n{header}\r\n").unwrap();
+        read_answer(&mut BufReader::new(tcp), false).unwrap().expect(status);
+    }
+
+    assert!(get(socket, "/v1/kv/a?consistency=local").expect(400).text().contains("learner"));
+    assert!(post(socket, "/v1/locks/x", "").expect(400).text().contains("/v1/lead"));
+    post(socket, "/v1/leases", r#"{"bind": "process"}"#).expect(400);
+    ask(socket, "DELETE /agent/grants/1", &[], b"").expect(404);
+}
+
+#[test]
+fn an_agent_borrows_nothing_from_its_member() {
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let member = site.cluster.socket(0);
+    let agent = site.agent_with("shop", "n1", &["--members", &site.members(&[0])]);
+    let step = "/v1/lead/x?for=1h&id=a";
+
+    let token = post(&agent.socket, step, "").expect(200).json()["token"].clone();
+    post(&agent.socket, "/v1/locks/x?for=1h", "").expect(200);
+    put(&agent.socket, "/v1/kv/k", "1");
+    for view in ["/v1/elections/x", "/v1/locks/x", "/v1/leases", "/v1/log/k"] {
+        let text = get(member, view).expect(200).text();
+        assert!(text.contains(r#""n1@shop""#) && !text.contains(r#""n1""#), "{view}: {text}");
+    }
+    get(&agent.socket, "/v1/lead/x").expect(200);
+    get(member, "/v1/lead/x").expect(503);
+
+    expect_ctl(member, 0, "drain n1");
+    assert_eq!(post(&agent.socket, step, "").expect(200).json()["token"], token);
+
+    put(member, "/v1/kv/_access/db", r#"{"nodes": ["n1*"], "write": ["db/*"], "lock": ["db"]}"#);
+    assert!(put(member, "/v1/kv/db/a", "1").status < 300);
+    put(&agent.socket, "/v1/kv/db/a", "2").expect(403);
+    post(&agent.socket, "/v1/locks/db?for=5s", "").expect(403);
+
+    let direct = site.connect(0, "shop");
+    direct.ask("POST /v1/locks/y?for=1h&pid=1", &[], "").expect(400);
+}
+
+#[test]
+fn without_members_an_agent_says_why_and_applies_nothing() {
+    let mut site = AgentCluster::start(&[("shop", ALL)]);
+    let agent = site.agent("shop", "pod");
+    site.cluster.nodes.iter_mut().for_each(|node| node.kill());
+
+    let address = site.address(0).to_string();
+    wait_until("the agent names a member", || {
+        get(&agent.socket, "/readyz").text().contains(&address).then_some(())
+    });
+    get(&agent.socket, "/healthz").expect(200);
+    assert_eq!(
+        put(&agent.socket, "/v1/kv/k?timeout=100ms", "1").expect(503).json()["applied"],
+        "no"
+    );
+
+    (0..3).for_each(|node| site.cluster.run(node));
+    agent.until_ready();
+}

@@ -1,0 +1,94 @@
+//! Tests that an agent ends steps and timed locks when their time is over or their process exits.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::support::agents::{ALL, AgentCluster};
+use crate::support::harness::{Process, has, wait_until};
+use crate::support::http::{ask, get, post, put};
+
+/// Starts a process that lives on after its child has sent a request with its `pid`.
+fn caller(socket: &Path, target: &str) -> (Process, Value) {
+    let script = r#"curl -sX POST --unix-socket "$0" "http://q$1&pid=$$"; exec sleep 600"#;
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).arg(socket).arg(target).stdout(Stdio::piped());
+    let mut process = Process::spawn(&mut command);
+    let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next();
+    let response: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
+    assert_eq!(response["watches_pid"], true, "{response}");
+    (process, response["token"].clone())
+}
+
+fn until_granted(socket: &Path, target: &str) {
+    let target = format!("{target}&wait=1s");
+    wait_until("the next caller is granted", || {
+        (post(socket, &target, "").status == 200).then_some(())
+    });
+}
+
+#[test]
+fn an_exit_ends_only_the_grants_of_that_process() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let members = ["--members", &site.members(&[0])];
+    let [one, other] = ["a", "b"].map(|name| site.agent_with("shop", name, &members));
+
+    let (first, token) = caller(&one.socket, "/v1/locks/kept?for=1h");
+    post(&other.socket, &format!("/v1/locks/kept?for=1h&token={token}"), "").expect(200);
+    let (second, _) = caller(&one.socket, "/v1/lead/kept?for=1h&id=a");
+    post(&one.socket, "/v1/lead/kept?for=1h&id=a", "").expect(200);
+    drop((first, second));
+
+    for target in ["/v1/locks/x?for=1h", "/v1/lead/x?for=1h&id=a"] {
+        let (process, _) = caller(&one.socket, target);
+        post(&other.socket, target, "").expect(409);
+        drop(process);
+        until_granted(&other.socket, target);
+        post(&other.socket, &target.replace("/x", "/kept"), "").expect(409);
+    }
+    assert_eq!(get(&one.socket, "/v1/locks/x").json()["history"][0]["end"], "exited");
+}
+
+#[test]
+fn a_lock_lasts_its_time_and_a_waiter_gets_all_of_its_own() {
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let [one, other] = ["a", "b"].map(|name| site.agent("shop", name));
+    let until = |socket: &Path, target: &str| {
+        let sent = Instant::now();
+        let answer = post(socket, target, "").expect(200).json();
+        sent + Duration::from_millis(answer["until_ms"].as_u64().unwrap())
+    };
+
+    let first_end = until(&one.socket, "/v1/locks/x?for=8s");
+    let second_end = until(&other.socket, "/v1/locks/x?for=1h&wait=30s");
+    assert!(Instant::now() >= first_end);
+    assert!(second_end >= first_end + Duration::from_secs(3_600));
+}
+
+#[test]
+fn a_pause_and_a_delete_take_a_leader_out_of_its_queue() {
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let agent = site.agent("shop", "pod");
+    let socket = &agent.socket;
+    let token = |target| post(socket, target, "").expect(200).json()["token"].as_u64();
+
+    let first = token("/v1/lead/x?for=1h&id=a");
+    assert_eq!(ask(socket, "DELETE /v1/lead/x?id=a", &[], b"").json()["released"], true);
+    let step = "/v1/lead/x?for=1s&id=a";
+    assert!(token(step) > first);
+
+    put(site.cluster.socket(0), "/v1/kv/_paused/x", "for a test");
+    let history = wait_until("the leader has left", || {
+        post(socket, step, "");
+        let history = get(socket, "/v1/elections/x").json()["history"].take();
+        history.get(1).is_some().then_some(history)
+    });
+    assert!(history[0]["cause"].as_str().unwrap().contains("paused"), "{history}");
+    assert_eq!(history[1]["end"], "released");
+}

@@ -1,0 +1,9 @@
+//! Tests agents, and the port on which members serve them.
+
+mod clients;
+mod failover;
+mod forwarding;
+mod grants;
+mod limits;
+mod port;
+mod tokens;

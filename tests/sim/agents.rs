@@ -1,0 +1,224 @@
+//! Simulates candidates behind agents, in the election of `candidates.rs`. An agent changes its
+//! member at will, restarts, and its requests arrive late or twice. The agent's own `AgentCandidate`
+//! makes its decisions, and `lead_requests.rs` has the member's side.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span, Token};
+use quorumd_engine::replica::{
+    AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, StepRequest, Worker, ttl_for_step,
+};
+use quorumd_engine::state::{Candidacy, Lease};
+
+use crate::clocks::{Clock, DRIFT_PPM_MAX};
+use crate::cluster::{Cluster, SimEvent};
+use crate::lead_requests::{LeadRequest, Method};
+use crate::workload::read;
+
+const SECOND: u64 = 1_000_000;
+/// All agents claim the same host, so only their identities tell them apart.
+const HOST: NodeId = NodeId(u64::MAX - 7);
+const WORKER: Worker = Worker(0);
+
+#[derive(Debug, Default)]
+pub struct Agents {
+    all: Vec<Agent>,
+    /// The requests in the network, each with its member.
+    under_way: BTreeMap<u64, (usize, LeadRequest)>,
+    sent: u64,
+}
+
+/// An agent with one program.
+#[derive(Debug)]
+struct Agent {
+    clock: Clock,
+    member: usize,
+    identities: u64,
+    candidate: AgentCandidate,
+    stored: Kept,
+    /// The true time and the step of each request that the program still waits for.
+    open: BTreeMap<u64, Span>,
+    /// The lease of the last step, and the member that has granted it.
+    last_grant: Option<(LeaseId, usize)>,
+}
+
+impl Cluster {
+    pub(crate) fn begin_agents(&mut self) {
+        for agent in 0..2 {
+            self.candidates.agents.all.push(Agent {
+                clock: Clock::new(DRIFT_PPM_MAX, &mut self.rng),
+                member: 0,
+                identities: 0,
+                candidate: AgentCandidate::default(),
+                stored: Kept::default(),
+                open: BTreeMap::new(),
+                last_grant: None,
+            });
+            self.plan(0, SimEvent::Agent(agent));
+        }
+    }
+
+    /// Lets something happen to an agent or its program, which then requests its next step.
+    pub(crate) fn agent_step(&mut self, index: usize) {
+        if self.workload.is_stopped {
+            return;
+        }
+
+        let agent = &mut self.candidates.agents.all[index];
+        let now = agent.clock.instant(self.now);
+        for (_, step) in agent.open.extract_if(.., |&sent, _| sent + SECOND < self.now) {
+            agent.candidate.finish(Some(WORKER), step, now);
+        }
+        match self.rng.below(24 * self.candidates.steadiness) {
+            0 | 1 => {
+                agent.candidate = AgentCandidate::resume(agent.stored, now);
+                agent.open.clear();
+            }
+            2 | 3 => agent.candidate.refused(true),
+            4 => {
+                self.stop_agents_program(index);
+                self.give_up_identity(index);
+            }
+            5 => {
+                agent.candidate.worker_exited(WORKER);
+                self.stop_agents_program(index);
+            }
+            _ => {}
+        }
+
+        if let AgentDuty::Leave(_) = self.candidates.agents.all[index].candidate.duty(now) {
+            self.give_up_identity(index);
+        }
+        self.request_through_agent(index, now);
+        let pause_max = if self.rng.chance(1, 20) { 6 * SECOND } else { SECOND / 2 };
+        let pause = self.rng.between(1_000, pause_max);
+        self.plan(pause, SimEvent::Agent(index));
+    }
+
+    fn stop_agents_program(&mut self, index: usize) {
+        self.oracle.steps.leaves(&self.identity_at(index));
+        let agent = &mut self.candidates.agents.all[index];
+        for step in std::mem::take(&mut agent.open).into_values() {
+            agent.candidate.finish(Some(WORKER), step, agent.clock.instant(self.now));
+        }
+        if let Some((lease, _)) = agent.last_grant {
+            self.oracle.holders.forget_promise(lease);
+        }
+    }
+
+    fn give_up_identity(&mut self, index: usize) {
+        self.send_from_agent(index, Method::Delete, Span::ZERO, None);
+        let agent = &mut self.candidates.agents.all[index];
+        agent.identities += 1;
+        agent.candidate = AgentCandidate::default();
+        agent.open.clear();
+        agent.last_grant = None;
+    }
+
+    fn request_through_agent(&mut self, index: usize, now: Instant) {
+        let millis_max = if self.rng.chance(1, 8) { 8_000 } else { 1_000 };
+        let step = Span::from_millis(self.rng.between(1, millis_max));
+        let agent = &mut self.candidates.agents.all[index];
+        let shorten = agent.candidate.begin(Some(WORKER), step, now);
+        agent.stored = agent.candidate.kept();
+        agent.open.insert(self.now, step);
+
+        for _ in 0..if self.rng.chance(1, 8) { 2 } else { 1 } {
+            self.send_from_agent(index, Method::Post, step, shorten);
+        }
+    }
+
+    fn identity_at(&self, index: usize) -> String {
+        format!("a{index}.{}", self.candidates.agents.all[index].identities)
+    }
+
+    fn send_from_agent(
+        &mut self,
+        index: usize,
+        method: Method,
+        step: Span,
+        shorten: Option<CandidateLease>,
+    ) {
+        let candidacy = Candidacy {
+            name: Bytes::from("steps"),
+            identity: self.identity_at(index),
+            ttl: ttl_for_step(step),
+            pid: None,
+            uid: 8,
+            info: String::new(),
+            value: Bytes::new(),
+        };
+        let request = LeadRequest {
+            program: index,
+            agent: Some(AgentStep { agent: HOST, shorten }),
+            method,
+            step: StepRequest {
+                candidacy,
+                step,
+                arrived: Instant::ZERO,
+                value: None,
+                worker: None,
+            },
+            sent: self.now,
+            deadline: Instant::ZERO,
+        };
+
+        let agents = &mut self.candidates.agents;
+        if self.rng.chance(1, 3) {
+            agents.all[index].member = self.rng.below(self.listed.1 as u64) as usize;
+        }
+        agents.sent += 1;
+        agents.under_way.insert(agents.sent, (agents.all[index].member, request));
+        let arrival = SimEvent::AgentRequest(agents.sent);
+        let delay_max = if self.rng.chance(1, 8) { 4 * SECOND } else { 2_000 };
+        let delay = self.rng.below(delay_max);
+        self.plan(delay, arrival);
+    }
+
+    pub(crate) fn agent_request_arrives(&mut self, number: u64) {
+        let (host, mut request) =
+            self.candidates.agents.under_way.remove(&number).expect("it was sent");
+        let process = self.nodes[host].process.as_ref();
+        let has_agents =
+            process.is_some_and(|it| Feature::Agents.is_in(read(&it.view).machine.format()));
+        if has_agents && self.serves_steps(host) && !self.workload.is_stopped {
+            request.step.arrived = self.nodes[host].clock.instant(self.now);
+            request.deadline = self.deadline(host);
+            self.log(|| format!("n{} receives {request:?}", self.nodes[host].id));
+            self.begin_lead(host, request);
+        }
+    }
+
+    /// Passes a step on to the program, if that still waits for it.
+    pub(crate) fn agent_granted(
+        &mut self,
+        host: usize,
+        request: &LeadRequest,
+        lease: &Lease,
+        token: Token,
+    ) {
+        let agent = &mut self.candidates.agents.all[request.program];
+        let Some(step) = agent.open.remove(&request.sent) else { return };
+        let now = agent.clock.instant(self.now);
+        agent.candidate.granted(Some(WORKER), step, CandidateLease::of(token, lease), now);
+        agent.candidate.finish(Some(WORKER), step, now);
+
+        let until =
+            agent.clock.truth_of_boottime(agent.clock.boottime(request.sent) + step.as_duration());
+        let former = agent.last_grant.replace((lease.id, host));
+        if former.is_some_and(|(former, member)| former == lease.id && member != host) {
+            self.candidates.count("leaders kept at another member");
+        }
+        if request.agent.is_some_and(|it| it.shorten.is_some()) {
+            self.candidates.count("leases shortened by agents");
+        }
+
+        let identity = &request.step.candidacy.identity;
+        self.log(|| format!("{identity} leads with {token} until {until} us"));
+        if !self.oracle.holders.is_disabled {
+            self.oracle.steps.granted(self.now, identity, token, until);
+        }
+        self.oracle.holders.promised(self.now, lease.id, until);
+    }
+}
