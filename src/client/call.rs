@@ -31,6 +31,8 @@ const SOCKET_DEFAULT: &str = "/run/quorumd/quorumd.sock";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Additional time for a response that the daemon sends just before the time limit.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
+/// Additional time for a scan of millions of keys on an overloaded host.
+const SCAN_GRACE: Duration = Duration::from_secs(30);
 
 /// A client of one daemon. It is cheap to clone, and all clones share their connections.
 #[derive(Clone)]
@@ -246,6 +248,12 @@ impl Call {
         }
         self.timeout += wait;
         self.query("wait", DurationText(wait).to_string())
+    }
+
+    /// Allows for a read that visits every key of a prefix. The daemon still reports a missing
+    /// leader within the time limit.
+    pub(super) fn scanning(self) -> Self {
+        Self { timeout: self.timeout.saturating_add(SCAN_GRACE), ..self }
     }
 
     /// Returns this request with a time limit of at most `longest`.

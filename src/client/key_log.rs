@@ -71,6 +71,7 @@ impl Client {
             .query("prefix", prefix)
             .query("start_after", start_after)
             .read(&options.read)
+            .scanning()
             .query_some("limit", options.limit)
             .query_some("revision", options.revision);
         self.json(&call).await
@@ -86,7 +87,7 @@ impl Client {
                 .query("prefix", prefix.as_ref())
                 .query("since", since.to_string())
                 .query("start_after", start_after)
-                .read(&ReadOptions::default());
+                .scanning();
             let page: DiffAnswer = self.json(&call).await?;
             all.keys.extend(page.keys);
             all.unchanged += page.unchanged;

@@ -22,6 +22,9 @@ use crate::session::Session;
 /// Maximum number of changes that are searched for the start of a deletion or import. The default
 /// history holds fewer deletions.
 const SERIES_CHANGES_MAX: usize = 100_000;
+/// Maximum number of compacted pages in that search, because each costs a scan of the prefix. They
+/// hold about as many deletions as are retained.
+const SERIES_SCANS_MAX: usize = 4;
 
 pub(crate) struct UndoPrefix {
     pub(crate) prefix: Bytes,
@@ -118,7 +121,8 @@ fn report_losses(plan: &Plan, report: &UndoReport) -> u8 {
     }
     if report.compacted {
         print_note(&format!(
-            "warning: revision {to} is compacted, so keys that were deleted since may be missing"
+            "warning: revision {to} is compacted, so keys that were deleted since may be missing, \
+             and one that was deleted and created again may count as new"
         ));
     }
     SUCCESS
@@ -190,13 +194,20 @@ struct Series {
     /// The oldest change that fits.
     oldest: KeyChange,
     keys: BTreeSet<Bytes>,
-    changes_read: usize,
+    /// True if the search has ended at one of its bounds.
+    may_begin_earlier: bool,
 }
 
 impl Series {
     fn new(newest: &KeyChange) -> Self {
         let last = newest.revision;
-        Self { last, first: last, oldest: newest.clone(), keys: BTreeSet::new(), changes_read: 0 }
+        Self {
+            last,
+            first: last,
+            oldest: newest.clone(),
+            keys: BTreeSet::new(),
+            may_begin_earlier: false,
+        }
     }
 
     /// Takes the next older change. Returns false if the series began after that change.
@@ -204,9 +215,8 @@ impl Series {
         if change.revision < self.oldest.revision {
             self.first = self.oldest.revision;
         }
-        self.changes_read += 1;
         let pause = self.oldest.time_ms.unwrap_or(0).abs_diff(change.time_ms.unwrap_or(0));
-        if u128::from(pause) > RETRY_FOR.as_millis() || self.changes_read > SERIES_CHANGES_MAX {
+        if u128::from(pause) > RETRY_FOR.as_millis() {
             return false;
         }
         // Others can write between two parts.
@@ -223,7 +233,7 @@ impl Series {
 
     fn advice(&self) -> String {
         let Self { first, last, .. } = self;
-        let or_earlier = if self.changes_read > SERIES_CHANGES_MAX { " or earlier" } else { "" };
+        let or_earlier = if self.may_begin_earlier { " or earlier" } else { "" };
         format!(
             "revision {last} may be only a part of a deletion or import that began at revision \
              {first}{or_earlier}: see the rest with --to {} --dry-run",
@@ -234,11 +244,15 @@ impl Series {
 
 /// Ignores the keys that an undo skips, because running programs change those all the time.
 async fn last_series(client: &Client, prefix: &[u8]) -> Result<Series, Failure> {
-    let mut found = None;
+    let mut found: Option<Series> = None;
+    let mut changes_read = 0;
+    let mut scans = 0;
     let mut options = LogOptions::default();
     let mut start_after = Bytes::new();
     loop {
         let page = client.log_prefix(prefix, &start_after, &options).await.map_err(read_failure)?;
+        changes_read += page.changes.len();
+        scans += usize::from(page.compacted);
         for PrefixChange { key, change, .. } in page.changes {
             options.revision = Some(change.revision);
             start_after = key.clone();
@@ -253,6 +267,11 @@ async fn last_series(client: &Client, prefix: &[u8]) -> Result<Series, Failure> 
         }
         if !page.more {
             break;
+        }
+        if (changes_read >= SERIES_CHANGES_MAX || scans >= SERIES_SCANS_MAX)
+            && let Some(series) = found.take()
+        {
+            return Ok(Series { may_begin_earlier: true, ..series });
         }
         options.limit = Some(limits::LIST_KEYS_MAX as u64);
     }
