@@ -58,8 +58,10 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
 
     // This does not wait. It refuses the watch if this node was removed or has no state yet.
     context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
-    if watch_request.epoch > Some(context.node.view().machine.epoch()) {
-        // This node may lag behind the entry that began this epoch.
+
+    // This node may lag behind the entry that began the epoch, or behind an agent's former member.
+    let may_go_back = context.agent.is_some() && watch_request.from.is_none();
+    if may_go_back || watch_request.epoch > Some(context.node.view().machine.epoch()) {
         context.node.barrier(Consistency::Linearizable, timeout).await?;
     }
 

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 
 use crate::api::python;
 use crate::manual::group::{Group, run};
+use crate::support::agents::{ALL, AgentCluster};
 use crate::support::harness::{
     Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
 };
@@ -26,11 +27,30 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 /// Starts one node, and writes the page's Python files into the cluster's directory.
 fn start_host() -> Cluster {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    write_recipes(&cluster);
+    cluster
+}
+
+/// Runs a check beside a member, and again with the socket of an agent in place of the member's.
+fn on_member_and_agent(check: impl Fn(&Cluster)) {
+    if !python::is_installed() {
+        return;
+    }
+    check(&start_host());
+
+    let options = Options { size: Some(1), ..Options::default() };
+    let mut members = AgentCluster::with(&options, &[("shop", ALL)]);
+    let agent = members.agent("shop", "pod");
+    members.cluster.nodes[0].socket.clone_from(&agent.socket);
+    write_recipes(&members.cluster);
+    check(&members.cluster);
+}
+
+fn write_recipes(cluster: &Cluster) {
     for block in [PAGE, "docs/reference/streams.md"].iter().flat_map(|it| blocks(it, "python")) {
         let name = block.lines().next().unwrap().strip_prefix("# ").expect("a file name");
         fs::write(cluster.directory.path().join(name), &block).unwrap();
     }
-    cluster
 }
 
 /// Returns a command that finds the page's files, the Python package and the daemon.
@@ -72,23 +92,20 @@ for line in sys.argv[1].splitlines():
         response = call(method, re.sub(r"token=\d+", lambda _: f"token={response['token']}", path))
         assert response, line
 "#;
-    if python::is_installed() {
-        let cluster = start_host();
+    on_member_and_agent(|cluster| {
         let exchanges = blocks(PAGE, "text");
         assert_eq!(exchanges.len(), 3);
-        run(on_host(&cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
-    }
+        run(on_host(cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
+    });
 }
 
 #[test]
 fn leader_leaves_the_election_on_sigterm() {
-    if !python::is_installed() {
-        return;
-    }
-    let cluster = start_host();
-    let billing = Group::start(on_host(&cluster, "python3").arg("billing.py"));
-    wait_until("the program leads", || last_token(&billing));
-    stop_billing(&cluster, billing);
+    on_member_and_agent(|cluster| {
+        let billing = Group::start(on_host(cluster, "python3").arg("billing.py"));
+        wait_until("the program leads", || last_token(&billing));
+        stop_billing(cluster, billing);
+    });
 }
 
 #[test]
@@ -101,20 +118,18 @@ def work(deadline, token):
         signal.pause()
 billing.lead('billing', 3600, work, threading.Event())
 ";
-    if !python::is_installed() {
-        return;
-    }
-    let cluster = start_host();
-    let start = || Group::start(on_host(&cluster, "python3").args(["-c", SCRIPT]));
-    let leader = start();
-    let first = wait_until("the first copy works", || last_token(&leader));
+    on_member_and_agent(|cluster| {
+        let start = || Group::start(on_host(cluster, "python3").args(["-c", SCRIPT]));
+        let leader = start();
+        let first = wait_until("the first copy works", || last_token(&leader));
 
-    let standby = start();
-    wait_until("the second copy waits", || {
-        cluster.nodes[0].get("/v1/elections/billing").json()["candidates"][0]["token"].as_u64()
+        let standby = start();
+        wait_until("the second copy waits", || {
+            cluster.nodes[0].get("/v1/elections/billing").json()["candidates"][0]["token"].as_u64()
+        });
+        leader.signal(Signal::KILL);
+        assert!(wait_until("the second copy works", || last_token(&standby)) > first);
     });
-    leader.signal(Signal::KILL);
-    assert!(wait_until("the second copy works", || last_token(&standby)) > first);
 }
 
 #[test]
@@ -174,10 +189,9 @@ connect().executescript(stock.SCHEMA + "; INSERT INTO stock VALUES ('tea', 20, 0
 with concurrent.futures.ThreadPoolExecutor(4) as pool:
     print(sum(pool.map(lambda _: stock.sell(connect(), "tea"), range(24))))
 "#;
-    if python::is_installed() {
-        let cluster = start_host();
-        assert_eq!(run(on_host(&cluster, "python3").args(["-c", SCRIPT])), "20\n");
-    }
+    on_member_and_agent(|cluster| {
+        assert_eq!(run(on_host(cluster, "python3").args(["-c", SCRIPT])), "20\n");
+    });
 }
 
 /// Runs a script in which `Rounds(n)` is a `stopping` event that is set by its nth wait, and
@@ -196,10 +210,9 @@ class Rounds:
 work = Mock(side_effect=[RuntimeError("the database is down")] + [None] * 99)
 billing.print = report.print = shards.print = work
 "#;
-    if python::is_installed() {
-        let cluster = start_host();
-        run(on_host(&cluster, "python3").arg("-c").arg(format!("{PRELUDE}{script}")));
-    }
+    on_member_and_agent(|cluster| {
+        run(on_host(cluster, "python3").arg("-c").arg(format!("{PRELUDE}{script}")));
+    });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod applications;
 pub mod examples;
-mod group;
+pub mod group;
 mod image;
 pub mod readme;
 pub mod tutorial;
