@@ -175,6 +175,23 @@ log:
   ##team: {uid: 5001, write: ["team/*"], max_leases: 1000, max_bytes: 64MiB}
   ##operators: {gid: 27, admin: true}
 
+# The port for `quorumd agent`, and the rights of each token. Off by default.
+##agents:
+  ##listen: ":7403"
+  ##rules:
+    ##shop:
+      # What `quorumd agent-token` prints. Deleting a key revokes its token.
+      ##keys: ["AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"]
+      # read, write, lock and campaign, as in `access`.
+      ##lock: ["shop/*"]
+      # The default limits on each member: agents, open requests, and requests per second.
+      ##max_connections: 1000
+      ##max_streams: 4000
+      ##max_rate: 500
+      # The default limits in the whole cluster.
+      ##max_leases: 1000
+      ##max_bytes: 16MiB
+
 # The maximum time to stop after SIGTERM: to finish pending requests and to close streams. 0s to
 # 10m.
 #shutdown_grace: "10s"

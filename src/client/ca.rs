@@ -18,6 +18,11 @@ impl Client {
         self.json(&Call::new(Method::POST, "/v1/ca/rotate")).await
     }
 
+    /// Like [`rotate_ca`](Self::rotate_ca), even if that invalidates the tokens of agents.
+    pub async fn rotate_ca_despite_agents(&self) -> Result<CaAnswer, Error> {
+        self.json(&Call::new(Method::POST, "/v1/ca/rotate").query_if("force", true)).await
+    }
+
     /// Ends the current phase of a rotation although some members have not completed it.
     pub async fn force_ca(&self) -> Result<CaAnswer, Error> {
         let request = CaFinishRequest { force: true };

@@ -17,8 +17,8 @@ const BEGINNINGS: [&str; 6] = [
     // A P-256 key without its first line.
     "MIGHAgEAMBMG",
 ];
-/// How a join token begins, also in base64. A host can have such a name too.
-const TOKEN_BEGINNINGS: [&str; 2] = ["qd1.", "cWQxL"];
+/// How a join or agent token begins, also in base64. A host can have such a name too.
+const TOKEN_BEGINNINGS: [&str; 4] = ["qd1.", "cWQxL", "qa1.", "cWExL"];
 /// The length of the CA's pin, which comes before the secret part of a token.
 const PIN_LETTERS: usize = 43;
 

@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod agents;
 mod api;
 mod cluster;
 mod ctl;

@@ -25,7 +25,11 @@ pub(crate) enum CaCommand {
     },
     /// Replace the CA with a new one, without downtime
     #[command(after_help = "Examples:\n  quorumctl ca rotate")]
-    Rotate,
+    Rotate {
+        /// Confirm that all agents then need new tokens
+        #[arg(long)]
+        force: bool,
+    },
     /// Show the CA, the progress of its rotation, and the members' certificates
     #[command(after_help = "Examples:\n  quorumctl ca status")]
     Status,
@@ -44,7 +48,10 @@ impl CaCommand {
                 ));
             }
             Self::Finish { force: true } => client.force_ca().await?,
-            Self::Rotate => rotate(session).await?,
+            Self::Rotate { force: false } => rotate(session, client.rotate_ca()).await?,
+            Self::Rotate { force: true } => {
+                rotate(session, client.rotate_ca_despite_agents()).await?
+            }
             Self::Status => {
                 client.ca().await.map_err(Failure::from).map_err(Failure::into_read_failure)?
             }
@@ -54,11 +61,14 @@ impl CaCommand {
     }
 }
 
-async fn rotate(session: &Session) -> Result<CaAnswer, Failure> {
+async fn rotate(
+    session: &Session,
+    start: impl Future<Output = Result<CaAnswer, quorumd_client::Error>>,
+) -> Result<CaAnswer, Failure> {
     // The lists only serve the notes, so their failure must not prevent a rotation.
     let joins = pending_joins(session).await.unwrap_or_default();
     let tokens = session.client.tokens().await.map(|it| it.tokens).unwrap_or_default();
-    let response = session.client.rotate_ca().await?;
+    let response = start.await?;
 
     for token in tokens.iter().filter(|token| token.state == TokenPhase::Open) {
         let id = escaped(token.id.as_bytes());

@@ -67,6 +67,7 @@ fn services(node: &Node, directory: &Path) -> Services {
         member_file: MemberFile::new("test", "n1", &certificate, &config),
     };
     Services {
+        serves_agents: false,
         host: Host::new(node.clone(), AccessRules::new(&AccessOptions::default())),
         enrolment: Enrolment::start(node, watch::channel(options.into()).1),
         reloads: mpsc::channel(1).0,
@@ -156,7 +157,7 @@ impl Server {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = tcp.local_addr().unwrap().port();
         let tcp = Some((tcp, Some(watch::channel("secret".to_owned()).1)));
-        let listeners = Listeners { unix, tcp, metrics: None, etcd: None };
+        let listeners = Listeners { unix, tcp, metrics: None, etcd: None, agents: None };
         let task = tokio::spawn(async move {
             let stopped = async move { drop(stopped.await) };
             serve(services, listeners, watch::channel(options).1, stopped).await.unwrap();

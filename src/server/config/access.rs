@@ -164,7 +164,11 @@ fn check_rule(path: &str, node: &Node, rule: &AccessRuleOptions, report: &mut Re
 }
 
 /// Reads a list of patterns, or a single pattern.
-fn patterns(section: &mut Section<'_>, key: &'static str, report: &mut Report) -> Vec<String> {
+pub(super) fn patterns(
+    section: &mut Section<'_>,
+    key: &'static str,
+    report: &mut Report,
+) -> Vec<String> {
     let path = section.path_of(key);
     let Some(node) = section.take(key) else { return Vec::new() };
     let nodes = match &node.value {

@@ -108,6 +108,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
             format: file.log_format.or(LogOptions::default().format),
         },
         access: file.access,
+        agents: file.agents,
         shutdown_grace: file.shutdown_grace.or(options::SHUTDOWN_GRACE),
     })
 }

@@ -10,7 +10,7 @@ use quorumd_support::yaml::{
 };
 
 use super::options::MemberRole;
-use super::{access, declared};
+use super::{Agents, access, agents, declared};
 use crate::host::AccessRuleOptions;
 use crate::telemetry::{LogFormat, LogLevel};
 
@@ -59,6 +59,7 @@ pub(super) struct File {
     pub log_level: Setting<LogLevel>,
     pub log_format: Setting<LogFormat>,
     pub access: Option<Vec<AccessRuleOptions>>,
+    pub agents: Agents,
     pub shutdown_grace: Setting<Span>,
 }
 
@@ -177,6 +178,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
         log_level: log.text("level", report, log_level),
         log_format: log.text("format", report, log_format),
         access: access::read(access, report),
+        agents: agents::read(top.take("agents"), report),
         shutdown_grace: top.duration("shutdown_grace", report, (0, 600_000)),
         declared: declared::Settings::read(&mut top, report),
     };

@@ -211,6 +211,8 @@ async fn serve(
     let http = listen("http.listen", config.http.as_ref().map(|http| http.listen))?;
     let metrics = listen("metrics.listen", config.metrics)?;
     let etcd = listen("etcd.listen", config.etcd)?;
+    // Only a check: until the node has started, a refusal sends agents to another member at once.
+    drop(listen("agents.listen", config.agents.listen)?);
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
 
@@ -252,7 +254,8 @@ async fn serve(
             tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
             let token = config.token_file().map(|_| reloader.token());
             let tcp = http.map(|listener| (listener, token));
-            let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd };
+            let agents = listen("agents.listen", config.agents.listen)?.map(api::AgentPort::new);
+            let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd, agents };
             serve_until_stopped(services, reloads, listeners, &mut reloader, &mut signals).await
         }
         Err(error) => Err(Failure::from(error)),
@@ -299,6 +302,7 @@ async fn serve_until_stopped(
     let (stop, stopping) = oneshot::channel::<()>();
     // The server also stops if this function returns early, because that drops the sender.
     let stopped = async move { stopping.await.unwrap_or_default() };
+    let is_leaving = listeners.agents.as_ref().map(api::AgentPort::is_leaving).unwrap_or_default();
     let mut server =
         tokio::spawn(api::serve(services.clone(), listeners, reloader.options(), stopped));
 
@@ -320,6 +324,7 @@ async fn serve_until_stopped(
     let config = reloader.config();
     log::info!(signal, "stopping; a second signal stops immediately");
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    is_leaving.send_replace(true);
     let stop_server = async {
         // This fails only if the server has already ended.
         let _ = stop.send(());

@@ -36,9 +36,12 @@ pub(super) fn start(
     });
 
     let (reloads, reload_requests) = mpsc::channel(RELOADS_MAX);
+    let config = reloader.config();
+    let rules = AccessRules::new(&config.access_options()).with_agents(&config.agents.rules);
     let services = Services {
         enrolment: Enrolment::start(&node, reloader.enroll_options()),
-        host: Host::new(node, AccessRules::new(&reloader.config().access_options())),
+        host: Host::new(node, rules),
+        serves_agents: config.agents.listen.is_some(),
         reloads,
         reload_refused: reloader.refused(),
     };

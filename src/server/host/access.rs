@@ -4,7 +4,7 @@
 //! decides which rule a message names. `api/` determines the rights that a request needs, and the
 //! kernel identifies the caller.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorumd_base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
 use super::Caller;
+use super::agent_rules::{AgentRuleOptions, fingerprint, is_agent_uid};
 use super::credentials::{OverflowIds, unit_of};
 use super::quota::{Counted, Quota};
 use super::resource::Resource;
@@ -90,6 +91,8 @@ pub struct Subject {
     uid: u32,
     caller: Option<Caller>,
     facts: OnceLock<Facts>,
+    /// The key that an agent has proved.
+    key: Option<String>,
 }
 
 /// The properties of a process, besides its user, that rules can check.
@@ -114,12 +117,12 @@ impl Facts {
 impl Subject {
     /// Creates the subject for a caller.
     pub fn of(caller: Caller) -> Self {
-        Self { uid: caller.uid, caller: Some(caller), facts: OnceLock::new() }
+        Self { uid: caller.uid, caller: Some(caller), facts: OnceLock::new(), key: None }
     }
 
     /// Creates a subject from a description, to explain what such a process may do.
     pub fn described(uid: u32, facts: Facts) -> Self {
-        Self { uid, caller: None, facts: OnceLock::from(facts) }
+        Self { uid, caller: None, facts: OnceLock::from(facts), key: None }
     }
 
     /// Returns the id of the user.
@@ -145,6 +148,8 @@ impl Subject {
 #[derive(Clone, Debug)]
 pub struct AccessRules {
     rules: Vec<Rule>,
+    /// The rules for agents, by user id.
+    agents: BTreeMap<u32, (AgentRuleOptions, Rule)>,
     overflow: OverflowIds,
     /// The warning, if these are the default rules only because the section `access` is empty.
     empty_section: Option<String>,
@@ -198,7 +203,35 @@ impl AccessRules {
             Some(configured) => rules.extend(configured.iter().cloned().map(Rule::new)),
             None => rules.extend(options.socket_groups.iter().map(|gid| members(*gid))),
         }
-        Self { rules, overflow: OverflowIds::of_this_host(), empty_section: None }
+        let overflow = OverflowIds::of_this_host();
+        Self { rules, agents: BTreeMap::new(), overflow, empty_section: None }
+    }
+
+    /// Adds the rules for agents.
+    pub(crate) fn with_agents(mut self, agents: &[AgentRuleOptions]) -> Self {
+        for agent in agents {
+            let uid = agent.uid();
+            let rights = AccessRuleOptions { uids: vec![(uid, uid)], ..agent.rights.clone() };
+            self.agents.insert(uid, (agent.clone(), Rule::new(rights)));
+        }
+        self
+    }
+
+    /// Returns the subject for an agent that has proved this key, if a rule lists it.
+    pub(crate) fn agent(&self, key: &str) -> Option<Subject> {
+        let (uid, _) = self.agents.iter().find(|(_, (agent, _))| agent.keys.contains(key))?;
+        Some(Subject { key: Some(key.to_owned()), ..Subject::described(*uid, Facts::default()) })
+    }
+
+    /// Returns the rule of an agent, unless its key has been revoked.
+    pub(crate) fn agent_rule(&self, subject: &Subject) -> Option<&AgentRuleOptions> {
+        let (agent, _) = self.agents.get(&subject.uid)?;
+        agent.keys.contains(subject.key.as_ref()?).then_some(agent)
+    }
+
+    /// Returns a text by which members compare their rules for agents.
+    pub(crate) fn agents_fingerprint(&self) -> String {
+        fingerprint(self.agents.values().map(|(agent, _)| agent))
     }
 
     /// Adds the warning about an empty section `access`, for the status.
@@ -215,7 +248,8 @@ impl AccessRules {
     #[cfg(test)]
     pub(crate) fn only(rules: Vec<AccessRuleOptions>) -> Self {
         let overflow = OverflowIds { uid: 65_534, gid: 65_534 };
-        Self { rules: rules.into_iter().map(Rule::new).collect(), overflow, empty_section: None }
+        let rules = rules.into_iter().map(Rule::new).collect();
+        Self { rules, agents: BTreeMap::new(), overflow, empty_section: None }
     }
 
     /// Checks that the rules allow all of these actions to the subject.
@@ -270,7 +304,8 @@ impl AccessRules {
 
     /// Returns the limits of all rules.
     pub fn quotas(&self) -> impl Iterator<Item = &Arc<Quota>> {
-        self.rules.iter().flat_map(|rule| &rule.quotas)
+        let of_agents = self.agents.values().map(|(_, rule)| rule);
+        self.rules.iter().chain(of_agents).flat_map(|rule| &rule.quotas)
     }
 
     /// Returns the limits of all rules that match the subject. Administrators have none, or a rule
@@ -292,8 +327,10 @@ impl AccessRules {
     fn matching_rules<'a>(&'a self, subject: &'a Subject) -> impl Iterator<Item = &'a Rule> {
         // The kernel shows this id for all users that are unknown in this namespace, so no rule
         // matches it.
-        let known = subject.uid != self.overflow.uid;
-        self.rules.iter().filter(move |rule| known && rule.matches(subject, self.overflow))
+        let known = subject.uid != self.overflow.uid && !is_agent_uid(subject.uid);
+        let local =
+            self.rules.iter().filter(move |rule| known && rule.matches(subject, self.overflow));
+        local.chain(self.agent_rule(subject).map(|_| &self.agents[&subject.uid].1))
     }
 }
 
@@ -403,7 +440,10 @@ impl Rule {
 
     fn allows(&self, resolved: &ResolvedRight) -> bool {
         let covers = |patterns: &[NamePattern], range| patterns.iter().any(|it| it.covers(range));
+        let is_of_agents = || self.options.uids.iter().any(|(first, _)| is_agent_uid(*first));
         match resolved {
+            // These name the members.
+            ResolvedRight::ReadDrained | ResolvedRight::ReadReservations if is_of_agents() => false,
             _ if self.options.admin => true,
             ResolvedRight::Admin => false,
             ResolvedRight::Campaign(name) => covers(&self.campaign, name),
@@ -514,6 +554,9 @@ impl fmt::Display for Denied {
             write!(f, " \"{name}\"")?;
         }
         match rule {
+            Some(rule) if is_agent_uid(*uid) => {
+                write!(f, ": the agent's token has only the rights of `agents.rules.{rule}`")
+            }
             Some(rule) => write!(f, ": rule \"{rule}\" matches this user, but no rule allows this"),
             None => write!(f, ": no access rule matches this user"),
         }?;

@@ -16,6 +16,7 @@ mod access;
 #[cfg(test)]
 mod access_test;
 mod adopt;
+mod agent_rules;
 mod bindings;
 mod caller;
 mod credentials;
@@ -39,6 +40,8 @@ mod process_test;
 pub use access::{
     AccessOptions, AccessRuleOptions, AccessRules, Decision, Denied, Facts, RequiredRight, Subject,
 };
+pub use agent_rules::AgentRuleOptions;
+pub(crate) use agent_rules::is_agent_uid;
 pub use bindings::Bindings;
 pub use caller::Caller;
 pub use credentials::sees_all_users;

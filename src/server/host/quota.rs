@@ -162,7 +162,9 @@ impl Quota {
             && rule.cgroup.is_none()
             && rule.unknown.is_none();
         let uids = if is_by_user { rule.uids.clone() } else { Vec::new() };
-        let rule = rule.name.clone();
+        let is_of_agents = uids.first().is_some_and(|(uid, _)| super::is_agent_uid(*uid));
+        let section = if is_of_agents { "agents.rules" } else { "access" };
+        let rule = format!("{section}.{}", rule.name);
         Arc::new(Self {
             rule,
             uids,
@@ -299,9 +301,9 @@ impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.counted {
             Counted::Bytes(_) | Counted::ElectionValues => {
-                write!(f, "access.{}.max_bytes", self.rule)
+                write!(f, "{}.max_bytes", self.rule)
             }
-            Counted::Leases => write!(f, "access.{}.max_leases", self.rule),
+            Counted::Leases => write!(f, "{}.max_leases", self.rule),
         }
     }
 }

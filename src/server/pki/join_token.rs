@@ -67,11 +67,15 @@ impl JoinToken {
     /// Reads the text of a token. What copying adds is ignored: white space, line breaks, quotes
     /// and invisible characters.
     pub fn parse(text: &str) -> Result<Self, TokenFault> {
+        Self::parse_after(PREFIX, text)
+    }
+
+    pub(super) fn parse_after(prefix: &str, text: &str) -> Result<Self, TokenFault> {
         let is_added =
             |it: char| it.is_whitespace() || "\"'".contains(it) || is_invisible(None, it);
         let text = text.replace(is_added, "");
 
-        let rest = text.strip_prefix(PREFIX).ok_or(TokenFault::Prefix)?;
+        let rest = text.strip_prefix(prefix).ok_or(TokenFault::Prefix)?;
         if text.len() > TEXT_BYTES_MAX {
             return Err(TokenFault::Form);
         }
@@ -124,10 +128,14 @@ impl JoinToken {
     /// Returns the whole text of the token, including the secret. Only for the user who creates the
     /// token.
     pub fn reveal(&self) -> String {
+        self.reveal_after(PREFIX)
+    }
+
+    pub(super) fn reveal_after(&self, prefix: &str) -> String {
         let Self { cluster, pin, addresses, id, secret } = self;
         let addresses = URL_SAFE_NO_PAD.encode(addresses.join(","));
         let secret = URL_SAFE_NO_PAD.encode(secret);
-        let text = format!("{PREFIX}{cluster}.{pin}.{addresses}.{id}.{secret}");
+        let text = format!("{prefix}{cluster}.{pin}.{addresses}.{id}.{secret}");
         format!("{text}.{}", checksum(&text))
     }
 
@@ -145,12 +153,16 @@ impl JoinToken {
     }
 
     fn key(&self) -> Ed25519KeyPair {
+        Ed25519KeyPair::from_seed_unchecked(self.seed(PURPOSE).as_ref())
+            .expect("any 32 bytes are a valid Ed25519 seed")
+    }
+
+    pub(super) fn seed(&self, purpose: &[u8]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret));
-        for part in [PURPOSE, self.cluster.as_bytes(), &[0], self.id.as_bytes()] {
+        for part in [purpose, self.cluster.as_bytes(), &[0], self.id.as_bytes()] {
             context.update(part);
         }
-        Ed25519KeyPair::from_seed_unchecked(context.sign().as_ref())
-            .expect("any 32 bytes are a valid Ed25519 seed")
+        context.sign()
     }
 }
 

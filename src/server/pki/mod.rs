@@ -29,6 +29,7 @@
 //! (RUSTSEC-2026-0049, -0104). Name constraints of a CA are not relied on either
 //! (RUSTSEC-2026-0098): `peer/` compares the name itself.
 
+mod agent_token;
 mod authority;
 mod credentials;
 mod error;
@@ -54,6 +55,8 @@ mod tls;
 #[cfg(test)]
 mod pki_test;
 
+pub use agent_token::AgentToken;
+pub(crate) use agent_token::agent_key;
 pub use authority::{Authority, Issued, Validity, is_signed_successor};
 pub use credentials::Credentials;
 pub use error::{IdentityFault, PkiError, TokenFault};

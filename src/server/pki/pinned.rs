@@ -21,14 +21,19 @@ use rustls::{
 };
 
 use super::tls::tls13_signatures;
-use super::{ALPN_JOIN, Pin, PkiError};
+use super::{ALPN_JOIN, Pin, PkiError, peer_identity};
 
 /// Returns the TLS settings for dialing a member without a certificate. The member's CA must have
 /// `pin`.
 pub fn pinned_client(pin: Pin) -> Result<Arc<ClientConfig>, PkiError> {
+    config(pin, None).map(Arc::new)
+}
+
+/// The same. With `cluster`, the certificate must also name a node of that cluster.
+pub(super) fn config(pin: Pin, cluster: Option<String>) -> Result<ClientConfig, PkiError> {
     let provider = Arc::new(default_provider());
     let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(PinnedVerifier { pin, algorithms });
+    let verifier = Arc::new(PinnedVerifier { pin, cluster, algorithms });
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|source| PkiError::Usage { path: "(pinned)".into(), source })?
@@ -39,13 +44,14 @@ pub fn pinned_client(pin: Pin) -> Result<Arc<ClientConfig>, PkiError> {
     client.resumption = Resumption::disabled();
     client.enable_early_data = false;
     client.enable_sni = false;
-    Ok(Arc::new(client))
+    Ok(client)
 }
 
 /// Verifies a chain against the certificate in it whose key has the pin.
 #[derive(Debug)]
 struct PinnedVerifier {
     pin: Pin,
+    cluster: Option<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -70,6 +76,12 @@ impl ServerCertVerifier for PinnedVerifier {
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;
+        if let Some(cluster) = &self.cluster
+            && !peer_identity(std::slice::from_ref(end_entity))
+                .is_ok_and(|identity| identity.cluster() == cluster)
+        {
+            return Err(CertificateError::NotValidForName.into());
+        }
         Ok(ServerCertVerified::assertion())
     }
 

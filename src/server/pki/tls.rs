@@ -21,6 +21,7 @@ use rustls::{
     PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
 
+use super::agent_token::{ALPN_AGENT, KeyOwner};
 use crate::pki::{Credentials, Identity, Pin, PkiError, not_after};
 
 /// The application protocol of links between members. A connection that did not agree on it is
@@ -50,6 +51,8 @@ pub struct TlsConfigs {
     pub join_server: Arc<ServerConfig>,
     /// Settings for dialing a member to request this node's next certificate.
     pub join_client: Arc<ClientConfig>,
+    /// Settings for accepted connections of agents.
+    pub agent_server: Arc<ServerConfig>,
     verifier: Arc<ChainVerifier>,
 }
 
@@ -99,18 +102,25 @@ fn configs(credentials: &Credentials) -> Result<TlsConfigs, Error> {
     let mut join_client = client.clone();
     join_client.enable_sni = false;
     join_client.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+    let hosts = OptionalClientAuth(ChainVerifier::new(Arc::clone(&credentials.roots))?);
+    let agents = KeyOwner(verifier.algorithms);
     Ok(TlsConfigs {
         identity: credentials.identity().clone(),
         server: Arc::new(server),
         client: Arc::new(client),
-        join_server: Arc::new(join_server(credentials)?),
+        join_server: Arc::new(pinned_server(credentials, Arc::new(hosts), ALPN_JOIN)?),
+        agent_server: Arc::new(pinned_server(credentials, Arc::new(agents), ALPN_AGENT)?),
         join_client: Arc::new(join_client),
         verifier,
     })
 }
 
-fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
-    let clients = OptionalClientAuth(ChainVerifier::new(Arc::clone(&credentials.roots))?);
+/// Returns the settings for clients that know only the pin of the CA.
+fn pinned_server(
+    credentials: &Credentials,
+    clients: Arc<dyn ClientCertVerifier>,
+    protocol: &[u8],
+) -> Result<ServerConfig, Error> {
     let CertifiedKey { cert, key, ocsp } = &*credentials.certified;
     // Only this root, because members that request a renewal refuse a long chain.
     let issuer = credentials.issuer();
@@ -119,9 +129,9 @@ fn join_server(credentials: &Credentials) -> Result<ServerConfig, Error> {
     let own = CertifiedKey { cert: chain, key: Arc::clone(key), ocsp: ocsp.clone() };
     let mut server = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(clients))
+        .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-    server.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+    server.alpn_protocols = vec![protocol.to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     server.max_early_data_size = 0;

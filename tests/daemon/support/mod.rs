@@ -1,5 +1,6 @@
 //! What the tests share.
 //!
+//! - `agents.rs` makes clusters that serve agents, and starts agents.
 //! - `clock.rs` shifts the clocks of programs.
 //! - `harness.rs` makes clusters and nodes.
 //! - `http.rs` sends HTTP requests to a node.
@@ -8,6 +9,7 @@
 //! - `workload.rs` writes continuously, and checks that no write was lost or applied twice.
 //! - `started.rs` starts single programs.
 
+pub mod agents;
 pub mod clock;
 pub mod harness;
 pub mod http;

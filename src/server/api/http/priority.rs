@@ -21,6 +21,9 @@ pub fn claims_reserve(request: &ApiRequest) -> bool {
 
 /// Returns the priority of a request.
 pub fn of(context: &Context, request: &ApiRequest, route: &Route) -> Priority {
+    if context.agent.is_some() {
+        return Priority::Application;
+    }
     if claims_reserve(request) || is_never_for_applications(route) {
         if context.may(&request.subject, RequiredRight::Admin) {
             let is_half = request.parts.headers.get(&RESERVE).is_some_and(|it| it == "half");

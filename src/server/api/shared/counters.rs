@@ -30,6 +30,9 @@ type StatusLabel = [(&'static str, u16); 1];
 pub struct RequestMetrics {
     /// The number of open connections.
     pub connections: Gauge,
+    /// The number of connected agents of each rule.
+    pub agents: Family<[(&'static str, String); 1], Gauge>,
+    agent_refusals: Family<[(&'static str, String); 2], Counter>,
     /// The time until the response to a request was sent, or until its stream began.
     durations: Histograms<RouteLabels>,
     /// The time that requests waited in a queue until they were granted.
@@ -44,6 +47,8 @@ impl Default for RequestMetrics {
     fn default() -> Self {
         Self {
             connections: Gauge::default(),
+            agents: Family::default(),
+            agent_refusals: Family::default(),
             durations: Family::new_with_constructor(duration_histogram),
             queue_waits: Family::new_with_constructor(|| Histogram::new(QUEUE_BUCKETS)),
             requests: Family::default(),
@@ -109,7 +114,19 @@ impl RequestMetrics {
         self.queue_waits.get_or_create(&[("kind", kind)]).observe(waited.as_secs_f64());
     }
 
+    /// Counts a connection or request that the port for agents has not admitted.
+    pub fn count_agent_refusal(&self, rule: &str, reason: &'static str) {
+        let labels = [("rule", rule.to_owned()), ("reason", reason.to_owned())];
+        self.agent_refusals.get_or_create(&labels).inc();
+    }
+
     pub fn register(&self, registry: &mut Registry) {
+        registry.register("agents", "Agents that are connected to this node", self.agents.clone());
+        registry.register(
+            "agent_refusals",
+            "Connections and requests of agents that had an unknown key or exceeded a limit",
+            self.agent_refusals.clone(),
+        );
         registry.register(
             "requests",
             "Completed requests to the local API, by response status code",

@@ -16,6 +16,8 @@ pub type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 pub struct Services {
     /// The node, and the processes of this host with their rights.
     pub host: Host,
+    /// True if this node has a port for agents.
+    pub serves_agents: bool,
     /// Issues and renews certificates.
     pub enrolment: Arc<Enrolment>,
     /// Takes requests for a reload. Callers wait while it is full, and it closes when the daemon

@@ -20,7 +20,7 @@ use quorumd_engine::state::Record;
 use self::lane::{Consumer, Lane};
 use crate::api::http::connection::{Activity, UnreadResponse};
 use crate::api::http::problem::ApiError;
-use crate::host::Caller;
+use crate::host::{Caller, is_agent_uid};
 
 /// The size from which memory is counted.
 pub const LARGE_BYTES: usize = 64 * 1024;
@@ -42,6 +42,8 @@ const WAIT_DEFAULT: Span = Span::from_secs(60);
 
 static APPLICATIONS: Pool = Pool::new();
 static SUPERVISORS: Pool = Pool::new();
+/// Each rule counts as one program.
+static AGENTS: Pool = Pool::new();
 static SYSTEM: Pool = Pool::new();
 /// An etcd client sends all requests on one connection, and reads ranges without pages.
 static ETCD: Pool = Pool::with(Lane::with_large_shares(128), Lane::of_mib(256));
@@ -139,6 +141,7 @@ impl Account {
         timeout: Option<Span>,
     ) -> Self {
         let pool = match priority {
+            _ if is_agent_uid(caller.uid) => &AGENTS,
             Priority::Application => &APPLICATIONS,
             Priority::Supervisor => &SUPERVISORS,
             Priority::System => &SYSTEM,
@@ -278,6 +281,12 @@ impl Account {
     /// it once its bytes are queued. If others may need the room, the client must keep reading.
     pub fn occupy(&self, room: Room, bytes: Bytes) -> Bytes {
         let (room, bytes) = room.deduplicate(self.consumer, bytes);
+        // The connection of an agent carries beats, so its writes do not show a stall.
+        if std::ptr::eq(self.pool, &AGENTS) {
+            let lane = self.response_lane(bytes.len());
+            let track = || lane.track(self.consumer, self.connection.clone());
+            return Occupant::wrap(bytes, room, track);
+        }
         Occupant::wrap(bytes, room, || UnreadResponse::on(self.connection.clone()))
     }
 

@@ -1,0 +1,196 @@
+//! Checks each request of a connected agent against its rule.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use http::header::CONTENT_LENGTH;
+use http::{Method, Request, Response};
+use hyper::body::Incoming;
+use prometheus_client::metrics::gauge::Gauge;
+use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
+
+use super::budget::{Budgets, Charge, ChargedBody, Count, Slot, Ticket};
+use super::port::Shared;
+use super::protocol::{HOST_HEADER, SESSION_PATH};
+use super::routes::Offer;
+use super::session;
+use crate::api::http::body::RequestBody;
+use crate::api::http::connection::{Activity, CloseCommand, Phase};
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::stream::Body;
+use crate::api::shared::agent::AgentHost;
+use crate::api::shared::context::Context;
+use crate::host::{AgentRuleOptions, Caller, Subject};
+
+/// Largest number of refusals that the agents of a rule may leave unread.
+const UNREAD_REFUSALS_MAX: u64 = 16_384;
+/// A longer query is charged like a body, because it can have the value of an election.
+const FREE_QUERY_BYTES: usize = 512;
+
+/// What the agents of one rule use on this member.
+#[derive(Default)]
+pub(super) struct RuleUse {
+    connections: Count,
+    refusals: Count,
+    budgets: Budgets,
+}
+
+/// One connected agent.
+pub(super) struct Client {
+    pub subject: Arc<Subject>,
+    key: String,
+    shared: Arc<Shared>,
+    activity: Arc<Activity>,
+    of_rule: Arc<RuleUse>,
+    budgets: Budgets,
+    sessions: Count,
+    /// The context of its last request.
+    context: Mutex<Option<Arc<Context>>>,
+    connected: Gauge,
+    _connection: Slot,
+}
+
+impl Client {
+    /// Admits the agent that has proved this key.
+    pub(super) fn admit(
+        context: &Context,
+        shared: Arc<Shared>,
+        key: String,
+        activity: Arc<Activity>,
+    ) -> Result<Self, ApiError> {
+        let rules = context.services.host.access();
+        let subject = rules.agent(&key).ok_or_else(|| unlisted(context, &key))?;
+        let rule = rules.agent_rule(&subject).expect("these rules have the key");
+        let of_rule = {
+            let mut uses = shared.rules.lock().unwrap_or_else(PoisonError::into_inner);
+            uses.entry(subject.uid()).or_default().clone()
+        };
+        let slot = of_rule.connections.take(rule.max_connections);
+        let _connection = slot.ok_or_else(|| exceeded(context, rule, "max_connections"))?;
+
+        let labels = [("rule", rule.rights.name.clone())];
+        let connected = context.metrics.agents.get_or_create_owned(&labels);
+        connected.inc();
+        Ok(Self {
+            subject: Arc::new(subject),
+            key,
+            shared,
+            activity,
+            of_rule,
+            budgets: Budgets::default(),
+            sessions: Count::default(),
+            context: Mutex::default(),
+            connected,
+            _connection,
+        })
+    }
+
+    pub(super) async fn respond(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<ChargedBody>, Infallible> {
+        self.activity.enter(Phase::Request);
+        let method = request.method().clone();
+        let (result, charge) = self.serve(request).await.unwrap_or_else(|refusal| {
+            let slot = self.of_rule.refusals.take(UNREAD_REFUSALS_MAX);
+            if slot.is_none() {
+                self.activity.command(CloseCommand::Kill);
+            }
+            (Err(refusal), Charge::Slot { _slot: slot.map(Arc::new) })
+        });
+        let mut response = result.unwrap_or_else(|error| {
+            if method.is_safe() { error } else { error.with_applied() }.into_response()
+        });
+
+        // hyper does this only for HTTP/1.
+        if method == Method::HEAD
+            && let Body::Full(bytes) = std::mem::replace(response.body_mut(), Body::empty())
+        {
+            response.headers_mut().entry(CONTENT_LENGTH).or_insert(bytes.len().into());
+        }
+        Ok(response.map(|body| ChargedBody(body, charge)))
+    }
+
+    /// Fails if the request is not admitted.
+    async fn serve(&self, request: Request<Incoming>) -> Result<(ApiResult, Charge), ApiError> {
+        let (parts, body) = request.into_parts();
+        let mut request = ApiRequest {
+            caller: Caller { uid: self.subject.uid(), ..Caller::unknown() },
+            subject: self.subject.clone(),
+            connection: self.activity.clone(),
+            priority: Priority::Application,
+            parts,
+            body: RequestBody::default(),
+            rest: String::new(),
+        };
+        let member = self.shared.contexts.borrow().clone();
+        let rules = member.services.host.access();
+        let rule = rules.agent_rule(&self.subject).ok_or_else(|| unlisted(&member, &self.key))?;
+        let context = self.context(&member, rule, &request)?;
+        let exceeded = |limit| exceeded(&member, rule, limit);
+
+        // The agents of a rule that is at its limits must still be able to change their member.
+        if request.parts.method == Method::GET && request.parts.uri.path() == SESSION_PATH {
+            let slot = self.sessions.take(1).ok_or_else(|| exceeded("sessions of one agent"))?;
+            let beats = session::stream(&context, self.shared.news.clone());
+            return Ok((Ok(beats), Charge::Slot { _slot: Some(Arc::new(slot)) }));
+        }
+
+        let offer = Offer::of(&context, &mut request)?;
+        let budgets = [&self.of_rule.budgets, &self.budgets];
+        let ticket = Ticket::new(rule, offer.class(), budgets, Instant::now()).map_err(exceeded)?;
+        offer.check_state(&context, rule, &mut request).map_err(exceeded)?;
+
+        if let Some(bytes @ FREE_QUERY_BYTES..) = request.parts.uri.query().map(str::len) {
+            ticket.charge_received(bytes);
+        }
+        let ticket = Arc::new(ticket);
+        let charge = Charge::Request(ticket.clone());
+        request.body = RequestBody::metered(body, move |bytes| ticket.charge_received(bytes));
+        Ok((offer.serve(&context, request).await, charge))
+    }
+
+    /// Returns the context for a request. The first request names the host for all later ones.
+    fn context(
+        &self,
+        member: &Context,
+        rule: &AgentRuleOptions,
+        request: &ApiRequest,
+    ) -> Result<Arc<Context>, ApiError> {
+        let mut last = self.context.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(context) = last.as_ref().filter(|it| it.options == member.options) {
+            return Ok(context.clone());
+        }
+
+        let host = last.as_ref().and_then(|it| it.agent.clone()).or_else(|| {
+            let name = request.parts.headers.get(HOST_HEADER)?.to_str().ok()?;
+            is_node_name(name).then(|| Arc::new(AgentHost::new(&rule.rights.name, name)))
+        });
+        let invalid = || ApiError::invalid(format!("{HOST_HEADER} must be {NODE_NAME_RULE}"));
+        Ok(last.insert(member.for_agent(host.ok_or_else(invalid)?)).clone())
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.connected.dec();
+    }
+}
+
+fn unlisted(context: &Context, key: &str) -> ApiError {
+    context.metrics.count_agent_refusal("", "unknown key");
+    ApiError::forbidden(format!(
+        "the agent's token is unknown or revoked: no rule in the member's `agents.rules` has its \
+         key \"{key}\""
+    ))
+}
+
+fn exceeded(context: &Context, rule: &AgentRuleOptions, limit: &'static str) -> ApiError {
+    let rule = &rule.rights.name;
+    context.metrics.count_agent_refusal(rule, limit);
+    ApiError::too_many(format!(
+        "a limit of `agents.rules.{rule}` has been reached ({limit}): try again later"
+    ))
+}

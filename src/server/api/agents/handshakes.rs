@@ -1,0 +1,149 @@
+//! Limits the connections that have not proved a listed key, so that a flood delays only itself.
+//!
+//! Handshakes begin one at a time, and the sources take turns. No turn waits for the network, so
+//! slow connections keep nobody waiting.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Mutex as Turn;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+
+use crate::api::http::connection::{Activity, CloseCommand};
+
+/// The shortest time between two handshakes.
+const PACE: Duration = Duration::from_millis(1);
+/// The longest one, on a slow or busy host.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+pub(super) struct Handshakes {
+    max: usize,
+    table: Mutex<Table>,
+    pace: Turn<Interval>,
+}
+
+#[derive(Default)]
+struct Table {
+    next: u64,
+    count: usize,
+    sources: BTreeMap<IpAddr, Source>,
+}
+
+#[derive(Default)]
+struct Source {
+    connections: BTreeMap<u64, Arc<Activity>>,
+    turn: Arc<Turn<()>>,
+}
+
+/// The entry of one connection. Dropping it makes room for another.
+pub(super) struct Stranger {
+    handshakes: Arc<Handshakes>,
+    source: IpAddr,
+    number: u64,
+    turn: Arc<Turn<()>>,
+}
+
+impl Handshakes {
+    pub(super) fn new(max: usize) -> Arc<Self> {
+        let mut pace = interval(PACE);
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Arc::new(Self { max, table: Mutex::default(), pace: Turn::new(pace) })
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Admits a connection. In a full table, it replaces the oldest one of the largest source.
+    pub(super) fn enter(self: &Arc<Self>, ip: IpAddr, activity: Arc<Activity>) -> Option<Stranger> {
+        let source = match ip.to_canonical() {
+            // One host can use all addresses of its subnet.
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
+            ip => ip,
+        };
+        let mut table = self.table();
+        if table.count >= self.max {
+            let sizes = table.sources.iter().filter_map(|(ip, Source { connections, .. })| {
+                Some((connections.len(), Reverse(*connections.keys().next()?), *ip))
+            });
+            let (_, Reverse(oldest), largest) = sizes.max()?;
+
+            // If agents behind one address replaced each other, none would finish.
+            if largest == source {
+                return None;
+            }
+            table.remove(largest, oldest)?.command(CloseCommand::Kill);
+        }
+
+        let number = table.next;
+        table.next += 1;
+        table.count += 1;
+        let own = table.sources.entry(source).or_default();
+        own.connections.insert(number, activity);
+        Some(Stranger { handshakes: self.clone(), source, number, turn: own.turn.clone() })
+    }
+}
+
+impl Table {
+    fn remove(&mut self, source: IpAddr, number: u64) -> Option<Arc<Activity>> {
+        let connections = &mut self.sources.get_mut(&source)?.connections;
+        let removed = connections.remove(&number)?;
+        if connections.is_empty() {
+            self.sources.remove(&source);
+        }
+        self.count -= 1;
+        Some(removed)
+    }
+}
+
+impl Stranger {
+    /// Calls `begin` in this connection's turn. The longer it computes, the later the next turn:
+    /// otherwise beats would be late, and connected agents would dial too.
+    pub(super) async fn in_turn<T>(&self, begin: impl FnOnce() -> T) -> T {
+        let _first_of_source = self.turn.lock().await;
+        let mut pace = self.handshakes.pace.lock().await;
+        pace.tick().await;
+
+        let started = Instant::now();
+        let result = begin();
+        let rest = started.elapsed() * 3;
+        if rest > PACE {
+            pace.reset_after(rest.min(REST_MAX));
+        }
+        result
+    }
+}
+
+impl Drop for Stranger {
+    fn drop(&mut self) {
+        self.handshakes.table().remove(self.source, self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flood_neither_excludes_another_source_nor_goes_before_it() {
+        let handshakes = Handshakes::new(50);
+        let enter = |ip: &str| handshakes.enter(ip.parse().unwrap(), Activity::new().into());
+        let mut all = Vec::from_iter((0..99).filter_map(|host| enter(&format!("fd00::{host}"))));
+        assert_eq!(all.len(), 50);
+        all.push(enter("127.0.0.1").unwrap());
+        assert!(enter("fd00::1").is_none());
+
+        let pause = handshakes.pace.lock().await;
+        let mut turns = tokio::task::JoinSet::new();
+        for stranger in all {
+            turns.spawn(async move { stranger.in_turn(|| stranger.number).await });
+        }
+        tokio::task::yield_now().await;
+        drop(pause);
+        assert_eq!(turns.join_all().await[..3], [0, 50, 1]);
+        assert!(handshakes.table().sources.is_empty());
+    }
+}

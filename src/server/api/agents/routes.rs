@@ -1,0 +1,170 @@
+//! Decides which requests agents may send. A route is closed until it is listed here.
+
+use std::sync::Arc;
+
+use http::{Method, StatusCode};
+use quorumd_base::{Feature, limits};
+use quorumd_client::messages::{HexId, NodeState, ReportAnswer, StatusAnswer};
+
+use super::budget::Class;
+use super::protocol::GRANTS_PATH;
+use super::{grants, names, session};
+use crate::api::http::body;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::http::route::{self, Route};
+use crate::api::lead;
+use crate::api::shared::context::Context;
+use crate::api::status::starting_view;
+use crate::host::{AgentRuleOptions, RequiredRight};
+use crate::node::Starting;
+
+/// Besides `max_bytes`, a rule's queue entries may take so many bytes for each of `max_leases`.
+const QUEUE_BYTES_PER_LEASE: u64 = 4_096;
+/// A rule may have the idempotency keys of so many seconds at `max_rate`, with their releases.
+const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
+
+/// How the port serves a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offer {
+    Read,
+    Write,
+    /// A write that adds a queue entry.
+    Enter,
+    /// A renewal or a release.
+    Hold,
+    EndGrant,
+    Report,
+    Status,
+}
+
+impl Offer {
+    /// Finds the offer for a request, and sets its `rest`.
+    pub(super) fn of(context: &Context, request: &mut ApiRequest) -> Result<Self, ApiError> {
+        let (method, path) = (&request.parts.method, request.parts.uri.path());
+        let grant = path.strip_prefix(GRANTS_PATH).and_then(|rest| rest.strip_prefix('/'));
+        if let (&Method::DELETE, Some(number)) = (method, grant) {
+            request.rest = number.to_owned();
+            return Ok(Self::EndGrant);
+        }
+        let (route, rest) = route::find(method, path)?;
+        request.rest = rest.to_owned();
+
+        Ok(match (route.method.as_str(), route.pattern) {
+            ("POST", "/v1/lead/{*rest}") if !lead::is_queued(context, request) => Self::Enter,
+            _ if route::is_for_holders(request) => Self::Hold,
+            ("POST", "/v1/locks/{*rest}" | "/v1/elections/{*rest}" | "/v1/barriers/{*rest}") => {
+                Self::Enter
+            }
+            ("PUT", "/v1/kv/{*rest}" | "/v1/elections/{*rest}")
+            | ("DELETE", "/v1/kv/{*rest}" | "/v1/kv")
+            | ("POST", "/v1/txn" | "/v1/leases") => Self::Write,
+            ("GET", "/v1/kv/{*rest}" | "/v1/kv" | "/v1/watch")
+            | ("GET", "/v1/log/{*rest}" | "/v1/log" | "/v1/diff")
+            | ("GET", "/v1/leases" | "/v1/leases/{rest}" | "/v1/leases/{rest}/events")
+            | ("GET", "/v1/locks" | "/v1/locks/{*rest}" | "/v1/lead/{*rest}")
+            | ("GET", "/v1/elections" | "/v1/elections/{*rest}")
+            | ("GET", "/v1/barriers" | "/v1/barriers/{*rest}" | "/problems/{rest}")
+            | ("POST", "/v1/access/check") => Self::Read,
+            ("PUT" | "DELETE", "/v1/reports/{*rest}") => Self::Report,
+            ("GET", "/v1/status") => Self::Status,
+            _ => return Err(closed(route)),
+        })
+    }
+
+    pub(super) fn class(self) -> Class {
+        match self {
+            Self::Hold | Self::EndGrant => Class::Holder,
+            Self::Read | Self::Write | Self::Enter | Self::Report | Self::Status => Class::Ordinary,
+        }
+    }
+
+    /// Returns the name of the limit if the rule has too much of what its quotas do not count.
+    pub(super) fn check_state(
+        self,
+        context: &Context,
+        rule: &AgentRuleOptions,
+        request: &mut ApiRequest,
+    ) -> Result<(), &'static str> {
+        if !matches!(self, Self::Write | Self::Enter | Self::Hold) {
+            return Ok(());
+        }
+        let uid = request.caller.uid;
+        let key = request.idempotency().ok().flatten();
+        let machine = &context.node.view().machine;
+
+        // A repeated request adds nothing, and must get its first response.
+        if key.as_ref().is_some_and(|key| machine.idempotent_outcome(key).is_some()) {
+            return Ok(());
+        }
+
+        // One lease can have any number of queue entries.
+        let bytes_max = rule.rights.max_bytes.unwrap_or(0)
+            + rule.rights.max_leases.unwrap_or(0) * QUEUE_BYTES_PER_LEASE;
+        if self == Self::Enter && machine.queue_bytes_by_user().of(uid) >= bytes_max {
+            return Err("max_bytes");
+        }
+
+        let keys_max = (rule.max_rate * IDEMPOTENCY_SECONDS) as usize;
+        let keys_max = keys_max.min(limits::IDEMPOTENCY_KEYS_MAX / 4);
+        if key.is_some() && machine.idempotency_keys_of(uid) >= keys_max {
+            if self != Self::Hold {
+                return Err("idempotency keys");
+            }
+            // Repeating a renewal or a release does no harm.
+            request.parts.headers.remove("idempotency-key");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn serve(self, context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+        context.require(Feature::Agents, "an agent", limits::TIMEOUT_DEFAULT).await?;
+        match self {
+            Self::EndGrant => return grants::end(context, request).await,
+            Self::Report => return ignore_report(context, request).await,
+            Self::Status => return status(context, &request),
+            Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
+                names::record(context).await?;
+            }
+            Self::Read | Self::Write | Self::Enter | Self::Hold => {}
+        }
+        Ok(route::respond(context, request).await)
+    }
+}
+
+fn closed(route: &Route) -> ApiError {
+    let alternative = match route.pattern.split('/').nth(2) {
+        Some("leases") => "renew the lease with keepalives, or use a lock with \"for\" and \"pid\"",
+        Some("services" | "management") => {
+            "services and virtual IPs run on a member; here, use `quorumctl elect` or /v1/lead"
+        }
+        _ => "send it to the socket of a member, as by running `quorumctl` there",
+    };
+    ApiError::forbidden(format!("an agent does not offer this request: {alternative}"))
+}
+
+/// The list of services covers only members.
+async fn ignore_report(context: &Context, request: ApiRequest) -> ApiResult {
+    body::read(request.body, limits::SERVICE_REPORT_BYTES_MAX, "the request").await?;
+    Ok(context.render(|_, _| ReportAnswer { hosts: Vec::new() }))
+}
+
+/// Begins with an empty status, so that a new field reveals nothing.
+fn status(context: &Context, request: &ApiRequest) -> ApiResult {
+    request.refuse_params()?;
+    let own = context.node.current_status();
+    let name = context.agent.as_ref().map_or("", |agent| &agent.name);
+    let status = StatusAnswer {
+        cluster_id: HexId(own.replica.cluster.get()),
+        state: NodeState::Member,
+        revision: own.revision.get(),
+        compact_revision: own.compact_revision.get(),
+        epoch: own.epoch.get(),
+        format: own.replica.format,
+        ready: session::is_ready(context),
+        health: Vec::new(),
+        ..starting_view(&Starting::new(name, &own.cluster_name).status())
+    };
+    Ok(json(StatusCode::OK, &status, StoreVersion { revision: own.revision, epoch: own.epoch }))
+}

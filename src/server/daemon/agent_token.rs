@@ -1,0 +1,81 @@
+//! `quorumd agent-token`: writes the token of an agent, and prints its key.
+//!
+//! This needs no running cluster, because a token has no rights until a rule lists its key.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use clap::Args;
+use quorumd_base::limits;
+use quorumd_support::yaml::values;
+
+use super::check;
+use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::run_options::CONFIG;
+use crate::pki::{AgentToken, Authority};
+
+/// The port of a member whose address has none.
+const PORT: u16 = 7403;
+
+/// The command line options of `quorumd agent-token`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Add the printed key to `agents.rules.NAME.keys` on all members that serve agents.
+
+Examples:
+  quorumd agent-token shop.token --members q1,q2,q3 --secret-file cluster.secret
+  quorumd agent-token shop.token --members q1,q2,q3    # as root on a member
+  quorumd agent-token shop.token                       # prints the key again")]
+pub struct AgentTokenOptions {
+    /// File of the token. With --members, it is created with mode 0600
+    file: PathBuf,
+    /// Where members serve agents, separated by commas: HOST, reached at HOST:7403, or HOST:PORT
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = address)]
+    members: Vec<String>,
+    /// The file from `quorumd secret`
+    #[arg(long, value_name = "FILE", requires = "members", conflicts_with = "config")]
+    secret_file: Option<PathBuf>,
+    /// Without the secret: the configuration file of a member on this host
+    #[arg(long, requires = "members", default_value = CONFIG)]
+    config: PathBuf,
+}
+
+fn address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let address = values::address(text).or_else(|_| values::address(&format!("{text}:{PORT}")));
+    address.map_err(|_| "expected HOST or HOST:PORT".to_owned())
+}
+
+/// Prints the key of a new token, or of an existing one.
+pub fn agent_token(options: &AgentTokenOptions) -> ExitCode {
+    report_result(find_or_create(options).map(|token| print_line(&token.key())))
+}
+
+fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
+    let AgentTokenOptions { file, members, secret_file, config } = options;
+    let usage = |error| Err(Failure::new(ExitCode::Usage, error));
+    if file == Path::new("-") {
+        return usage(anyhow!("the token needs a file, because the output is its key"));
+    }
+    if members.is_empty() && file.exists() {
+        return Ok(AgentToken::load(file)?);
+    }
+    let most = limits::VOTERS_MAX;
+    if !(1..=most).contains(&members.len()) {
+        return usage(anyhow!("a new token needs --members, with 1 to {most} addresses"));
+    }
+
+    let token = if let Some(secret_file) = secret_file {
+        let authority = Authority::load_secret(secret_file)?;
+        AgentToken::create(authority.cluster(), authority.pin(), members.clone())
+    } else {
+        let (config, _) = check::read(config).map_err(|Failure { code, error }| {
+            Failure::new(code, anyhow!("{error}; give --secret-file, or run this on a member"))
+        })?;
+        let pin = check::credentials(&config)?.issuer();
+        let pin = pin.context("no CA in `tls.ca` has signed this node's certificate")?;
+        AgentToken::create(&config.cluster, pin, members.clone())
+    };
+    token.save(file)?;
+    Ok(token)
+}

@@ -1,0 +1,157 @@
+//! Creates, replaces and revokes the tokens of agents.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorumd::server::pki::{AgentToken, Authority};
+use rustls::client::AlwaysResolvesClientRawPublicKeys;
+use rustls::sign::CertifiedKey;
+
+use super::port::one_voter;
+use crate::support::agents::{ALL, AgentCluster, Direct};
+use crate::support::harness::{
+    CLUSTER, Node, Port, ctl, expect_ctl, quorumd, test_directory, wait_until,
+};
+
+/// Runs `quorumd` in a directory, and returns what it has printed.
+#[track_caller]
+fn run(directory: &Path, status: i32, line: &str) -> String {
+    let output = quorumd().current_dir(directory).args(line.split(' ')).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(status), "{line}: {text}");
+    text.trim().to_owned()
+}
+
+#[test]
+fn a_token_precedes_its_cluster_and_outlives_a_reinstall_but_not_a_rotation() {
+    let directory = test_directory();
+    let (home, port) = (directory.path(), Port::reserve());
+    let create = |file, source| {
+        run(home, 0, &format!("agent-token {file} --members {} {source}", port.address))
+    };
+    run(home, 0, "secret secret");
+    let key = create("old", "--secret-file secret");
+    run(home, 1, "agent-token old --members q1 --secret-file secret");
+    assert_eq!(run(home, 0, "agent-token old"), key);
+
+    let mut node = Node::new("q1", home);
+    node.config = home.join("q.yaml");
+    let config = format!(
+        "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\nsocket: {{path: s}}\n\
+         agents: {{listen: '{}', rules: {{shop: {{keys: ['{key}'], write: a}}}}}}\n",
+        node.port.address, port.address
+    );
+    fs::write(&node.config, &config).unwrap();
+    run(home, 0, "check --config q.yaml");
+    let connect = |file| Direct::open(port.address, &home.join(file));
+    for _ in 0..2 {
+        node.kill();
+        let _ = fs::remove_dir_all(&node.data);
+        node.run();
+        node.until_ready();
+        connect("old").unwrap().ask("PUT /v1/kv/a", &[], "1").expect(201);
+    }
+
+    let connected = connect("old").unwrap();
+    connected.get("/v1/status").expect(200);
+    assert!(ctl(&node.socket, &["ca", "rotate"]).2.contains("give all agents new tokens"));
+    assert!(node.get("/v1/ca").json()["phase"].is_null());
+    expect_ctl(&node.socket, 0, "ca rotate --force");
+    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    connected.get("/v1/status").expect(200);
+    assert!(connect("old").is_err());
+
+    fs::write(&node.config, config.replace(&key, &create("new", "--config q.yaml"))).unwrap();
+    expect_ctl(&node.socket, 0, "reload");
+    connect("new").unwrap().ask("PUT /v1/kv/a", &[], "2").expect(200);
+}
+
+#[test]
+fn a_replaced_token_passes_on_its_locks_and_doctor_finds_who_still_lists_it() {
+    let mut agents = AgentCluster::start(&[("shop", ALL)]);
+    let old_key = format!("\"{}\"", AgentToken::load(&agents.token("shop")).unwrap().key());
+    let new_key = format!("\"{}\"", agents.create_token("new"));
+    let old = agents.connect(0, "shop");
+    let lock = old.ask("POST /v1/locks/a?for=1h", &[], "").expect(200).json();
+    let streams = ["GET /v1/watch?key=a", "GET /agent/session"].map(|it| old.send(it, &[], ""));
+    agents.connect(0, "new").get("/agent/session").expect(403);
+
+    let both = format!("{old_key}, {new_key}");
+    (0..3).for_each(|node| agents.edit(node, &old_key, &both));
+    old.get("/v1/status").expect(200);
+    let new = agents.connect(0, "new");
+    let doctor = || ctl(agents.cluster.socket(1), &["doctor"]).1;
+    assert!(!doctor().contains("agents.rules"));
+
+    agents.edit(0, &both, &new_key);
+    assert!(!old.send("GET /v1/status", &[], "").is_ok_and(|it| it.status() != 403));
+    for mut stream in streams.map(Result::unwrap) {
+        wait_until("the stream ends", || old.next(&mut stream).is_none().then_some(()));
+    }
+    assert!(agents.connect(0, "shop").get("/v1/kv/a").expect(403).text().contains("revoked"));
+    new.ask(&format!("DELETE /v1/locks/a?token={}", lock["token"]), &[], "").expect(200);
+    wait_until("doctor reports the lists", || doctor().find("between (n1) and (n2, n3)"));
+
+    // A member without the port knows of the others.
+    let third = &mut agents.cluster.nodes[2];
+    third.kill();
+    let config = fs::read_to_string(&third.config).unwrap();
+    fs::write(&third.config, config.split_once("agents:").unwrap().0).unwrap();
+    agents.cluster.restart_node(2);
+    assert!(Direct::open(agents.address(2), &agents.token("new")).is_err());
+    assert!(ctl(agents.cluster.socket(2), &["ca", "rotate"]).2.contains("agents"));
+}
+
+#[test]
+fn both_sides_must_prove_who_they_are() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let tls = |cluster, pin| AgentToken::create(cluster, pin, Vec::new()).client_config().unwrap();
+    let is_served = |address, tls| {
+        Direct::open_with(address, tls).is_ok_and(|it| it.send("GET /v1/status", &[], "").is_ok())
+    };
+    let (port, pin) = (agents.address(0), agents.cluster.authority.pin());
+    let listed = AgentToken::load(&agents.token("shop")).unwrap().client_config().unwrap();
+    assert!(is_served(port, listed.clone()));
+    assert!(!is_served(port, tls("green", pin)));
+    assert!(!is_served(port, tls(CLUSTER, Authority::create(CLUSTER).unwrap().pin())));
+    assert!(!is_served(agents.cluster.nodes[0].port.address, listed.clone()));
+
+    // The public half of a listed key is not enough.
+    let [public, private] = [&listed, &tls(CLUSTER, pin)]
+        .map(|tls| tls.client_auth_cert_resolver.resolve(&[], &[]).unwrap());
+    let pair = CertifiedKey::new(public.cert.clone(), private.key.clone());
+    let mut mixed = Arc::unwrap_or_clone(listed);
+    mixed.client_auth_cert_resolver = Arc::new(AlwaysResolvesClientRawPublicKeys::new(pair.into()));
+    assert!(!is_served(port, mixed.into()));
+}
+
+#[test]
+fn check_explains_invalid_rules_and_repeats_no_token() {
+    let directory = test_directory();
+    let home = directory.path();
+    run(home, 0, "secret secret");
+    let key = run(home, 0, "agent-token token --members q1,q2:1 --secret-file secret");
+    assert_eq!(AgentToken::load(&home.join("token")).unwrap().addresses, ["q1:7403", "q2:1"]);
+    let token = fs::read_to_string(home.join("token")).unwrap();
+
+    for (rules, status, words) in [
+        ("a: {keys: [], read: a}", 0, "admits no agent"),
+        ("a: {keys: ['KEY'], admin: true}", 2, "not for agents"),
+        ("a: {keys: ['KEY'], uid: 0}", 2, "unknown key"),
+        ("a: {keys: ['KEY'], max_rate: 0}", 2, "max_rate"),
+        ("a: {keys: ['KEY']}, b: {keys: ['KEY']}", 2, "the same key"),
+        ("r1977: {}, r8749: {}", 2, "the same user id"),
+        ("a: {keys: [short]}", 2, "quorumd agent-token"),
+        ("a: {keys: ['TOKEN']}", 2, "looks like a secret"),
+    ] {
+        let rules = rules.replace("KEY", &key).replace("TOKEN", token.trim());
+        let config = format!(
+            "name: q1\nvoters: [q1]\nsecret_file: secret\ndata_dir: data\n\
+             agents: {{listen: ':7403', rules: {{{rules}}}}}\n"
+        );
+        fs::write(home.join("q.yaml"), config).unwrap();
+        let text = run(home, status, "check --config q.yaml");
+        assert!(text.contains(words) && !text.contains("qa1."), "{text}");
+    }
+}
