@@ -72,6 +72,6 @@ class GeneratedClient(unittest.TestCase):
                 *("--meta=none", "--output-path=quorumd_api", "--config=config.yaml"),
             )
             omitted = re.findall("^(?:WARNING|Unable to parse) .*", said, re.MULTILINE)
-            self.assertEqual(omitted, ["WARNING parsing GET /metrics within monitoring."], said)
+            self.assertEqual(omitted, [], said)
             code = GENERATED.replace(SOCKET, str(node.socket)) + MORE_REQUESTS
             self.assertEqual(self.python(directory, "-c", code), "b'blue'\n")
