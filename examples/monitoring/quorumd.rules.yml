@@ -11,11 +11,10 @@ groups:
           summary: "The daemon at {{ $labels.instance }} is not responding"
           runbook: docs/troubleshooting.md#quorumddown
 
-      # The alert refers to itself, so that it lasts even if service discovery drops all targets.
+      # If service discovery drops all targets, the alert lasts for a day.
       - alert: QuorumdClusterDown
         expr: >-
-          group by (job) (up{job="quorumd"} or up{job="quorumd"} offset 5m
-          or ALERTS{alertname="QuorumdClusterDown"})
+          group by (job) (last_over_time(up{job="quorumd"}[1d]))
           unless on (job) quorumd_ready == 1
         for: 1m
         labels: {severity: page}

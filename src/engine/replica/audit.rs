@@ -3,7 +3,7 @@
 
 use quorumd_base::{
     DRAINED_KEY, Feature, Index, LeaseId, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX,
-    REBOOT_KEY, Revision, WallMillis,
+    REBOOT_KEY, RESET_KEY, Revision, WallMillis,
 };
 
 use super::requests::reservations;
@@ -143,5 +143,6 @@ fn is_everything(selection: &Selection) -> bool {
 fn is_control(event: &Event) -> bool {
     let key = &event.record.key;
     let prefixes = [MOVE_PREFIX.as_bytes(), PAUSE_PREFIX.as_bytes(), reservations::PREFIX];
-    key == DRAINED_KEY || key == REBOOT_KEY || prefixes.iter().any(|it| key.starts_with(it))
+    [DRAINED_KEY, REBOOT_KEY, RESET_KEY].iter().any(|it| key == it)
+        || prefixes.iter().any(|it| key.starts_with(it))
 }

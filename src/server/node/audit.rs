@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorumd_base::{
     DRAINED_KEY, Feature, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY,
-    limits, log,
+    RESET_KEY, limits, log,
 };
 use quorumd_engine::replica::{AuditRecord, Intervention, Takeover};
 use quorumd_engine::state::{Event, EventKind, Operation, QueueKind};
@@ -164,6 +164,8 @@ fn control(event: &Event) -> Vec<String> {
     } else if key == REBOOT_KEY {
         let hosts = |it: Reboots| it.rebooting.into_iter().map(|slot| slot.node).collect();
         difference(event, hosts, "took a reboot slot for", "freed the reboot slot of")
+    } else if key == RESET_KEY {
+        vec![format!("{} the record of the last reset", verb("wrote", "deleted"))]
     } else if let Some(name) = key.strip_prefix(PAUSE_PREFIX.as_bytes()) {
         vec![format!("{} {}", verb("paused", "resumed"), quoted(name))]
     } else if let Some(name) = key.strip_prefix(MOVE_PREFIX.as_bytes()) {

@@ -1,6 +1,8 @@
 //! Tests that the journal of every voter says what operators have done, and that records keep the
 //! name of a removed host.
 
+use rustix::process::Signal;
+
 use crate::support::harness::{Cluster, ctl, expect_ctl, wait_until};
 use crate::support::http::{ask, post};
 
@@ -90,5 +92,22 @@ fn records_keep_the_name_of_a_leader_that_has_removed_itself() {
             let words = Vec::from_iter(line.split(' '));
             wait_until(line, || ctl(cluster.socket(node), &words).1.find("n3 (removed)"));
         }
+    }
+}
+
+#[test]
+fn an_action_with_an_unknown_outcome_leaves_a_line() {
+    let cluster = Cluster::start();
+    // A leader that has already missed its followers refuses the request instead.
+    wait_until("a request has an unknown outcome", || {
+        let leader = cluster.leader();
+        let followers = cluster.others(leader).map(|node| &cluster.nodes[node]);
+        followers.iter().for_each(|node| node.signal(Signal::STOP));
+        let answer = post(cluster.socket(leader), "/v1/compact?timeout=100ms", r#"{"revision":1}"#);
+        followers.iter().for_each(|node| node.signal(Signal::CONT));
+        (answer.status == 504).then_some(())
+    });
+    for node in 0..3 {
+        actions(&cluster, node, "sent POST /v1/compact, whose outcome is unknown");
     }
 }

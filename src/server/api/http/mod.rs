@@ -27,3 +27,4 @@ pub(super) mod route;
 pub(super) mod server;
 pub(super) mod starting;
 pub(super) mod stream;
+mod trace;

@@ -13,6 +13,7 @@ use super::request::ApiRequest;
 use super::response::StoreVersion;
 use super::room::within_memory;
 use super::stream::Body;
+use super::trace::Trace;
 use super::{foreign, priority};
 use crate::api::shared::context::Context;
 use crate::api::shared::views::with_timed;
@@ -68,6 +69,8 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/kv"                        Rules         kv::delete_prefix;
     GET    "/v1/log/{*rest}"               Rules         key_log::get;
     DELETE "/v1/log/{*rest}"               Administrator key_log::forget_key;
+    GET    "/v1/log"                       Rules         key_log::get_prefix;
+    GET    "/v1/diff"                      Rules         key_log::diff;
     DELETE "/v1/log"                       Administrator key_log::forget_prefix;
     POST   "/v1/txn"                       Rules         txn::txn;
     GET    "/v1/watch"                     Rules         watch::watch;
@@ -140,7 +143,7 @@ static ROUTER: LazyLock<Router<Vec<&'static Route>>> = LazyLock::new(|| {
 });
 
 /// Finds the route of a request, and the part of the path that the pattern calls `rest`.
-fn find<'p>(method: &Method, path: &'p str) -> Result<(&'static Route, &'p str), ApiError> {
+pub fn find<'p>(method: &Method, path: &'p str) -> Result<(&'static Route, &'p str), ApiError> {
     let found = ROUTER
         .at(path)
         .map_err(|_| ApiError::no_such_route().with_advice(foreign::for_path(path).as_deref()))?;
@@ -249,7 +252,12 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
         Access::Rules => context.services.enrolment.until_split_is_decided().await,
     }
 
-    (route.handler)(context, request).await
+    let trace = Trace::begin(&context.node, &request, route);
+    let result = (route.handler)(context, request).await;
+    if let Some(trace) = trace {
+        trace.end(&result);
+    }
+    result
 }
 
 #[cfg(test)]

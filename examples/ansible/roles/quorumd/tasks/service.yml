@@ -39,6 +39,9 @@
           quorumctl service {{ quorumd_service | quote }} --check --config "$file" ||
               refuse correct quorumd_services
           for unit in {{ [quorumd_settings.units | default([])] | flatten | map('quote') | join(' ') }}; do
+              # The file of a linked unit may be on the disk that the service mounts.
+              link=/etc/systemd/system/$unit
+              [ -L "$link" ] && [ ! -e "$link" ] && continue
           {% if not ansible_check_mode %}
               is_loaded "$unit" || systemctl daemon-reload
           {% endif %}
