@@ -1,5 +1,5 @@
 //! Simulates candidates behind agents, in the election of `candidates.rs`. An agent changes its
-//! member at will, restarts, and its requests arrive late or twice. The agent's own `AgentCandidate`
+//! member at will, restarts, and its requests arrive late or twice. `AgentCandidate`
 //! makes its decisions, and `lead_requests.rs` has the member's side.
 
 use std::collections::BTreeMap;

@@ -185,13 +185,8 @@ impl Replica {
             Event::Snapshot(done) => self.snapshot_done(at, done),
             Event::Submit { ticket, operation, idempotency, agent, uid, priority, deadline } => {
                 if self.admit(ticket, deadline) {
-                    self.submit(
-                        ticket,
-                        operation,
-                        Submitter { idempotency, uid, agent },
-                        priority,
-                        at,
-                    );
+                    let submitter = Submitter { idempotency, uid, agent };
+                    self.submit(ticket, operation, submitter, priority, at);
                 }
             }
             Event::Timeout => {}

@@ -30,7 +30,7 @@ pub struct Remembered {
 pub(super) struct Idempotency {
     outcomes: BTreeMap<IdempotencyKey, Stored>,
     by_age: BTreeSet<(WallMillis, IdempotencyKey)>,
-    users: BTreeMap<u32, usize>,
+    pub(super) users: BTreeMap<u32, usize>,
     pub(super) bytes: u64,
 }
 

@@ -186,6 +186,16 @@ impl StateMachine {
         totals
     }
 
+    /// Returns the bytes of the queue entries of each user.
+    pub fn queue_bytes_by_user(&self) -> &UserTotals {
+        &self.queue_usage.bytes
+    }
+
+    /// Returns the number of idempotency keys of one user.
+    pub fn idempotency_keys_of(&self, uid: u32) -> usize {
+        self.idempotency.users.get(&uid).copied().unwrap_or_default()
+    }
+
     /// Returns the bytes of the election values of each user.
     pub fn election_bytes_by_user(&self) -> &UserTotals {
         &self.queue_usage.election_bytes

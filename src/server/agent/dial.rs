@@ -1,11 +1,11 @@
 //! Finds a member that is ready, and opens a session with it.
 
+use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -15,14 +15,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorumd_client::messages::Problem;
 use quorumd_support::os::random_u64;
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::Options;
 use crate::api::for_agent::protocol::{Beat, HOST_HEADER, SESSION_PATH};
 use crate::peer::resolve;
-use crate::pki::AgentToken;
+use crate::pki::{AgentToken, PkiError};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
@@ -30,6 +30,9 @@ pub(super) const ORIGIN: &str = "https://quorumd";
 const STAGGER: Duration = Duration::from_millis(400);
 /// The pause after a pass doubles up to this. It is well below what the shortest step has to spare.
 const PAUSE_MAX: Duration = Duration::from_millis(1_600);
+/// So many attempts may wait for one address. The second may reach another member behind a load
+/// balancer, and further ones would only add to the work of a busy member.
+const PENDING_MAX: usize = 2;
 /// How often the agent looks whether its token was replaced.
 const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
 /// Longest time for connecting, and for the member to become ready.
@@ -39,6 +42,35 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// So large that such callers delay no others.
 const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+
+/// Why a member cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the connection has ended")]
+    Closed,
+    #[error("{0}")]
+    Connect(#[from] io::Error),
+    #[error("no member of the token's cluster and CA has responded: {0}")]
+    Handshake(io::Error),
+    #[error("its message is invalid")]
+    Malformed,
+    #[error("{0}")]
+    Refused(String),
+    #[error("it does not respond")]
+    Silent,
+    #[error("{0}")]
+    Token(#[from] PkiError),
+    #[error("it is not ready")]
+    Unready,
+    #[error("its name has no address")]
+    Unresolved,
+}
+
+impl From<hyper::Error> for Fault {
+    fn from(_: hyper::Error) -> Self {
+        Self::Closed
+    }
+}
 
 /// The side of a connection on which requests are sent.
 pub(super) struct Link {
@@ -86,10 +118,11 @@ impl Link {
 
 impl Session {
     /// Waits for the next beat, and returns true if the member is ready. Cancel-safe.
-    pub(super) async fn next_beat(&mut self) -> anyhow::Result<bool> {
+    pub(super) async fn next_beat(&mut self) -> Result<bool, Fault> {
         loop {
             if let Some(end) = self.unread.iter().position(|&byte| byte == b'\n') {
-                let beat: Beat = serde_json::from_slice(&self.unread.split_to(end + 1))?;
+                let beat: Beat = serde_json::from_slice(&self.unread.split_to(end + 1))
+                    .map_err(|_| Fault::Malformed)?;
                 if !beat.name.is_empty() {
                     self.name = beat.name;
                 }
@@ -99,22 +132,21 @@ impl Session {
                 return Ok(beat.ready);
             }
             if self.unread.len() > MESSAGE_BYTES_MAX {
-                bail!("its message is too long");
+                return Err(Fault::Malformed);
             }
-            let frame = self.beats.frame().await.context("it has ended the session")?;
-            let frame = frame.context("the connection has ended")?;
+            let frame = self.beats.frame().await.ok_or(Fault::Closed)??;
             self.unread.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
     }
 
-    async fn open(target: Target, ip: SocketAddr) -> anyhow::Result<Self> {
+    async fn open(target: Target, ip: SocketAddr) -> Result<Self, Fault> {
         let Target { address, host, token } = target;
-        let tls = token.client_config().map_err(|error| anyhow!("{error}"))?;
+        let tls = token.client_config()?;
         let tcp = TcpStream::connect(ip).await?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
         let stream = TlsConnector::from(tls).connect(ip.ip().into(), tcp).await;
-        let stream = stream.context("no member of the token's cluster and CA has responded")?;
+        let stream = stream.map_err(Fault::Handshake)?;
 
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
@@ -123,14 +155,15 @@ impl Session {
             .await?;
         tokio::spawn(connection);
 
-        let link = Arc::new(Link { address, host: host.parse()?, sender });
-        let request = Request::get(format!("{ORIGIN}{SESSION_PATH}")).body(Full::default())?;
-        let (head, beats) = link.send(request).await?.into_parts();
+        let host = host.parse().expect("the name of a node is a valid header");
+        let link = Arc::new(Link { address, host, sender });
+        let request = Request::get(format!("{ORIGIN}{SESSION_PATH}")).body(Full::default());
+        let (head, beats) = link.send(request.expect("the URL is valid")).await?.into_parts();
         if !head.status.is_success() {
             let body = Limited::new(beats, MESSAGE_BYTES_MAX).collect().await.ok();
             let problem =
                 body.and_then(|it| serde_json::from_slice::<Problem>(&it.to_bytes()).ok());
-            bail!(problem.map_or(head.status.to_string(), |problem| problem.detail));
+            return Err(Fault::Refused(problem.map_or(head.status.to_string(), |it| it.detail)));
         }
         Ok(Self {
             link,
@@ -153,18 +186,17 @@ struct Target {
 
 impl Target {
     /// Connects to one IP address of the name, because a name may stand for several members.
-    async fn attempt(self, pass: usize) -> anyhow::Result<Session> {
-        let mut ips =
-            resolve(&self.address).await.map_err(|_| anyhow!("its name has no address"))?;
+    async fn attempt(self, pass: usize) -> Result<Session, Fault> {
+        let mut ips = resolve(&self.address).await.map_err(|_| Fault::Unresolved)?;
         ips.sort_unstable();
 
         let opening = timeout(ATTEMPT_TIMEOUT, Session::open(self, ips[pass % ips.len()]));
-        let mut session = opening.await.map_err(|_| anyhow!("it does not respond"))??;
+        let mut session = opening.await.map_err(|_| Fault::Silent)??;
         let ready = async {
             while !session.next_beat().await? {}
-            anyhow::Ok(())
+            Ok::<_, Fault>(())
         };
-        timeout(ATTEMPT_TIMEOUT, ready).await.map_err(|_| anyhow!("it is not ready"))??;
+        timeout(ATTEMPT_TIMEOUT, ready).await.map_err(|_| Fault::Unready)??;
         Ok(session)
     }
 }
@@ -211,6 +243,7 @@ impl Dialer {
     /// Dials until a member is ready. An attempt that hangs delays no other.
     pub(super) async fn search(&mut self, report: impl Fn(String)) -> Session {
         let mut attempts = JoinSet::new();
+        let mut pending: Vec<(String, AbortHandle)> = Vec::new();
         let mut pause = STAGGER / 4;
         let mut pass = usize::from(random_u64() as u16);
         let mut untried = self.addresses().into_iter();
@@ -221,7 +254,7 @@ impl Dialer {
                 Some(Ok(result)) = attempts.join_next() => {
                     match result {
                         Ok(session) => return session,
-                        Err::<_, anyhow::Error>(error) => report(format!("{error:#}")),
+                        Err(fault) => report(fault),
                     }
                     if untried.as_slice().is_empty() {
                         continue;
@@ -235,10 +268,16 @@ impl Dialer {
                 pass += 1;
             }
             let address = untried.next().expect("a token has at least one address");
-            let Options { name, token, .. } = &self.options;
-            let target =
-                Target { address: address.clone(), host: name.clone(), token: token.clone() };
-            attempts.spawn(async move { target.attempt(pass).await.context(address) });
+            pending.retain(|(_, attempt)| !attempt.is_finished());
+            if pending.iter().filter(|(to, _)| *to == address).count() < PENDING_MAX {
+                let Options { name, token, .. } = &self.options;
+                let target =
+                    Target { address: address.clone(), host: name.clone(), token: token.clone() };
+                let to = address.clone();
+                let attempt =
+                    async move { target.attempt(pass).await.map_err(|it| format!("{to}: {it}")) };
+                pending.push((address, attempts.spawn(attempt)));
+            }
 
             next_at = Instant::now() + jittered(STAGGER);
             if untried.as_slice().is_empty() {

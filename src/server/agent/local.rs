@@ -30,7 +30,7 @@ use crate::api::for_agent::{
 };
 use crate::host::{AccessRules, Caller, Subject};
 
-/// The time that requests get when the agent stops. It is short, because no step is served meanwhile.
+/// The time that requests get when the agent stops. No step is served meanwhile.
 const REQUESTS_GRACE: Duration = Duration::from_millis(200);
 /// The time that the agent's own releases get after that.
 const RELEASES_GRACE: Duration = Duration::from_secs(1);
@@ -163,8 +163,8 @@ impl Agent {
             Entrance::Loopback(auth) => auth.check(&parts)?,
             Entrance::Refused => {
                 return Err(ApiError::forbidden(format!(
-                    "user {} may not use this port: it serves the agent's user and the group of its \
-                     socket",
+                    "user {} may not use this port: it serves the agent's user and the group of \
+                     its socket",
                     caller.uid
                 )));
             }

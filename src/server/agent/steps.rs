@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use http::{Method, StatusCode};
 use quorumd_base::{Span, log};
@@ -43,12 +43,15 @@ struct Entry {
     stored: Option<Kept>,
     /// Wakes the task that lets it leave.
     changed: Arc<Notify>,
+    /// Why the agent has let it leave, for the requests that were open then.
+    departure: Arc<OnceLock<AgentDeparture>>,
 }
 
 /// A request for a step, until it is answered or its caller disconnects.
 struct OpenRequest<'a> {
     candidates: &'a Arc<Candidates>,
     names: Names,
+    departure: Arc<OnceLock<AgentDeparture>>,
     worker: Option<Worker>,
     step: Span,
 }
@@ -61,7 +64,8 @@ impl Drop for OpenRequest<'_> {
         });
         if finished.is_none() {
             // The request may have entered the queue again, after the release.
-            self.candidates.release(self.names.clone(), None, ttl_for_step(self.step));
+            let departure = self.departure.get().copied();
+            self.candidates.release(self.names.clone(), departure, ttl_for_step(self.step));
         }
     }
 }
@@ -177,11 +181,12 @@ impl Candidates {
         let shorten = entry.candidate.begin(worker, step, Clock.instant()).map(Into::into);
         let stored = self.store(entry);
         let names = entry.names.clone();
+        let departure = entry.departure.clone();
         drop(table);
 
         let order = StepOrder { identity: names.identity.clone(), shorten, departure: None };
         write_header(&mut call.headers, STEP_HEADER, &order);
-        let request = OpenRequest { candidates: self, names, worker, step };
+        let request = OpenRequest { candidates: self, names, departure, worker, step };
         stored.map(|()| request).map_err(file_error)
     }
 
@@ -261,7 +266,7 @@ impl Candidates {
     fn new_entry(self: &Arc<Self>, names: Names, candidate: AgentCandidate) -> Entry {
         let changed = Arc::new(Notify::new());
         tokio::spawn(self.clone().attend(names.clone(), changed.clone()));
-        Entry { names, candidate, stored: None, changed }
+        Entry { names, candidate, stored: None, changed, departure: Arc::default() }
     }
 
     /// Runs as long as a candidate has this identity.
@@ -278,7 +283,7 @@ impl Candidates {
         let ttl = entry.candidate.kept().ttl;
         let now = Clock.instant();
         let departure = match entry.candidate.duty(now) {
-            AgentDuty::Leave(departure) => departure,
+            AgentDuty::Leave(departure) => *entry.departure.get_or_init(|| departure),
             AgentDuty::Stay(until) => return Some(until.map_or(ttl, |until| until.since(now))),
         };
 

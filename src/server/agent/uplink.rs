@@ -14,7 +14,7 @@ use quorumd_base::log;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
-use super::dial::{Dialer, Link, Session, jittered};
+use super::dial::{Dialer, Fault, Link, Session, jittered};
 use crate::api::for_agent::ApiError;
 use crate::api::for_agent::protocol::BEAT_EVERY;
 
@@ -90,9 +90,10 @@ impl Uplink {
     pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
         let mut session = dialer.search(|fault| self.report(fault)).await;
         loop {
-            log::info!(member = %session.link.address, name = %session.name, "connected to a member");
+            let Session { link, name, .. } = &session;
+            log::info!(member = %link.address, %name, "connected to a member");
             self.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            self.current.send_replace(Some((session.link.clone(), Health::Ready)));
+            self.current.send_replace(Some((link.clone(), Health::Ready)));
             session = self.follow(session, &mut dialer).await;
         }
     }
@@ -138,8 +139,8 @@ impl Uplink {
         let next = match timeout(patience, session.next_beat()).await {
             Ok(Ok(true)) => Ok(Health::Ready),
             Ok(Ok(false)) => Ok(Health::Unready),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) if last == Health::Silent => Err("it does not respond".to_owned()),
+            Ok(Err(error)) => Err(error),
+            Err(_) if last == Health::Silent => Err(Fault::Silent),
             Err(_) => Ok(Health::Silent),
         };
         let next = next.map_err(|why| self.report(format!("{}: {why}", session.link.address))).ok();

@@ -77,13 +77,13 @@ pub use quorumd_client::messages as types;
 
 /// The parts with which `agent/` serves the same API.
 pub(crate) mod for_agent {
-    pub(crate) use super::agents::protocol;
-    pub(crate) use super::http::body::{RequestBody, read as read_body};
-    pub(crate) use super::http::loopback::LoopbackAuth;
-    pub(crate) use super::http::params::{Params, path_bytes};
-    pub(crate) use super::http::problem::ApiError;
-    pub(crate) use super::http::response::{encode, text};
-    pub(crate) use super::http::stream::Body;
-    pub(crate) use super::lead::{PARAMETERS as LEAD_PARAMETERS, identity};
-    pub(crate) use super::shared::workers::{Dependents, Workers};
+    pub(crate) use crate::api::agents::protocol;
+    pub(crate) use crate::api::http::body::{RequestBody, read as read_body};
+    pub(crate) use crate::api::http::loopback::LoopbackAuth;
+    pub(crate) use crate::api::http::params::{Params, path_bytes};
+    pub(crate) use crate::api::http::problem::ApiError;
+    pub(crate) use crate::api::http::response::{encode, text};
+    pub(crate) use crate::api::http::stream::Body;
+    pub(crate) use crate::api::lead::{PARAMETERS as LEAD_PARAMETERS, identity};
+    pub(crate) use crate::api::shared::workers::{Dependents, Workers};
 }

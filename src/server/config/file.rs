@@ -119,7 +119,7 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let http = top.take("http");
     let raft = top.take("raft");
     let history = top.take("history");
-    let quota = top.take("quota");
+    let mut quota = Section::open("quota", top.take("quota"), report);
     let limits = top.take("limits");
     let mut disk = Section::open("disk", top.take("disk"), report);
     let mut log = Section::open("log", top.take("log"), report);
@@ -137,7 +137,6 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let mut http_section = Section::open("http", http, report);
     let mut raft = Section::open("raft", raft, report);
     let mut history = Section::open("history", history, report);
-    let mut quota = Section::open("quota", quota, report);
 
     let file = File {
         at: root.at,

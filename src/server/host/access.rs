@@ -164,6 +164,7 @@ struct Rule {
     lock: Vec<NamePattern>,
     campaign: Vec<NamePattern>,
     quotas: Vec<Arc<Quota>>,
+    is_of_agents: bool,
 }
 
 /// The reason why the access rules refuse a request.
@@ -212,7 +213,8 @@ impl AccessRules {
         for agent in agents {
             let uid = agent.uid();
             let rights = AccessRuleOptions { uids: vec![(uid, uid)], ..agent.rights.clone() };
-            self.agents.insert(uid, (agent.clone(), Rule::new(rights)));
+            self.agents
+                .insert(uid, (agent.clone(), Rule { is_of_agents: true, ..Rule::new(rights) }));
         }
         self
     }
@@ -326,8 +328,10 @@ impl AccessRules {
 
     fn matching_rules<'a>(&'a self, subject: &'a Subject) -> impl Iterator<Item = &'a Rule> {
         // The kernel shows this id for all users that are unknown in this namespace, so no rule
-        // matches it.
-        let known = subject.uid != self.overflow.uid && !is_agent_uid(subject.uid);
+        // matches it. Nor does one match a local user who could use the leases of agents.
+        let known = subject.uid != self.overflow.uid
+            && subject.key.is_none()
+            && !self.agents.contains_key(&subject.uid);
         let local =
             self.rules.iter().filter(move |rule| known && rule.matches(subject, self.overflow));
         local.chain(self.agent_rule(subject).map(|_| &self.agents[&subject.uid].1))
@@ -415,6 +419,7 @@ impl Rule {
             lock: parsed(&options.lock),
             campaign: parsed(&options.campaign),
             quotas,
+            is_of_agents: false,
             options,
         }
     }
@@ -440,10 +445,11 @@ impl Rule {
 
     fn allows(&self, resolved: &ResolvedRight) -> bool {
         let covers = |patterns: &[NamePattern], range| patterns.iter().any(|it| it.covers(range));
-        let is_of_agents = || self.options.uids.iter().any(|(first, _)| is_agent_uid(*first));
         match resolved {
             // These name the members.
-            ResolvedRight::ReadDrained | ResolvedRight::ReadReservations if is_of_agents() => false,
+            ResolvedRight::ReadDrained | ResolvedRight::ReadReservations if self.is_of_agents => {
+                false
+            }
             _ if self.options.admin => true,
             ResolvedRight::Admin => false,
             ResolvedRight::Campaign(name) => covers(&self.campaign, name),

@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 
 use super::AccessRuleOptions;
 
-/// No rule matches a local caller with such an id, even on a member that serves no agents.
+/// Far above the ids that hosts give to their users and containers.
 const UIDS: Range<u32> = 4_100_000_000..4_200_000_000;
 
 /// One rule for agents. Its own limits count on each member, and those of `rights` in the cluster.
@@ -36,7 +36,7 @@ impl AgentRuleOptions {
     }
 }
 
-/// Returns true if this user id is reserved for agents.
+/// Returns true if this user id may be that of a rule for agents.
 pub(crate) fn is_agent_uid(uid: u32) -> bool {
     UIDS.contains(&uid)
 }
@@ -79,6 +79,7 @@ mod tests {
         };
         assert_eq!(may(&rules.agent("key").unwrap()), [false, true, true]);
         assert_eq!(may(&Subject::described(54_321, Facts::default())), [true, false, false]);
+        assert_eq!(may(&Subject::described(uid + 1, Facts::default())), [true, false, false]);
         assert_eq!(may(&Subject::described(uid, Facts::default())), [false; 3]);
     }
 }

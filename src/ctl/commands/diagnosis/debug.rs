@@ -40,8 +40,8 @@ const UNIT: &[&str] = &[
 ];
 /// A full line of PEM has 64 letters, but a path made from it loses its double slashes.
 const ENCODED_LETTERS_MIN: usize = 56;
-/// The sections of the configuration that the archive contains. `access` is missing, because its
-/// rules name keys.
+/// The sections of the configuration that the archive contains. `access` and `agents` are missing,
+/// because their rules name keys.
 const SECTIONS: &[&str] = &[
     "ca",
     "cluster",
@@ -234,7 +234,8 @@ mod tests {
             let is_key = |letter: char| letter.is_ascii_lowercase() || letter == '_';
             name.chars().all(is_key).then_some(name)
         });
-        let mut names: Vec<&str> = names.filter(|name| *name != "access").collect();
+        let mut names: Vec<&str> =
+            names.filter(|name| !["access", "agents"].contains(name)).collect();
         names.sort_unstable();
         assert_eq!(names, SECTIONS);
     }

@@ -73,7 +73,7 @@ pub struct Origin<'a> {
 }
 
 impl Origin<'_> {
-    /// Returns the agent for which the node asks, if there is one. It has none of the node's rights.
+    /// Returns the agent for which the node asks, if any. It has none of the node's rights.
     #[must_use]
     pub fn or_agent(self, agent: Option<NodeId>) -> Self {
         agent.map_or(self, |node| Self { node, name: None, votes: false, leads: false, ..self })

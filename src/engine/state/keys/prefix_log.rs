@@ -112,7 +112,7 @@ impl LogReader {
             let revision = self.unread;
             let events = machine.events_from(revision).next();
             let events = events.map(|it| it.events.as_slice()).unwrap_or_default();
-            let first = events.partition_point(|it| &it.record.key < self.selection.start());
+            let first = events.partition_point(|it| it.record.key < self.selection.start());
             let keys = events[first..].iter().map(|event| &event.record.key);
             for key in keys.take_while(|key| self.selection.reaches(key)) {
                 work += 1;

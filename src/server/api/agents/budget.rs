@@ -113,6 +113,9 @@ impl Ticket {
         if !of_rule.spend(cost, credit, now) {
             return Err("max_rate");
         }
+
+        // Bytes are charged afterwards, and their debt must not block renewals.
+        let [of_rule, of_agent] = of_rule_and_agent.map(|it| it[Class::Ordinary as usize].clone());
         Ok(Self { of_rule, of_agent, max_rate: rule.max_rate as f64, _slots })
     }
 
@@ -185,6 +188,17 @@ impl HttpBody for ChargedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_bytes_of_a_renewal_block_no_other_renewal() {
+        let rule = AgentRuleOptions { max_rate: 100, max_streams: 1, ..Default::default() };
+        let [shared, own] = <[Budgets; 2]>::default();
+        let ticket = |class| Ticket::new(&rule, class, [&shared, &own], Instant::now());
+
+        ticket(Class::Holder).unwrap().charge_received(30_000_000);
+        assert!(ticket(Class::Holder).is_ok());
+        assert!(ticket(Class::Ordinary).is_err());
+    }
 
     #[test]
     fn a_runaway_agent_gets_the_rate_and_leaves_a_modest_one_its_requests() {

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
 use http::{Method, Request, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
 
-use super::budget::{Budgets, Charge, ChargedBody, Count, Slot, Ticket};
+use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
 use super::protocol::{HOST_HEADER, SESSION_PATH};
 use super::routes::Offer;
@@ -28,6 +28,8 @@ use crate::host::{AgentRuleOptions, Caller, Subject};
 const UNREAD_REFUSALS_MAX: u64 = 16_384;
 /// A longer query is charged like a body, because it can have the value of an election.
 const FREE_QUERY_BYTES: usize = 512;
+/// A larger renewal or release counts as an ordinary request.
+const HOLDER_BYTES_MAX: u64 = 4_096;
 
 /// What the agents of one rule use on this member.
 #[derive(Default)]
@@ -140,11 +142,15 @@ impl Client {
 
         let offer = Offer::of(&context, &mut request)?;
         let budgets = [&self.of_rule.budgets, &self.budgets];
-        let ticket = Ticket::new(rule, offer.class(), budgets, Instant::now()).map_err(exceeded)?;
+        let query_bytes = request.parts.uri.query().map_or(0, str::len);
+        let body_bytes = body.size_hint().upper().unwrap_or(u64::MAX);
+        let is_small = body_bytes.saturating_add(query_bytes as u64) <= HOLDER_BYTES_MAX;
+        let class = if is_small { offer.class() } else { Class::Ordinary };
+        let ticket = Ticket::new(rule, class, budgets, Instant::now()).map_err(exceeded)?;
         offer.check_state(&context, rule, &mut request).map_err(exceeded)?;
 
-        if let Some(bytes @ FREE_QUERY_BYTES..) = request.parts.uri.query().map(str::len) {
-            ticket.charge_received(bytes);
+        if query_bytes >= FREE_QUERY_BYTES {
+            ticket.charge_received(query_bytes);
         }
         let ticket = Arc::new(ticket);
         let charge = Charge::Request(ticket.clone());

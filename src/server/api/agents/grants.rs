@@ -1,6 +1,6 @@
 //! Lets an agent end the timed locks of its callers, whose clocks and processes only it can see.
 //!
-//! The agent gives each lock a number, which takes the place of a process that a local caller names.
+//! The agent gives each lock a number, which takes the place of a local caller's process.
 //! A member that has granted nothing under that number does nothing, and the lease expires.
 
 use http::Response;

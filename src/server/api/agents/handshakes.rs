@@ -6,9 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::Mutex as Turn;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -102,18 +104,28 @@ impl Table {
 impl Stranger {
     /// Calls `begin` in this connection's turn. The longer it computes, the later the next turn:
     /// otherwise beats would be late, and connected agents would dial too.
-    pub(super) async fn in_turn<T>(&self, begin: impl FnOnce() -> T) -> T {
+    ///
+    /// An agent that has found another member meanwhile takes no turn.
+    pub(super) async fn in_turn<S: AsFd, T>(
+        &self,
+        socket: S,
+        begin: impl FnOnce(S) -> T,
+    ) -> Option<T> {
         let _first_of_source = self.turn.lock().await;
         let mut pace = self.handshakes.pace.lock().await;
+        let mut hang_up = [PollFd::new(&socket, PollFlags::RDHUP)];
+        if poll(&mut hang_up, Some(&Timespec::default())) == Ok(1) {
+            return None;
+        }
         pace.tick().await;
 
         let started = Instant::now();
-        let result = begin();
+        let result = begin(socket);
         let rest = started.elapsed() * 3;
         if rest > PACE {
             pace.reset_after(rest.min(REST_MAX));
         }
-        result
+        Some(result)
     }
 }
 
@@ -139,11 +151,15 @@ mod tests {
         let pause = handshakes.pace.lock().await;
         let mut turns = tokio::task::JoinSet::new();
         for stranger in all {
-            turns.spawn(async move { stranger.in_turn(|| stranger.number).await });
+            turns.spawn(async move {
+                let (socket, other_end) = std::os::unix::net::UnixStream::pair().unwrap();
+                let _open = (stranger.number != 1).then_some(other_end);
+                stranger.in_turn(socket, |_| stranger.number).await
+            });
         }
         tokio::task::yield_now().await;
         drop(pause);
-        assert_eq!(turns.join_all().await[..3], [0, 50, 1]);
+        assert_eq!(turns.join_all().await[..4], [Some(0), Some(50), None, Some(2)]);
         assert!(handshakes.table().sources.is_empty());
     }
 }

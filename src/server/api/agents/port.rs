@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{self, Poll, Waker};
 use std::time::Duration;
@@ -167,10 +167,12 @@ async fn admit(
     timeout(limit, socket.peek(&mut [0])).await.ok()?.ok().filter(|bytes| *bytes > 0)?;
 
     let acceptor = TlsAcceptor::from(context.node.tls().current().agent_server.clone());
-    let socket = acceptor.accept_with(socket, |tls| tls.set_buffer_limit(Some(UNSENT_BYTES_MAX)));
-    let mut handshake = pin!(socket);
-    let begin = || handshake.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
-    let begun = timeout(limit, stranger.in_turn(begin)).await.ok()?;
+    let begin = |socket| {
+        let mut handshake =
+            acceptor.accept_with(socket, |tls| tls.set_buffer_limit(Some(UNSENT_BYTES_MAX)));
+        (Pin::new(&mut handshake).poll(&mut task::Context::from_waker(Waker::noop())), handshake)
+    };
+    let (begun, handshake) = timeout(limit, stranger.in_turn(socket, begin)).await.ok()??;
     let socket = match begun {
         Poll::Ready(socket) => socket,
         Poll::Pending => timeout(limit, handshake).await.ok()?,
