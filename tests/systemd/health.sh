@@ -74,25 +74,56 @@ skipped_stop_command() {
     local linger='while [ -e /run/slow ]; do sleep 0.1; done' action
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
         'ExecStart=test ! -e /run/refuse' "ExecStart=-sh -c 'touch /run/box; $linger'" \
-        "ExecReload=-sh -c '$linger'" 'ExecStop=rm /run/box'
-    service_file box 'units: [box]' 'fence: reboot'
+        "ExecReload=-sh -c '$linger'" 'ExecStop=rm /run/box' TimeoutStartSec=5min TimeoutStopSec=5s
+    put_file lid.service '[Unit]' Requires=box.service '[Service]' Type=oneshot \
+        RemainAfterExit=yes 'ExecStart=-sleep infinity' ExecStop=true
+    service_file box 'units: [box]' 'fence: reboot' 'ttl: 60s'
+
+    inside web2 touch /run/slow
+    inside web2 systemctl start --no-block box
+    until_so 30 "the unit has done its work" inside web2 test -e /run/box
+    inside web3 systemctl start quorumd-service@box
+    until_so 30 "web3 runs the service" listed '^web3 +running' box
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "the list names the stray" listed '^web2 +unfit.*box.service is activating' box
+    inside web2 rm /run/slow
+    until_so 30 "the stray is stopped" inside web2 test ! -e /run/box
+    inside web2 timeout 30 systemctl stop quorumd-service@box
+    inside web3 timeout 30 systemctl stop quorumd-service@box
+    shown "a start without a lease is reported while it lasts, and then undone"
 
     for action in start reload; do
         begin_slow $action
         inside web2 systemctl stop --no-block quorumd-service@box
         until_so 20 "the stop begins" listed '^web2 +stopping' box
+        [ $action = reload ] || until_so 40 "no reset is due" listed 'its TimeoutStartSec=' box
         inside web2 rm /run/slow
         inside web2 timeout 30 systemctl stop quorumd-service@box
         inside web2 test ! -e /run/box
 
         begin_slow $action
         inside web2 systemctl stop box
-        until_so 30 "the stop has failed" \
-            inside web2 grep -qs "incomplete $action" /run/quorumd-service/box/failed-stop
-        inside web2 rm /run/slow /run/box /run/quorumd-service/box/failed-stop
-        inside web2 timeout 30 systemctl stop quorumd-service@box
+        end_failed_stop "box.* incomplete $action"
         shown "the supervisor lets a $action finish, and notices if somebody else does not"
     done
+
+    # The guard judges this stop, after systemd has forgotten the commands.
+    begin_slow reload
+    until_so 30 "the supervisor has seen the reload" \
+        prints reloading inside web2 systemctl show --property=StatusText quorumd-service@box
+    inside web2 sh -ec 'signal="systemctl kill --kill-whom=main quorumd-service@box --signal"
+        $signal STOP; systemctl stop box; systemctl daemon-reload; $signal KILL || true'
+    end_failed_stop 'box.* incomplete reload'
+    shown "a daemon-reload does not hide a skipped command"
+
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    inside web2 systemctl start --no-block lid
+    until_so 20 "the start lasts" is start 'inside web2 systemctl show -P SubState lid'
+    inside web2 systemctl stop lid
+    inside web2 systemctl stop --no-block quorumd-service@box
+    end_failed_stop 'lid.* incomplete start'
+    shown "a follower that no other unit names is judged too"
 
     inside web2 touch /run/refuse
     inside web2 systemctl start quorumd-service@box
@@ -101,6 +132,16 @@ skipped_stop_command() {
     until_so 30 "web3 runs the service" listed '^web3 +running' box
     on_all systemctl stop quorumd-service@box
     shown "a start whose first command fails still fails over"
+}
+
+# end_failed_stop PATTERN: waits for this failure of the service box on web2, and stops the service.
+end_failed_stop() {
+    local note=/run/quorumd-service/box/failed-stop
+    until_so 30 "the stop has failed" inside web2 grep -qs "$1" $note
+    inside web2 systemctl stop --no-block quorumd-service@box
+    inside web2 systemctl stop box
+    inside web2 rm -f /run/slow /run/box $note
+    inside web2 timeout 30 systemctl stop quorumd-service@box
 }
 
 # begin_slow start|reload: starts the service box on web2, and leaves its unit in this state.

@@ -78,17 +78,12 @@ impl Generator {
             let copy = self.normal.join(format!("quorumd-service@{name}.service.d/service.yaml"));
             let copied = fs::read(&file).and_then(|content| write(&copy, 0o600, &content));
 
-            let drop_in = copy.with_file_name("quorumd-units.conf");
             let file = copied.map_or(file, |()| copy);
             let units = Claims::new(&name).guarded_units(&file);
 
-            // The supervisor cannot reload. The reference only keeps systemd from forgetting a
-            // stopped unit, and with it how its ExecStop= has ended.
-            if load(&file, ServiceKind::Service).is_ok_and(|(it, _)| it.fence != Fence::None) {
-                let text = format!("[Unit]\nPropagatesReloadTo={}\n", units.join(" "));
-                if let Err(error) = write(&drop_in, 0o644, text.as_bytes()) {
-                    print_note(&format!("cannot write {}: {error}", drop_in.display()));
-                }
+            // A supervisor keeps its fence when its file becomes invalid.
+            if !load(&file, ServiceKind::Service).is_ok_and(|(it, _)| it.fence == Fence::None) {
+                host.fenced.insert(name.clone());
             }
             host.services.insert(name, units);
         }

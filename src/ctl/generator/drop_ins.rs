@@ -34,6 +34,8 @@ pub(super) struct Host {
     /// The units of each service for which this host is a candidate, or has been one and still has
     /// the file.
     pub(super) services: BTreeMap<String, Vec<String>>,
+    /// The supervised services that may have a fence.
+    pub(super) fenced: BTreeSet<String>,
 }
 
 impl Host {
@@ -76,7 +78,14 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
         if !supervised.contains(name) {
             guarded.retain(|unit| is_storage(unit) && !in_use.contains(&unit));
         }
-        output.guard_service(name, &guarded);
+        let all = output.guard_service(name, &guarded);
+        if host.fenced.contains(name) {
+            // A loaded unit counts towards the time to stop, so other followers are left out.
+            let followers = all.iter().filter(|unit| may_remain_after_exit(units, unit));
+            for unit in listed.iter().chain(followers) {
+                output.keep_loaded(name, unit);
+            }
+        }
     }
     output.files
 }
@@ -124,8 +133,8 @@ impl Output<'_> {
     }
 
     /// Guards the units of a service, and all that require them directly or indirectly. None may
-    /// fail, because a listed unit or `local-fs.target` could require it in turn.
-    fn guard_service(&mut self, name: &str, listed: &[String]) {
+    /// fail, because a listed unit or `local-fs.target` could require it in turn. Returns them all.
+    fn guard_service(&mut self, name: &str, listed: &[String]) -> BTreeSet<String> {
         let owner = Owner { kind: "service", name };
         let file = format!("quorumd-service-{name}");
 
@@ -152,6 +161,14 @@ impl Output<'_> {
                 self.add(unit, &file, &format!("After={}", listed[..position].join(" ")));
             }
         }
+        seen
+    }
+
+    /// The supervisor cannot reload. The reference only keeps systemd from forgetting a stopped
+    /// unit, and with it whether its `ExecStop=` has run.
+    fn keep_loaded(&mut self, service: &str, unit: &str) {
+        let supervisor = format!("quorumd-service@{service}.service");
+        self.add(&supervisor, "quorumd-units", &format!("PropagatesReloadTo={unit}"));
     }
 
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,
@@ -197,6 +214,11 @@ fn fsck_units<'a>(units: &'a Units, mount: &str) -> impl Iterator<Item = &'a str
     let lists = units.settings.get(mount).map(|settings| settings.values(&["Requires", "Wants"]));
     let dependencies = lists.into_iter().flatten().flat_map(str::split_ascii_whitespace);
     dependencies.filter(|unit| unit.starts_with("systemd-fsck@") && !unit.contains('/'))
+}
+
+fn may_remain_after_exit(units: &Units, unit: &str) -> bool {
+    let settings = units.settings.get(unit).filter(|_| !is_template(unit));
+    settings.is_some_and(|settings| !settings.values(&["RemainAfterExit"]).is_empty())
 }
 
 fn is_storage(unit: &str) -> bool {

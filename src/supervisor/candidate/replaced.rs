@@ -3,6 +3,10 @@
 //! The service has an entry in the queue of each such unit, so a unit that comes later waits. An
 //! application may use the same name by chance. No unit takes a timed lock or leads in steps, so
 //! the service may run while its entry still waits behind those.
+//!
+//! That does not hold for a lock with several slots. The entry would fill only one, and a unit
+//! could start in another before the service has stopped. So the service waits until such a lock
+//! is free, and then acquires it with one slot, which refuses every request for more.
 
 use std::time::Duration;
 
@@ -19,7 +23,7 @@ use super::queue::{Queue, holder};
 pub(crate) enum Rivals {
     /// The operator has named the queue in `replaces`.
     All,
-    /// All but timed locks and steps.
+    /// All but steps, and timed locks with one slot.
     Untimed,
 }
 
@@ -97,10 +101,7 @@ impl Replaced {
 
         match &self.queue {
             Queue::Election(name) => client.campaign_detached(name, &self.campaign(lease)).await?,
-            Queue::Lock(name) => {
-                let request = AcquireRequest { slots: Some(before.slots), ..self.lock(lease) };
-                client.lock_detached(name, &request).await?
-            }
+            Queue::Lock(name) => client.lock_detached(name, &self.lock(lease)).await?,
         };
 
         // A unit may have entered in between. From now on, none can get ahead.
@@ -111,10 +112,11 @@ impl Replaced {
 
     /// Returns the rank of a rival that is a holder, or would become one before the service.
     fn first_rival(&self, entries: &Entries, is_own: impl Fn(&Place) -> bool) -> Option<usize> {
+        let are_all_rivals = self.rivals == Rivals::All || entries.slots > 1;
         let ahead = entries.all.iter().take_while(|entry| !is_own(&entry.view)).count();
-        entries.all[..ahead.max(entries.holder_count)].iter().position(|entry| {
-            !is_own(&entry.view) && (self.rivals == Rivals::All || entry.timed.is_none())
-        })
+        entries.all[..ahead.max(entries.holder_count)]
+            .iter()
+            .position(|entry| !is_own(&entry.view) && (are_all_rivals || entry.timed.is_none()))
     }
 
     async fn read(&self, client: &Client) -> Result<Entries, Error> {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::lifecycle::SILENCE;
 use super::notes::RuntimeDir;
 use super::state::UnitState;
+use super::stop_command::Transition;
 use super::stop_order::Leftovers;
 use super::{stop_command, systemctl};
 use crate::fence::Fence;
@@ -35,6 +36,9 @@ pub(crate) struct Resources {
     /// the time of its last stop before that run.
     #[serde(default)]
     unjudged: BTreeMap<String, u64>,
+    /// Those of them that were last seen starting or reloading.
+    #[serde(default)]
+    pending: BTreeMap<String, Transition>,
 }
 
 /// The resources of the units under one lease.
@@ -93,6 +97,13 @@ impl Footprint {
             }
         }
 
+        let unjudged = units.iter().filter(|unit| resources.unjudged.contains_key(&unit.id));
+        let pending = unjudged.filter_map(|unit| {
+            let earlier = before.pending.get(&unit.id).copied();
+            Some((unit.id.clone(), Transition::pending(unit, earlier)?))
+        });
+        resources.pending = pending.collect();
+
         // Otherwise the instances of a socket with `Accept=yes` would pile up.
         resources.unjudged.retain(|name, _| units.iter().any(|unit| unit.id == *name));
         resources.cgroups.retain(|name, cgroup| {
@@ -134,10 +145,10 @@ impl Footprint {
 
     /// Returns what a failed `ExecStop=` may have left. systemd forgets that when it reloads.
     async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
-        let unjudged = self.resources.borrow().unjudged.clone();
+        let Resources { unjudged, pending, .. } = self.resources.borrow().clone();
         for unit in units.iter().filter(|unit| unit.is_at_rest()) {
             let Some(&earlier_stop) = unjudged.get(&unit.id) else { continue };
-            match stop_failure(unit, earlier_stop).await {
+            match stop_failure(unit, earlier_stop, pending.get(&unit.id).copied()).await {
                 Err(silence) => return Some(silence.to_owned()),
                 Ok(None) => {}
                 Ok(Some(failure)) => {
@@ -152,6 +163,7 @@ impl Footprint {
             // Without the file, the guard would only report the same failure again.
             let mut resources = self.resources.borrow_mut();
             resources.unjudged.remove(&unit.id);
+            resources.pending.remove(&unit.id);
             let _ = self.notes.write_resources(&resources);
         }
         self.notes.failed_stop()
@@ -188,7 +200,11 @@ impl Footprint {
 }
 
 /// Says how the `ExecStop=` of a unit at rest has failed, or why systemd has skipped it.
-async fn stop_failure(unit: &UnitState, earlier_stop: u64) -> Result<Option<String>, &'static str> {
+async fn stop_failure(
+    unit: &UnitState,
+    earlier_stop: u64,
+    pending: Option<Transition>,
+) -> Result<Option<String>, &'static str> {
     let was_stopped = unit.stopped_at > earlier_stop && unit.was_stopped_alive();
     if !was_stopped && !unit.needs_no_process() {
         return Ok(None);
@@ -203,7 +219,7 @@ async fn stop_failure(unit: &UnitState, earlier_stop: u64) -> Result<Option<Stri
 
     let start = systemctl::commands(&unit.id, "ExecStart").await.ok_or(SILENCE)?;
     let reload = systemctl::commands(&unit.id, "ExecReload").await.ok_or(SILENCE)?;
-    Ok(stop_command::omission(unit, &start, &reload))
+    Ok(stop_command::omission(unit, pending, &start, &reload))
 }
 
 impl Sweeps {

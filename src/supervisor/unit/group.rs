@@ -151,6 +151,9 @@ impl UnitGroup {
         if let Some(reason) = self.why_unresponsive() {
             return Some(reason);
         }
+        if let Some(wait) = self.unfinished.awaited(&self.seen.borrow()) {
+            return Some(format!("a unit runs although this host holds nothing: {wait}"));
+        }
 
         // The file of a linked unit may be on a disk that an earlier unit mounts.
         let is_linked = |unit: &UnitState| {
@@ -185,6 +188,11 @@ impl UnitGroup {
     pub(super) fn awaits_operator(&self) -> bool {
         self.footprint().is_some_and(|footprint| footprint.awaits_operator())
             || self.unfinished.overdue(&self.seen.borrow()).is_some()
+    }
+
+    /// Returns true if the stop waits for a start or reload within its `TimeoutStartSec=`.
+    pub(super) fn has_bounded_wait(&self) -> bool {
+        self.why_unresponsive().is_none() && self.unfinished.has_bounded_wait(&self.seen.borrow())
     }
 
     pub(super) fn disks(&self) -> Vec<Disk> {
@@ -299,10 +307,8 @@ impl UnitGroup {
     pub(crate) fn with_processes(&self) -> Vec<String> {
         let seen = self.seen.borrow();
         let units = seen.iter().filter(|unit| matches!(unit.kind(), "service" | "scope"));
-
-        // With `ExecStart=-`, a killed `docker start` would count as complete, and `docker stop`
-        // could succeed before the container has begun to run.
-        let units = units.filter(|unit| !(unit.is_starting() && self.unfinished.contains(unit)));
+        let is_fenced = self.fence() != Fence::None;
+        let units = units.filter(|unit| !(is_fenced && self.unfinished.spares(unit)));
         units.map(|unit| unit.id.clone()).collect()
     }
 
@@ -363,6 +369,9 @@ impl UnitGroup {
                 sleep(STOP_AGAIN_AFTER).await;
                 continue;
             };
+            if self.fence() != Fence::None {
+                self.unfinished.learn(&units).await;
+            }
             let leftovers = match self.footprint() {
                 Some(footprint) => footprint.sweep(&units, &mut sweeps).await,
                 None => Leftovers::Gone,
@@ -374,9 +383,7 @@ impl UnitGroup {
                 StopStep::Stop(next) => {
                     let ready = match self.fence() {
                         Fence::None => next.clone(),
-                        Fence::Reboot | Fence::Watchdog => {
-                            self.unfinished.filter(next.clone()).await
-                        }
+                        Fence::Reboot | Fence::Watchdog => self.unfinished.filter(&next),
                     };
                     if stop_some(&ready).await {
                         continue;

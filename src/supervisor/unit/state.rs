@@ -9,7 +9,7 @@ pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubStat
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
     InactiveExitTimestampMonotonic,ControlGroup,What,Requires,ActiveExitTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic,RemainAfterExit,Type";
+    ExecMainExitTimestampMonotonic,RemainAfterExit,Type,TimeoutStartUSec";
 
 /// `ActiveState=`, as systemctl(1) lists its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,6 +81,8 @@ pub struct UnitState {
     lacks_default_dependencies: bool,
     /// `TimeoutStopSec=`, which only services and scopes have.
     pub(crate) stop_timeout: Option<Duration>,
+    /// True if `TimeoutStartSec=` is finite. It limits each command of a start or reload.
+    pub(super) has_start_timeout: bool,
     /// `Where=` of a mount.
     pub(crate) mount_point: String,
     /// `What=` of a mount.
@@ -104,6 +106,10 @@ impl UnitState {
                     "SubState" => value.clone_into(&mut state.sub_state),
                     "LoadState" => state.load_error = (value != "loaded").then(|| value.to_owned()),
                     "TimeoutStopUSec" => state.stop_timeout = time_span(value),
+                    "TimeoutStartUSec" => {
+                        state.has_start_timeout =
+                            time_span(value).is_some_and(|limit| limit < Duration::MAX);
+                    }
                     "DefaultDependencies" => state.lacks_default_dependencies = value == "no",
                     "After" => state.after.extend(names(value)),
                     "Requires" => required.extend(names(value)),

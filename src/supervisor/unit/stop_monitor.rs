@@ -71,6 +71,7 @@ impl StopMonitor<'_> {
     async fn watch(&self, reason: String) -> Infallible {
         let mut sample = Sample::default();
         let mut progress_at = Instant::now();
+        let mut excused_at = progress_at;
 
         // A slow stop after a failure prolongs an outage, even if it makes progress.
         let prefix = if self.units.has_failed.get() { ServiceReport::NOT_WORKING } else { "" };
@@ -80,13 +81,23 @@ impl StopMonitor<'_> {
         loop {
             sleep(SAMPLE_EVERY).await;
 
+            // This also excuses blocked threads, which are normal during the import of a pool.
+            let is_excused = self.units.has_bounded_wait();
+            if is_excused {
+                excused_at = Instant::now();
+            }
+
             let detail = match self.obstacle(&mut sample) {
                 Some(obstacle) if progress_at.elapsed() >= FAILED_AFTER => {
                     if !std::mem::replace(&mut has_warned, true) {
                         let name = self.units.name();
                         self.reporter.warn_journal(&format!("cannot stop {name}: {obstacle}"));
                     }
-                    let remedy = self.escalate(progress_at.elapsed()).await;
+                    let remedy = if is_excused {
+                        "; the unit gets all of its TimeoutStartSec=".to_owned()
+                    } else {
+                        self.escalate(progress_at.max(excused_at).elapsed()).await
+                    };
                     format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
                 }
                 Some(_) => reason.clone(),

@@ -53,9 +53,8 @@ fn a_service_runs_behind_timed_locks_and_steps_and_keeps_its_rank() {
 fn a_service_waits_for_a_unit_behind_a_timed_lock_and_for_names_in_replaces() {
     let site = Site::start();
     let named = site.take("/v1/locks/data?for=1h", r#"{"info":"export"}"#);
-    site.take("/v1/locks/db?for=1h", r#"{"slots":2}"#);
-    site.take("/v1/locks/db?for=1h", r#"{"slots":2}"#);
-    let old = site.spawn(1, "lock db --slots 2 -- true");
+    site.take("/v1/locks/db?for=1h", "{}");
+    let old = site.spawn(1, "lock db -- true");
     wait_until("the older unit waits", || {
         site.cluster.nodes[2].get("/v1/locks/db").json()["waiters"][0]["token"].as_u64()
     });
@@ -68,4 +67,17 @@ fn a_service_waits_for_a_unit_behind_a_timed_lock_and_for_names_in_replaces() {
 
     drop(old);
     site.until("db", "running [n1] []");
+}
+
+#[test]
+fn a_service_leaves_no_slot_for_an_older_unit() {
+    let site = Site::start();
+    let slot = site.take("/v1/locks/db?for=1h", r#"{"slots":3,"info":"export"}"#);
+    let _supervisor = site.serve(0, "units: [a]");
+    site.until_db_says("(export)");
+    assert_eq!(site.log(), "");
+
+    site.release("/v1/locks/db", slot);
+    site.until("db", "running [n1] []");
+    site.assert_names_db("/v1/locks/db", r#"{"slots":3,"wait":"0s"}"#);
 }
