@@ -1,16 +1,11 @@
 //! Runs a cluster of three etcd processes with TLS between them, and uses its gRPC API.
 
-use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
 
+use crate::etcd_server::{certificates, command};
 use crate::grpc::{Channel, Streaming};
 use crate::messages::{
     CreateWatch, GrantRequest, GrantResponse, KeepAliveRequest, KeepAliveResponse, LockRequest,
@@ -19,7 +14,7 @@ use crate::messages::{
 };
 use crate::quorumd::Quorumd;
 use crate::servers::{Servers, free_ports};
-use crate::service::{Address, Cluster, Session, node_directory, node_name};
+use crate::service::{Address, Cluster, Session};
 
 /// A cluster of three etcd processes.
 pub struct Etcd {
@@ -33,7 +28,7 @@ impl Etcd {
     pub fn start(program: &Path, directory: &Path) -> Result<Self> {
         certificates(directory)?;
         let ports = free_ports()?;
-        let commands = [0, 1, 2].map(|node| command(program, directory, node, &ports));
+        let commands = [0, 1, 2].map(|node| command(program, directory, node, &ports, "http"));
         Ok(Self { ports: ports[0], servers: Servers::start(commands, directory)? })
     }
 }
@@ -60,54 +55,6 @@ impl Cluster for Etcd {
     fn restart(&mut self) -> Result<()> {
         self.servers.restart()
     }
-}
-
-fn command(
-    program: &Path,
-    directory: &Path,
-    number: usize,
-    [clients, peers]: &[[u16; 3]; 2],
-) -> Command {
-    let client = format!("http://127.0.0.1:{}", clients[number]);
-    let peer = format!("https://127.0.0.1:{}", peers[number]);
-    let cluster: Vec<String> = peers
-        .iter()
-        .enumerate()
-        .map(|(number, port)| format!("{}=https://127.0.0.1:{port}", node_name(number)))
-        .collect();
-    let mut command = Command::new(program);
-    command
-        .arg("--data-dir")
-        .arg(node_directory(directory, number))
-        .args(["--name", &node_name(number), "--log-level", "error"])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-token", "bench"])
-        .arg("--peer-client-cert-auth")
-        .arg("--peer-trusted-ca-file")
-        .arg(directory.join("ca.pem"))
-        .arg("--peer-cert-file")
-        .arg(directory.join("peer.pem"))
-        .arg("--peer-key-file")
-        .arg(directory.join("peer.key"));
-    command
-}
-
-/// Creates a CA, and one certificate for 127.0.0.1 that all three members use.
-fn certificates(directory: &Path) -> Result<()> {
-    let authority_key = KeyPair::generate()?;
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    fs::write(directory.join("ca.pem"), authority.self_signed(&authority_key)?.pem())?;
-    let key = KeyPair::generate()?;
-    let mut member = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
-    member.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let signed = member.signed_by(&key, &Issuer::new(authority, authority_key))?;
-    fs::write(directory.join("peer.pem"), signed.pem())?;
-    fs::write(directory.join("peer.key"), key.serialize_pem())?;
-    Ok(())
 }
 
 /// A cluster of quorumd, used through its etcd-compatible API.

@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use crate::process::kill;
 use crate::scenario::{IDLE_TIME, VALUE, first_write, memory_per_node};
-use crate::service::{Cluster, Session, node_directory};
+use crate::servers::node_directory;
+use crate::service::{Cluster, Session};
 
 /// The prefix of all keys that are written.
 const PREFIX: &str = "bench/";

@@ -10,6 +10,7 @@ use h2::client::{SendRequest, handshake};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// Length of the header before each message: a compression flag and the message's length.
@@ -34,6 +35,14 @@ impl Channel {
     pub async fn connect(port: u16) -> Result<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port)).await?;
         socket.set_nodelay(true)?;
+        Self::over(socket, port).await
+    }
+
+    /// Uses an open connection to a port of this host.
+    pub async fn over(
+        socket: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        port: u16,
+    ) -> Result<Self> {
         let (requests, connection) = handshake(socket).await?;
         let driver = tokio::task::spawn_local(async move {
             // If the connection fails, the calls in progress return the error.

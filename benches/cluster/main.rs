@@ -12,6 +12,7 @@
 
 mod death;
 mod etcd;
+mod etcd_server;
 mod footprint;
 mod grpc;
 mod http1;

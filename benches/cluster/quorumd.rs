@@ -10,7 +10,8 @@ use serde::Deserialize;
 use crate::death::Grant;
 use crate::http1::Http;
 use crate::process::has_ended;
-use crate::service::{Address, Cluster, Session, node_directory};
+use crate::servers::node_directory;
+use crate::service::{Address, Cluster, Session};
 
 /// A cluster of quorumd processes that this program started.
 pub struct Quorumd {

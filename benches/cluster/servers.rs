@@ -8,7 +8,6 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 use crate::process::has_ended;
-use crate::service::node_name;
 
 /// Running servers, which are killed when this value is dropped.
 pub struct Servers {
@@ -83,4 +82,14 @@ pub fn free_ports<const N: usize>() -> Result<[[u16; 3]; N]> {
         listeners.push(listener);
     }
     Ok(ports)
+}
+
+/// Returns the name of a node, which is the same in all systems.
+pub fn node_name(node: usize) -> String {
+    format!("n{}", node + 1)
+}
+
+/// Returns the directory with the files of a node, inside the directory of its cluster.
+pub fn node_directory(cluster: &Path, node: usize) -> PathBuf {
+    cluster.join(node_name(node))
 }

@@ -2,7 +2,7 @@
 //!
 //! `quorumd.rs`, `etcd.rs`, `zookeeper.rs` and `redis.rs` implement these traits.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -84,14 +84,4 @@ pub trait Session {
     async fn poll(&mut self, _prefix: &str) -> Result<()> {
         bail!("this client cannot follow a prefix")
     }
-}
-
-/// Returns the name of a node, which is the same in all systems.
-pub fn node_name(node: usize) -> String {
-    format!("n{}", node + 1)
-}
-
-/// Returns the directory with the files of a node, inside the directory of its cluster.
-pub fn node_directory(cluster: &Path, node: usize) -> PathBuf {
-    cluster.join(node_name(node))
 }

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 
 use crate::jute::{Connection, Mode, Request, Response, take_string, take_strings};
 use crate::scenario::LEASE_TTL;
-use crate::servers::{Servers, free_ports};
-use crate::service::{Address, Cluster, Session, node_directory};
+use crate::servers::{Servers, free_ports, node_directory};
+use crate::service::{Address, Cluster, Session};
 
 const MAIN_CLASS: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 

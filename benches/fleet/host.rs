@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::{Api, retry};
 use crate::process;
@@ -63,18 +63,23 @@ impl Host {
 
     /// Writes the configuration of a learner that joins by itself when its daemon starts.
     pub fn configure_with_token(&self, token: &str) -> Result<()> {
-        let settings = [
+        let listen = self.free_address()?.to_string();
+        self.configure(&[("listen", json!(listen)), ("token_file", json!("join.token"))])?;
+        Ok(fs::write(self.directory.join("etc/join.token"), token)?)
+    }
+
+    /// Writes a configuration with the name and paths of this host, and these settings.
+    pub fn configure(&self, settings: &[(&str, Value)]) -> Result<()> {
+        let own = [
             ("name", json!(self.name)),
-            ("listen", json!(self.free_address()?.to_string())),
             ("data_dir", json!(self.directory.join("data"))),
             ("socket", json!({ "path": self.socket() })),
-            ("token_file", json!("join.token")),
         ];
-        let config = settings.map(|(key, value)| format!("{key}: {value}\n")).concat();
+        let lines = own.iter().chain(settings).map(|(key, value)| format!("{key}: {value}\n"));
+        let config = String::from_iter(lines);
 
         let etc = self.directory.join("etc");
         fs::create_dir(&etc)?;
-        fs::write(etc.join("join.token"), token)?;
         Ok(fs::write(etc.join("quorumd.yaml"), config)?)
     }
 

@@ -1,0 +1,129 @@
+//! Measures one `quorumd agent`: its start, its memory, and what it adds to the time of a lock.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use crate::api::Api;
+use crate::etcd::Etcd;
+use crate::figures::Figure;
+use crate::median_and_worst;
+use crate::servers::Servers;
+use crate::voters::{TOKEN, Voters};
+
+const STARTS: usize = 15;
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// The clients take turns, so that a slow moment of the machine affects all of them.
+const TURNS: usize = 10;
+const TURN_TIME: Duration = Duration::from_millis(500);
+
+struct Agent {
+    process: Servers,
+    socket: PathBuf,
+}
+
+#[derive(Deserialize)]
+struct Held {
+    token: u64,
+}
+
+impl Agent {
+    /// Starts an agent, and returns after a linearizable read from this member.
+    async fn start(voters: &Voters, member: usize) -> Result<Self> {
+        let socket = voters.directory.join("agent.sock");
+        let mut command = Command::new(&voters.program);
+        command.args(["agent", "--name", "pod", "--members", &voters.addresses[member]]);
+        command.arg("--token-file").arg(voters.directory.join(TOKEN)).arg("--socket").arg(&socket);
+        let process = Servers::start([command], &voters.directory)?;
+
+        let deadline = Instant::now() + START_TIMEOUT;
+        while let Err(error) = Api::new(&socket).call("GET", "/v1/kv?prefix=app/", "").await {
+            process.require_running()?;
+            if Instant::now() > deadline {
+                return Err(error);
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(Self { process, socket })
+    }
+}
+
+pub async fn idle(voters: &Voters) -> Result<Vec<Figure>> {
+    let agent = Agent::start(voters, 0).await?;
+    sleep(IDLE_TIME).await;
+    let counters = fs::read_to_string(format!("/proc/{}/smaps_rollup", agent.process.pids()[0]))?;
+    drop(agent);
+    let megabytes = |name: &str| {
+        let line = counters.lines().find_map(|line| line.strip_prefix(name));
+        let kib: f64 = line.context("no such counter")?.trim_end_matches("kB").trim().parse()?;
+        anyhow::Ok(kib * 1024.0 / 1e6)
+    };
+
+    let mut times = Vec::new();
+    for start in 0..STARTS {
+        let began = Instant::now();
+        let _agent = Agent::start(voters, start % 3).await?;
+        times.push(began.elapsed());
+    }
+
+    let (median, worst) = median_and_worst(times);
+    Ok(vec![
+        Figure::new("private (anonymous) memory when idle", "MB", megabytes("Anonymous:")?),
+        Figure::new("resident memory, with the program's code", "MB", megabytes("Rss:")?),
+        Figure::millis("from its start to the first read, median", median),
+        Figure::millis(&format!("the same, worst of {STARTS}"), worst),
+    ])
+}
+
+/// All clients use a follower, as two of three agents do.
+pub async fn lock(voters: &Voters, etcd: Option<&Path>) -> Result<Vec<Figure>> {
+    let follower = voters.find("follower").await?;
+    let agent = Agent::start(voters, follower).await?;
+    let mut local = voters.hosts[follower].api();
+    let mut remote = Api::new(&agent.socket);
+    let mut etcd = match etcd {
+        Some(program) => Some(Etcd::start(program, &voters.directory.join("etcd")).await?),
+        None => None,
+    };
+
+    let (mut at_follower, mut at_agent, mut at_etcd) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..TURNS {
+        at_follower.extend(turn(async || lock_and_release(&mut local).await).await?);
+        at_agent.extend(turn(async || lock_and_release(&mut remote).await).await?);
+        if let Some(etcd) = &mut etcd {
+            at_etcd.extend(turn(async || etcd.lock_and_release().await).await?);
+        }
+    }
+
+    let median = |times| median_and_worst(times).0;
+    let (at_follower, at_agent) = (median(at_follower), median(at_agent));
+    let mut figures = vec![
+        Figure::millis("at a follower, median", at_follower),
+        Figure::millis("through an agent of that follower", at_agent),
+        Figure::new("agent / follower", "", at_agent.div_duration_f64(at_follower)),
+    ];
+    figures.extend(etcd.map(|_| Figure::millis("at a follower of etcd, TLS", median(at_etcd))));
+    Ok(figures)
+}
+
+async fn turn(mut operation: impl AsyncFnMut() -> Result<()>) -> Result<Vec<Duration>> {
+    let end = Instant::now() + TURN_TIME;
+    let mut times = Vec::new();
+    while Instant::now() < end {
+        let began = Instant::now();
+        operation().await?;
+        times.push(began.elapsed());
+    }
+    Ok(times)
+}
+
+async fn lock_and_release(api: &mut Api) -> Result<()> {
+    let Held { token } = api.json("POST", "/v1/locks/order?for=5s&wait=1m", "").await?;
+    api.call("DELETE", &format!("/v1/locks/order?token={token}"), "").await.map(drop)
+}
