@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -45,6 +45,10 @@ pub struct Cluster {
     pub results: PathBuf,
     /// The cluster has `voters` and a secret, and was not made with `init`.
     pub is_declared: bool,
+    /// All daemons serve agents, and some hosts run one.
+    pub has_agents: bool,
+    /// The key of the agents' token.
+    pub agent_key: OnceLock<String>,
     /// Shared by everything that can break a link. It is exclusive during an incident, and while a
     /// clone runs: only peers that are connected to the original can refuse its copy.
     pub links: RwLock<()>,
@@ -110,6 +114,8 @@ impl Cluster {
             more_settings: "",
             results: results.to_owned(),
             is_declared: false,
+            has_agents: false,
+            agent_key: OnceLock::new(),
             links: RwLock::default(),
             allows_new_addresses: false.into(),
             claimed: Mutex::default(),

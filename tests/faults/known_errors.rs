@@ -38,6 +38,8 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
     (first..first + RUNS_MAX).any(|seed| {
         let mut plan = Plan { name, nemeses: 3, released: None, is_declared: false, ..plan(seed) };
         plan.restrict(faults);
+        // These errors concern the callers of daemons.
+        plan.wants_agents = false;
         plan.duration = seconds * SECOND;
         if name.starts_with("Released") {
             let released = setting::<PathBuf>("RELEASED");

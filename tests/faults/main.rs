@@ -8,6 +8,7 @@
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod agents;
 mod availability;
 mod checks;
 mod clients;

@@ -94,9 +94,10 @@ fn install(cluster: &Cluster, host: &Host, command: &str, last_arguments: &str) 
     );
     run(host, "quorumd", &arguments).ok()?;
     let script = r#"printf %s "$0" >>disk/etc/quorumd.yaml && sync disk/etc/quorumd.yaml"#;
-    let settings = [DAEMON_SETTINGS, cluster.more_settings].concat();
+    let agents = cluster.agent_settings("--config disk/etc/quorumd.yaml");
+    let settings = [DAEMON_SETTINGS, &agents, cluster.more_settings].concat();
     let mut append = host.command(&["sh", "-c", script, &settings].map(str::to_owned));
-    append.status().unwrap().success().then(|| host.state().enabled = cluster.programs.clone())
+    append.status().unwrap().success().then(|| cluster.enable_programs(host))
 }
 
 impl Operator<'_> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorumd::base::Rng;
 
+use crate::agents;
 use crate::checks::{self, Violation, progress};
 use crate::clients::registers::send_http;
 use crate::cluster::{Cluster, HOSTS, query, repeat_until};
@@ -36,6 +37,8 @@ pub struct Plan {
     pub released: Option<Version>,
     /// The cluster has `voters` and a secret, and is not made with `init`.
     pub is_declared: bool,
+    /// The run has agents if it can: see [`Plan::has_agents`].
+    pub wants_agents: bool,
     pub faults: Vec<Fault>,
     pub tasks: Vec<Task>,
     pub incidents: Vec<Incident>,
@@ -61,6 +64,7 @@ impl Plan {
             lasting: rng.chance(1, 2).then(|| choose(rng, &Fault::LASTING)),
             released: released.filter(|_| seed.is_multiple_of(2)),
             is_declared: false,
+            wants_agents: true,
             incidents: Vec::new(),
             name: "faults",
             seed,
@@ -103,6 +107,13 @@ impl Plan {
         self.is_declared = needs_voters || (self.is_declared && !needs_init);
     }
 
+    /// Older releases refuse the section `agents`, and a rotation of the CA ends their token.
+    fn has_agents(&self) -> bool {
+        self.wants_agents
+            && self.released.as_ref().unwrap_or(&self.version).has_agents
+            && !self.tasks.contains(&Task::RotateCa)
+    }
+
     fn results(&self) -> PathBuf {
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{}", self.name, self.seed))
     }
@@ -119,6 +130,7 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     let mut cluster =
         Cluster::new(&results, plan.released.as_ref().unwrap_or(&plan.version), rng.fork());
     cluster.is_declared = plan.is_declared;
+    cluster.has_agents = plan.has_agents();
     cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
     let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, &healthy));
     let stuck = stuck.err().map(|step| Violation {
@@ -178,6 +190,9 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
             let mut nemesis = nemesis();
             scope.spawn(move || nemesis.run(&plan.faults, end));
         }
+        if cluster.has_agents {
+            scope.spawn(move || agents::disturb(cluster, Rng::new(plan.seed), end));
+        }
         if let Some(released) = &plan.released {
             operator.upgrade(released, &plan.version)?;
         }
@@ -209,7 +224,11 @@ fn recover(cluster: &Cluster, healthy: &[&Host]) -> Result<(), String> {
     let mut missing = BTreeSet::new();
     let recovered = repeat_until(deadline, || {
         sleep(Duration::from_secs(2));
-        missing = progress::missing(&history::read(&path), &names, &version);
+        let history = history::read(&path);
+        missing = progress::missing(&history, &names, &version);
+        if cluster.has_agents {
+            missing.extend(agents::missing_grants(&history));
+        }
         missing.is_empty().then_some(())
     });
     recovered.ok_or_else(|| format!("{missing:?}"))?;

@@ -47,6 +47,11 @@ impl Client {
         Self { socket: variable("QUORUMD_SOCKET").into(), recorder, rng }
     }
 
+    /// Uses the agent of this host in place of its daemon, if it has one.
+    fn prefer_agent(self) -> Self {
+        Self { socket: std::env::var_os("FAULTS_AGENT").map_or(self.socket, PathBuf::from), ..self }
+    }
+
     fn pause(&mut self, most_milliseconds: u64) {
         sleep(Duration::from_millis(self.rng.between(most_milliseconds / 2, most_milliseconds)));
     }
@@ -104,17 +109,22 @@ fn runtime() -> tokio::runtime::Runtime {
 fn run_client() {
     let name = variable("FAULTS_CLIENT");
     let threads: &[fn(Client)] = match name.as_str() {
-        "keys" => &[registers::by_http, registers::by_etcd, registers::by_rust, watcher::watch],
+        "keys" => &[
+            |client| registers::by_http(client.prefer_agent()),
+            registers::by_etcd,
+            |client| registers::by_rust(client.prefer_agent()),
+            |client| watcher::watch(client.prefer_agent()),
+        ],
         "holders" => &[
             holders::by_http,
             holders::by_http,
             holders::by_rust,
             holders::for_long,
-            candidates::as_process,
-            candidates::with_id,
-            candidates::erratically,
-            candidates::slowly,
-            timed::hold_locks,
+            |client| candidates::as_process(client.prefer_agent()),
+            |client| candidates::with_id(client.prefer_agent()),
+            |client| candidates::erratically(client.prefer_agent()),
+            |client| candidates::slowly(client.prefer_agent()),
+            |client| timed::hold_locks(client.prefer_agent()),
         ],
         "serve" => &[|client| client.work_until(Time::MAX)],
         _ => &[Client::work],

@@ -49,9 +49,10 @@ impl Cluster {
             format!("token_file: {}", self.shared_file("join.token").display())
         };
         let (name, home) = (&member.name, host.home.display());
+        let agents = self.agent_settings("--secret-file cluster.secret");
         let settings = format!(
             "name: {name}\n{identity}\ndata_dir: {home}/disk/{DATA}\n\
-             socket: {{path: {home}/socket}}\n{DAEMON_SETTINGS}{more_settings}"
+             socket: {{path: {home}/socket}}\n{DAEMON_SETTINGS}{agents}{more_settings}"
         );
 
         let script = r#"mkdir -p disk/etc && printf %s "$0" >disk/etc/quorumd.yaml &&
@@ -74,7 +75,7 @@ impl Operator<'_> {
         run(&cluster.hosts[0], "quorumd", &secret).map_err(|_| "a secret")?;
         let start = |host: &Arc<Host>| {
             cluster.configure(host, host, "");
-            host.state().enabled = cluster.programs.clone();
+            cluster.enable_programs(host);
         };
 
         cluster.voters().iter().for_each(start);

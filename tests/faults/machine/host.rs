@@ -268,6 +268,7 @@ impl Host {
         children.retain(|program, child| {
             let Some(status) = child.try_wait().unwrap() else { return true };
             let was_asked = stopping.contains(&child.id());
+            let must_stay = matches!(program, Program::Daemon | Program::Agent);
             let detail = format!("{program:?} (process {}) has ended with {status}", child.id());
             match (status.code(), status.signal()) {
                 (Some(0), _) if matches!(program, Program::Job | Program::Lock) => {}
@@ -280,7 +281,7 @@ impl Host {
                 (Some(code), _) if *may_be_refused && REFUSED.contains(&code) => {
                     self.recorder.note(detail)
                 }
-                (Some(code), _) if *program == Program::Daemon && (code != 0 || !was_asked) => {
+                (Some(code), _) if must_stay && (code != 0 || !was_asked) => {
                     self.recorder.record(Event::Crashed { detail });
                 }
                 _ => self.recorder.note(detail),
@@ -308,6 +309,9 @@ impl Host {
         if program == Program::Daemon {
             command.env("SLEW_PERCENT", state.slew_percent.to_string());
             command.envs(state.watchdog.iter().flat_map(Watchdog::environment));
+        }
+        if state.enabled.contains(&Program::Agent) {
+            command.env("FAULTS_AGENT", self.home.join(programs::AGENT_SOCKET));
         }
         command.envs(state.version.mutation.map(|it| ("QUORUMD_MUTATION", format!("{it:?}"))));
         command.stdout(Stdio::null()).stderr(log).spawn().unwrap()

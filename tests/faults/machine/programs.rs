@@ -10,6 +10,9 @@ use crate::support::harness::repository;
 
 pub const VIRTUAL_IP: &str = "10.77.0.100";
 pub const ETCD_ADDRESS: &str = "127.0.0.1:2379";
+/// The files of an agent, in its host's `home`.
+pub const AGENT_SOCKET: &str = "agent.sock";
+pub const AGENT_TOKEN: &str = "agent.token";
 /// The key that `quorumctl files` renders, and its file on the host's disk.
 pub const RENDERED_KEY: &str = "register/file";
 pub const RENDERED_FILE: &str = "rendered";
@@ -37,6 +40,8 @@ log: {format: text}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Program {
     Daemon,
+    /// Runs only on some hosts: see `agents.rs`.
+    Agent,
     /// Reads, writes and watches keys: `clients/registers.rs` and `clients/watcher.rs`.
     Keys,
     /// Holds locks and leads in steps: `holders.rs`, `timed.rs` and `candidates.rs` in `clients/`.
@@ -63,6 +68,8 @@ pub struct Version {
     pub is_first_release: bool,
     /// Releases before 0.4.0 have no `voters`.
     pub can_be_declared: bool,
+    /// Releases before 0.5.0 have none.
+    pub has_agents: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
@@ -78,6 +85,7 @@ impl Version {
             folder: folder.to_owned(),
             is_first_release: !has_command("quorumctl", "service"),
             can_be_declared: has_command("quorumd", "secret"),
+            has_agents: has_command("quorumd", "agent"),
             mutation: None,
         }
     }
@@ -132,6 +140,12 @@ impl Program {
             Self::Daemon => {
                 [vec![version.path("quorumd")], words("run --config disk/etc/quorumd.yaml")]
                     .concat()
+            }
+            // All agents have one token, one name and one kernel, and must still be told apart.
+            Self::Agent => {
+                let line =
+                    format!("agent --name pod --token-file {AGENT_TOKEN} --socket {AGENT_SOCKET}");
+                [vec![version.path("quorumd")], words(&line)].concat()
             }
             Self::Keys => clients::command_line("keys", ""),
             Self::Holders => clients::command_line("holders", ""),

@@ -55,7 +55,7 @@ fn sample_address(host: &Host, seen: Option<(Time, Time)>) -> Option<(Time, Time
 }
 
 fn record_usage(host: &Host) -> Option<()> {
-    for program in [Program::Daemon, Program::Service, Program::Files] {
+    for program in [Program::Daemon, Program::Service, Program::Files, Program::Agent] {
         let process = host.state().pid(program)?;
         let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
         let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
