@@ -117,9 +117,11 @@ paths:
             Quorumd-Version: {$ref: "#/components/headers/Quorumd-Version"}
             Quorumd-Lease: {$ref: "#/components/headers/Quorumd-Lease"}
           content:
-            # With JSON as a second type, generated Go would request it and return it as the value.
+            # Generators decode the first type. Go would request `application/json` if it were named.
             application/octet-stream:
               schema: {type: string, format: binary}
+            application/*:
+              schema: {$ref: "#/components/schemas/Record"}
         "304":
           description: >-
             The key has not changed. The headers about the key are absent if the key does not exist.

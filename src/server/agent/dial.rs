@@ -86,7 +86,7 @@ pub(super) struct Session {
     pub(super) hints: Vec<String>,
     /// What the members call this agent.
     pub(super) name: String,
-    token: AgentToken,
+    pub(super) token: AgentToken,
     beats: Incoming,
     unread: BytesMut,
     _socket: Closing,

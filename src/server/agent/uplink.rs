@@ -90,8 +90,8 @@ impl Uplink {
     pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
         let mut session = dialer.search(|fault| self.report(fault)).await;
         loop {
-            let Session { link, name, .. } = &session;
-            log::info!(member = %link.address, %name, "connected to a member");
+            let Session { link, name, token, .. } = &session;
+            log::info!(member = %link.address, %name, key = %token.key(), "connected to a member");
             self.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
             self.current.send_replace(Some((link.clone(), Health::Ready)));
             session = self.follow(session, &mut dialer).await;

@@ -564,6 +564,7 @@ impl fmt::Display for Denied {
                 write!(f, ": the agent's token has only the rights of `agents.rules.{rule}`")
             }
             Some(rule) => write!(f, ": rule \"{rule}\" matches this user, but no rule allows this"),
+            None if is_agent_uid(*uid) => return write!(f, ": the agent's token has been revoked"),
             None => write!(f, ": no access rule matches this user"),
         }?;
         write!(f, "; `quorumctl access check` explains why")

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -82,22 +83,31 @@ impl Auditor {
 
 impl Node {
     /// Tells all voters of an administrator's action whose own entries name no user. If that is
-    /// not possible, only this host has the line.
+    /// not possible at once, this host logs a line of its own.
     pub(crate) async fn audit(&self, uid: u32, mut action: String) {
         action.truncate(action.floor_char_boundary(limits::INFO_BYTES_MAX));
         let operation = Operation::Audit { action: action.clone() };
         let node = self.with_priority(Priority::System);
         let is_supported = Feature::Audit.is_in(self.view().machine.format());
 
-        // The task outlives a caller that disconnects.
-        let task = tokio::spawn(async move {
-            let submitted = node.submit_as(Some(uid), operation, None, limits::TIMEOUT_MAX);
-            if !is_supported || submitted.await.is_err() {
+        // The task outlives a caller that disconnects, and an outage of the majority.
+        let (told, is_told) = tokio::sync::oneshot::channel::<()>();
+        tokio::spawn(async move {
+            let mut submitted =
+                pin!(node.submit_as(Some(uid), operation, None, limits::TIMEOUT_MAX));
+            let attempt = async { is_supported && submitted.as_mut().await.is_ok() };
+            let is_stored = tokio::time::timeout(Duration::from_secs(1), attempt).await;
+            if is_stored != Ok(true) {
                 log::info!(uid, "operator action on this host: {}", printable(&action));
             }
+
+            // The action itself must not fail or wait long because its line is late.
+            drop(told);
+            if is_stored.is_err() {
+                let _ = submitted.await;
+            }
         });
-        // The action itself must not fail or wait long because its line is late.
-        let _ = tokio::time::timeout(Duration::from_secs(1), task).await;
+        let _ = is_told.await;
     }
 }
 

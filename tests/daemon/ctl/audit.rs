@@ -104,6 +104,10 @@ fn an_action_with_an_unknown_outcome_leaves_a_line() {
         let followers = cluster.others(leader).map(|node| &cluster.nodes[node]);
         followers.iter().for_each(|node| node.signal(Signal::STOP));
         let answer = post(cluster.socket(leader), "/v1/compact?timeout=100ms", r#"{"revision":1}"#);
+        if answer.status == 504 {
+            let is_logged = || cluster.nodes[leader].log().contains("on this host: sent POST");
+            wait_until("its host logs it during the outage", || is_logged().then_some(()));
+        }
         followers.iter().for_each(|node| node.signal(Signal::CONT));
         (answer.status == 504).then_some(())
     });

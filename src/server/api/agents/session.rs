@@ -70,10 +70,12 @@ fn other_voters(context: &Context, port: u16) -> Vec<String> {
         return Vec::new();
     }
     let others = replica.members.iter().filter(|it| it.voter && it.node != replica.node);
-    // An IP address also serves while DNS is down or stale.
+    // In place of a name, the IP address of the link also serves while DNS is down or stale.
     let address = |voter: &MemberStatus| match context.node.linked_ip(&voter.name) {
-        Some(ip) => Some(SocketAddr::new(ip, port).to_string()),
-        None => Some(format!("{}:{port}", voter.address.rsplit_once(':')?.0)),
+        Some(ip) if voter.address.parse::<SocketAddr>().is_err() => {
+            Some(SocketAddr::new(ip, port).to_string())
+        }
+        _ => Some(format!("{}:{port}", voter.address.rsplit_once(':')?.0)),
     };
     others.filter_map(address).collect()
 }
