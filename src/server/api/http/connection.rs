@@ -124,7 +124,8 @@ impl Activity {
     /// Sets the phase, which starts now.
     pub fn enter(&self, phase: Phase) {
         self.since_millis.store(self.millis(), Ordering::Relaxed);
-        self.phase.store(phase as u8, Ordering::Relaxed);
+        // A thread that saw the new phase with the old start would close a healthy connection.
+        self.phase.store(phase as u8, Ordering::Release);
     }
 
     /// Returns true if the connection exceeds a time limit.
@@ -132,7 +133,7 @@ impl Activity {
         let now = self.millis();
         let is_old = |since| now.saturating_sub(since) > WRITE_TIMEOUT.as_millis();
         let blocked = self.blocked_millis.load(Ordering::Relaxed);
-        let phase = self.phase.load(Ordering::Relaxed);
+        let phase = self.phase.load(Ordering::Acquire);
         if (blocked > 0 && is_old(blocked) && phase != Phase::Holding as u8)
             || (self.has_unread_response() && is_old(self.taken_millis.load(Ordering::Relaxed)))
         {
@@ -150,7 +151,7 @@ impl Activity {
     /// enough to close it in favour of a new one.
     pub fn silence(&self) -> Option<u64> {
         if [Phase::Request as u8, Phase::Holding as u8]
-            .contains(&self.phase.load(Ordering::Relaxed))
+            .contains(&self.phase.load(Ordering::Acquire))
             || self.blocked_millis.load(Ordering::Relaxed) > 0
             || self.killed.load(Ordering::Relaxed)
         {
