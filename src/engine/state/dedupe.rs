@@ -157,8 +157,8 @@ impl StateMachine {
     ///
     /// A refusal is not stored: it changed nothing, so that a retry is safe and should succeed once
     /// the cause has ended. The results of a transaction are replaced by an empty list if they are
-    /// larger than `IDEMPOTENCY_OUTCOME_BYTES_MAX`, or if all stored results together would be
-    /// larger than `IDEMPOTENCY_BYTES_MAX`.
+    /// larger than `IDEMPOTENCY_OUTCOME_BYTES_MAX`, if all stored results together would be
+    /// larger than `IDEMPOTENCY_BYTES_MAX`, or if an agent's rule has used up its share of that.
     pub(super) fn store_outcome(&mut self, command: &Command, outcome: &Outcome) {
         let Some(key) = &command.idempotency else { return };
         if matches!(outcome, Outcome::Refused(_) | Outcome::Duplicate) {
@@ -173,10 +173,13 @@ impl StateMachine {
 
         let bytes = outcome_bytes(outcome);
         let all = self.idempotency.bytes + bytes;
+        let exceeds_share =
+            command.agent.is_some() && !self.idempotency.is_within_share(key.uid, bytes);
         let stored = match outcome {
             Outcome::Txn { succeeded, revision, .. }
                 if bytes > limits::IDEMPOTENCY_OUTCOME_BYTES_MAX
-                    || all > limits::IDEMPOTENCY_BYTES_MAX =>
+                    || all > limits::IDEMPOTENCY_BYTES_MAX
+                    || exceeds_share =>
             {
                 Outcome::Txn { succeeded: *succeeded, revision: *revision, results: Vec::new() }
             }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Priority, Revision, WallMillis, limits};
 
+use super::usage::UserTotals;
 use super::{IdempotencyKey, Outcome, Record, TxnResult};
 
 /// What is remembered of a request with an idempotency key.
@@ -25,13 +26,14 @@ pub struct Remembered {
 ///
 /// - `by_age` has exactly the keys of `outcomes`, in order of the stamps of their entries.
 /// - `users` has the number of keys of each user that has any.
-/// - `bytes` is the sum of [`outcome_bytes`] over the stored outcomes.
+/// - `bytes` is the sum of [`outcome_bytes`] over the stored outcomes, and of `bytes_by_user`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Idempotency {
     outcomes: BTreeMap<IdempotencyKey, Stored>,
     by_age: BTreeSet<(WallMillis, IdempotencyKey)>,
     pub(super) users: BTreeMap<u32, usize>,
     pub(super) bytes: u64,
+    bytes_by_user: UserTotals,
 }
 
 /// A [`Remembered`] as it is stored.
@@ -107,6 +109,13 @@ impl Idempotency {
         has_room(self.users.get(&uid).copied().unwrap_or_default(), self.len(), priority)
     }
 
+    /// Returns true if the rule of an agent may store so many more bytes of results. It may have an
+    /// eighth of what is free, so that even many rules leave room for others.
+    pub(super) fn is_within_share(&self, uid: u32, bytes: u64) -> bool {
+        let free = limits::IDEMPOTENCY_BYTES_MAX.saturating_sub(self.bytes);
+        self.bytes_by_user.of(uid) + bytes <= free / 8
+    }
+
     /// Returns the user who has most keys, and their number.
     pub(super) fn largest_user(&self) -> Option<(u32, u64)> {
         self.users.iter().map(|(uid, keys)| (*uid, *keys as u64)).max_by_key(|(_, keys)| *keys)
@@ -115,7 +124,9 @@ impl Idempotency {
     /// Stores an outcome under a new key.
     pub(super) fn insert(&mut self, key: IdempotencyKey, remembered: Remembered) {
         let Remembered { wall, outcome, fingerprint } = remembered;
-        self.bytes += outcome_bytes(&outcome);
+        let bytes = outcome_bytes(&outcome);
+        self.bytes += bytes;
+        self.bytes_by_user.add(key.uid, bytes);
         self.by_age.insert((wall, key.clone()));
         *self.users.entry(key.uid).or_default() += 1;
         let stored = Stored { wall, outcome: StoredOutcome::new(outcome), fingerprint };
@@ -137,7 +148,9 @@ impl Idempotency {
     pub(super) fn remove(&mut self, key: &IdempotencyKey) -> Option<Remembered> {
         let remembered = self.outcomes.remove(key)?.remembered();
         self.by_age.remove(&(remembered.wall, key.clone()));
-        self.bytes -= outcome_bytes(&remembered.outcome);
+        let bytes = outcome_bytes(&remembered.outcome);
+        self.bytes -= bytes;
+        self.bytes_by_user.subtract(key.uid, bytes);
         let own = self.users.get_mut(&key.uid).expect("the user of each key is counted");
         *own -= 1;
         if *own == 0 {

@@ -48,13 +48,13 @@ impl UserTotals {
         }
     }
 
-    fn add(&mut self, uid: u32, amount: u64) {
+    pub(super) fn add(&mut self, uid: u32, amount: u64) {
         if amount > 0 {
             *self.0.entry(uid).or_default() += amount;
         }
     }
 
-    fn subtract(&mut self, uid: u32, amount: u64) {
+    pub(super) fn subtract(&mut self, uid: u32, amount: u64) {
         let Some(total) = self.0.get_mut(&uid) else { return };
         *total = total.saturating_sub(amount);
         if *total == 0 {

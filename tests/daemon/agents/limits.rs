@@ -4,9 +4,11 @@ use std::io::Read;
 use std::net::TcpStream;
 
 use super::port::{STEP, one_voter};
-use crate::support::agents::{ALL, AgentCluster};
+use crate::support::agents::{ALL, AgentCluster, Direct};
 use crate::support::harness::{Options, WAIT_TIMEOUT, wait_until};
 use crate::support::http::{Answer, Stream};
+
+const MIB: usize = 1 << 20;
 
 #[track_caller]
 fn assert_limit(response: Answer, status: u16, limit: &str) {
@@ -115,5 +117,99 @@ fn connections_are_limited_by_rule_and_take_none_from_local_callers() {
     for mut socket in silent {
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+    }
+}
+
+/// Acquires, renews and releases a lease, a lock and a leadership.
+fn assert_holders_work(agent: &Direct) {
+    let ok = |line: &str| agent.ask(line, STEP, "").expect(200).json();
+    let lease = agent.ask("POST /v1/leases", &[], r#"{"ttl":"1h"}"#).json();
+    let lease = lease["lease"].as_str().unwrap();
+    ok(&format!("POST /v1/leases/{lease}/keepalive"));
+    ok(&format!("DELETE /v1/leases/{lease}"));
+
+    let token = &ok("POST /v1/locks/a?for=1h")["token"];
+    ok(&format!("POST /v1/locks/a?for=1h&token={token}"));
+    ok(&format!("DELETE /v1/locks/a?token={token}"));
+
+    let token = &ok("POST /v1/lead/a?for=1h")["token"];
+    assert_eq!(&ok("POST /v1/lead/a?for=1h")["token"], token);
+    ok("DELETE /v1/lead/a");
+}
+
+#[test]
+fn an_agent_that_never_reads_uses_up_only_the_memory_of_its_rule() {
+    let agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000")), ("bank", ALL)]);
+    let member = &agents.cluster.nodes[0];
+    let [stuck, shop, bank] = ["shop", "shop", "bank"].map(|rule| agents.connect(0, rule));
+
+    // Equal values would share their memory.
+    let unread = Vec::from_iter(('a'..='p').map(|letter| {
+        member.put("large", &letter.to_string().repeat(MIB));
+        stuck.send("GET /v1/kv/large", &[], "").unwrap()
+    }));
+    let refusal = shop.get("/v1/kv/large?consistency=local&timeout=100ms");
+    assert!(refusal.expect(429).text().contains("read earlier responses"));
+
+    assert_eq!(bank.get("/v1/kv/large").body.len(), MIB);
+    assert_eq!(member.get("/v1/kv/large").body.len(), MIB);
+    for agent in [&stuck, &shop, &bank] {
+        assert_holders_work(agent);
+    }
+
+    drop((stuck, unread));
+    assert_eq!(shop.get("/v1/kv/large").body.len(), MIB);
+}
+
+#[test]
+fn holders_and_local_callers_go_on_while_the_memory_for_agents_is_full() {
+    let rights = format!("{ALL}, max_rate: 1000000");
+    let rules = ["bank", "a", "b", "c", "d"].map(|name| (name, &*rights));
+    let agents = one_voter(&rules);
+    let [bank, others @ ..] = rules.map(|(name, _)| agents.connect(0, name));
+    let large = "x".repeat(100_000);
+    let put = || bank.ask("PUT /v1/kv/large", &[], &large);
+
+    // Each rule gets a quarter. The value of `bank` may displace one of these.
+    let mut unsent = Vec::new();
+    let refusal = wait_until("the memory is full", || {
+        unsent.extend(others.iter().cycle().take(64).map(|it| it.begin_put("unsent", MIB)));
+        Some(put()).filter(|it| it.status >= 300)
+    });
+    assert!(refusal.expect(429).text().contains("memory"));
+
+    assert_holders_work(&bank);
+    assert_holders_work(&others[0]);
+    bank.ask("PUT /v1/kv/small", &[], "1").expect(201);
+    agents.cluster.nodes[0].put("local", &large).expect(201);
+
+    drop(others);
+    wait_until("the memory is free", || (put().status < 300).then_some(()));
+}
+
+#[test]
+fn a_rule_has_only_a_share_of_the_remembered_results_of_transactions() {
+    let mut agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000")), ("bank", ALL)]);
+    agents.cluster.nodes[0].put("large", &"x".repeat(64_000));
+    let txn = |agent: &Direct, key: u32| {
+        let body = r#"{"then":[{"get":{"key":"large"}},{"put":{"key":"a","value":"1"}}]}"#;
+        agent.ask("POST /v1/txn", &[("idempotency-key", &key.to_string())], body).expect(200)
+    };
+    let shop = agents.connect(0, "shop");
+    std::thread::scope(|threads| {
+        for first in 0..20 {
+            let keys = (first..480).step_by(20);
+            threads.spawn(|| keys.for_each(|key| drop(txn(&shop, key))));
+        }
+    });
+
+    agents.cluster.nodes[0].stop();
+    agents.cluster.restart_node(0);
+    for (rule, remembered) in [("shop", 0), ("bank", 2)] {
+        let agent = agents.connect(0, rule);
+        let [first, retry] = [500, 500].map(|key| txn(&agent, key).json());
+        assert_eq!(first["revision"], retry["revision"]);
+        let results = [first, retry].map(|it| it["results"].as_array().unwrap().len());
+        assert_eq!(results, [2, remembered], "{rule}");
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use h2::client::ResponseFuture;
 use quorumd::server::pki::AgentToken;
 use rustls::ClientConfig;
 use tokio::runtime::Runtime;
@@ -207,6 +208,15 @@ impl Direct {
             }
             response.await
         })
+    }
+
+    /// Announces a value of this size, and never sends it. Dropping the result cancels it.
+    pub fn begin_put(&self, key: &str, bytes: usize) -> (ResponseFuture, h2::SendStream<Bytes>) {
+        let request = http::Request::put(format!("https://q/v1/kv/{key}"))
+            .header("quorumd-agent-host", self.host)
+            .header("content-length", bytes);
+        let mut sender = self.wait(self.sender.clone().ready()).unwrap();
+        sender.send_request(request.body(()).unwrap(), false).unwrap()
     }
 
     /// Returns the next part of a body, or `None` at its end.

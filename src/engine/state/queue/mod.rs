@@ -583,7 +583,12 @@ impl StateMachine {
 
     /// Returns the names of all queues of a kind that have entries, in byte order.
     pub fn queues(&self, kind: QueueKind) -> impl Iterator<Item = QueueName> {
-        let first = QueueName { kind, name: Bytes::new() };
+        self.queues_from(QueueName { kind, name: Bytes::new() })
+    }
+
+    /// The same without the names before `first`.
+    pub fn queues_from(&self, first: QueueName) -> impl Iterator<Item = QueueName> {
+        let kind = first.kind;
         let names = self.queues.range(first..).map(|(name, _)| name.clone());
         names.take_while(move |name| name.kind == kind)
     }
