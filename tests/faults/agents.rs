@@ -8,7 +8,7 @@ use std::thread::sleep;
 use quorumd::base::Rng;
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, Part};
+use crate::cluster::{Cluster, Part, query};
 use crate::history::{Event, MILLISECOND, Record, Time, now, time_until};
 use crate::machine::host::{Host, send_signal};
 use crate::machine::programs::{AGENT_TOKEN, LOCKS, Program, STEP_ELECTIONS};
@@ -31,6 +31,20 @@ impl Cluster {
         host.state().enabled = programs.collect();
     }
 
+    /// Creates a token on this host, gives it to the agents, and returns its key.
+    fn create_agent_token(&self, host: &Host, source: &str) -> Option<String> {
+        let members = Vec::from_iter(self.hosts.iter().map(|it| it.name.as_str())).join(",");
+        let file = format!("{}.token", now());
+        let arguments = format!("agent-token {file} --members {members} {source}");
+        let key = run(host, "quorumd", &arguments).ok()?;
+        for target in self.agent_hosts() {
+            let next = target.home.join("next.token");
+            std::fs::copy(host.home.join(&file), &next).unwrap();
+            std::fs::rename(next, target.home.join(AGENT_TOKEN)).unwrap();
+        }
+        Some(key)
+    }
+
     /// Returns the daemons' section `agents`. The first call creates the token on the first host,
     /// where the option `source` leads to the CA.
     pub fn agent_settings(&self, source: &str) -> String {
@@ -38,19 +52,33 @@ impl Cluster {
             return String::new();
         }
 
-        let key = self.agent_key.get_or_init(|| {
-            let first = &self.hosts[0];
-            let members = Vec::from_iter(self.hosts.iter().map(|it| it.name.as_str())).join(",");
-            let arguments = format!("agent-token {AGENT_TOKEN} --members {members} {source}");
-            let key = run(first, "quorumd", &arguments).unwrap();
-            for host in self.agent_hosts() {
-                std::fs::copy(first.home.join(AGENT_TOKEN), host.home.join(AGENT_TOKEN)).unwrap();
-            }
-            key
-        });
+        let key =
+            self.agent_key.get_or_init(|| self.create_agent_token(&self.hosts[0], source).unwrap());
         let rule = format!("{{keys: ['{key}'], read: '*', write: '*', lock: '*', campaign: '*'}}");
         format!("agents: {{listen: ':7403', rules: {{all: {rule}}}}}\n")
     }
+}
+
+/// Gives the running agents a token for the current CA, unless that has `pin`. A rotation may go on
+/// after the faults, so the caller repeats this, which also makes up for a failure.
+pub fn replace_token(cluster: &Cluster, healthy: &[&Host], pin: &mut String) -> Option<()> {
+    const ADD_KEY: &str = r#"cd disk/etc && sed "s|{keys: \[|&'$0', |" quorumd.yaml >next &&
+        mv next quorumd.yaml"#;
+
+    let first = healthy[0];
+    let ca = query(first, "/v1/ca")?;
+    let own = ca["members"].as_array()?.iter().find(|it| it["name"] == first.name.as_str())?;
+    let issuer = own["issuer"].as_str().filter(|issuer| *issuer != pin.as_str())?;
+
+    let key = cluster.create_agent_token(first, "--config disk/etc/quorumd.yaml")?;
+    for host in healthy {
+        let mut edit = host.command(&["sh", "-c", ADD_KEY, &key].map(str::to_owned));
+        edit.status().unwrap().success().then_some(())?;
+        run(host, "quorumctl", "reload").ok()?;
+    }
+    first.recorder.note(format!("the agents have a token for the CA {issuer}"));
+    issuer.clone_into(pin);
+    Some(())
 }
 
 /// Sends a signal to an agent every few seconds. Its host restarts it.

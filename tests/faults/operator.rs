@@ -155,7 +155,11 @@ impl Operator<'_> {
         // Faults can make these commands fail. That does no harm, and the timeline shows it.
         let has_succeeded = match task {
             Task::TransferLeadership => self.on_leader("members transfer-leader").is_some(),
-            Task::RotateCa => run(&self.cluster.hosts[0], "quorumctl", "ca rotate").is_ok(),
+            Task::RotateCa => {
+                let rotate =
+                    if self.cluster.has_agents { "ca rotate --force" } else { "ca rotate" };
+                run(&self.cluster.hosts[0], "quorumctl", rotate).is_ok()
+            }
             Task::MoveService => run(host, "quorumctl", "move web --wait 5s").is_ok(),
             Task::ChangeVoters => self.change_voters()?,
             Task::Restore => self.restore().is_some(),

@@ -107,11 +107,9 @@ impl Plan {
         self.is_declared = needs_voters || (self.is_declared && !needs_init);
     }
 
-    /// Older releases refuse the section `agents`, and a rotation of the CA ends their token.
+    /// Older releases refuse the section `agents`.
     fn has_agents(&self) -> bool {
-        self.wants_agents
-            && self.released.as_ref().unwrap_or(&self.version).has_agents
-            && !self.tasks.contains(&Task::RotateCa)
+        self.wants_agents && self.released.as_ref().unwrap_or(&self.version).has_agents
     }
 
     fn results(&self) -> PathBuf {
@@ -132,7 +130,7 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     cluster.is_declared = plan.is_declared;
     cluster.has_agents = plan.has_agents();
     cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
-    let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, &healthy));
+    let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, plan, &healthy));
     let stuck = stuck.err().map(|step| Violation {
         at: now(),
         check: "progress",
@@ -216,13 +214,17 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
 }
 
 /// Waits until everything works again, and then reads all keys and rendered files.
-fn recover(cluster: &Cluster, healthy: &[&Host]) -> Result<(), String> {
+fn recover(cluster: &Cluster, plan: &Plan, healthy: &[&Host]) -> Result<(), String> {
     cluster.recorder.record(Event::Healed);
     let (deadline, path) = (now() + RECOVERY_TIME, cluster.results.join("history"));
     let names: Vec<&str> = healthy.iter().map(|host| host.name.as_str()).collect();
     let version = healthy[0].state().version.clone();
     let mut missing = BTreeSet::new();
+    let mut pin = String::new();
     let recovered = repeat_until(deadline, || {
+        if cluster.has_agents && plan.tasks.contains(&Task::RotateCa) {
+            agents::replace_token(cluster, healthy, &mut pin);
+        }
         sleep(Duration::from_secs(2));
         let history = history::read(&path);
         missing = progress::missing(&history, &names, &version);
