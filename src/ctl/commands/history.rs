@@ -13,6 +13,11 @@ use crate::output::table;
 /// Stands for a former member whose name is forgotten.
 const REMOVED: &str = "a removed node";
 
+/// Returns `@RULE` for the host of an agent. Lists show that in place of the rule's user id.
+pub(crate) fn agent_rule(host: Option<&str>) -> Option<String> {
+    host?.split_once('@').map(|(_, rule)| format!("@{rule}"))
+}
+
 /// Returns a table of the current and previous holders, newest first.
 pub(crate) fn history_page(holders: &[MaybeTimed<Place>], past: &[PastHolder]) -> String {
     if holders.is_empty() && past.is_empty() {

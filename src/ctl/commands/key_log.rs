@@ -139,6 +139,7 @@ fn row(change: &KeyChange, own_node: &str) -> Vec<String> {
         let user = is_known.then(|| User::from_uid(uid.into()).ok()?).flatten();
         user.map_or_else(|| format!("uid {uid}"), |user| user.name)
     });
+    let user = user.map(|user| super::history::agent_rule(change.node.as_deref()).unwrap_or(user));
     let time = change.time_ms.map(|millis| time_text(Duration::from_millis(millis)));
     let [time, node, user] = [time, change.node.clone(), user].map(|it| it.unwrap_or("-".into()));
     let value = change.value.as_deref().map(shortened).unwrap_or_default();

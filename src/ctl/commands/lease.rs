@@ -12,7 +12,7 @@ use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 
-use super::history::timed_text;
+use super::history::{agent_rule, timed_text};
 use crate::confirm::confirm_takeover;
 use crate::output::table;
 use crate::session::{Session, WriteArgs, duration};
@@ -288,7 +288,7 @@ fn list_table(leases: &[MaybeTimed<LeaseView>]) -> String {
             bind_name(view.bind).to_owned(),
             view.node.clone().unwrap_or_else(|| "?".to_owned()),
             view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string()),
-            view.uid.to_string(),
+            agent_rule(view.node.as_deref()).unwrap_or_else(|| view.uid.to_string()),
             Vec::from_iter(info.into_iter().chain(timed.map(timed_text))).join(", "),
         ]);
     }

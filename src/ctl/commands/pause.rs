@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::Args;
-use quorumd_base::{JOB_KEY_PREFIX, is_node_name};
+use quorumd_base::JOB_KEY_PREFIX;
 use quorumd_client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use quorumd_supervisor::Queue;
 use quorumd_supervisor::candidate::pause::pause_key;
@@ -63,6 +63,11 @@ impl Pause {
         if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
         {
             print_note(&format!("the address \"{}\" must be paused separately", escaped(&address)));
+        }
+        if let Ok(lock) = client.full_lock_view(&name).await
+            && lock.holders.iter().any(|holder| holder.timed.is_some())
+        {
+            print_note("a timed lock has this name: it ignores the pause, so stop its callers");
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
@@ -132,13 +137,9 @@ async fn plain_name(client: &Client, typed: &OsStr) -> Bytes {
 /// Returns true for an election that may be missing from the list of services because agents report
 /// nothing. While it is paused, only its pause shows that it exists.
 async fn is_of_agents(client: &Client, id: &ServiceId) -> bool {
-    let is_led = async |name: &str| client.election(name).await.is_ok_and(|it| it.leader.is_some());
-    if id.kind != ServiceKind::Election || is_led(&id.to_string()).await {
-        return false;
-    }
-    let leader = client.election(&id.name).await.ok().and_then(|view| view.leader?.node);
-    leader.is_some_and(|host| !is_node_name(&host))
-        || matches!(client.get(pause_key(id.name.as_bytes())).await, Ok(Some(_)))
+    id.kind == ServiceKind::Election
+        && !client.election(&id.to_string()).await.is_ok_and(|it| it.leader.is_some())
+        && matches!(client.get(pause_key(id.name.as_bytes())).await, Ok(Some(_)))
 }
 
 async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {

@@ -2,6 +2,8 @@
 //!
 //! `shared/permit.rs` applies the same rules to each request.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::KeyRange;
@@ -13,16 +15,27 @@ use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, json};
+use super::shared::agent::AgentHost;
 use super::shared::context::Context;
 use super::shared::reservation;
-use crate::host::{AccessRuleOptions, Facts, RequiredRight, Subject, sees_all_users};
+use crate::host::{
+    AccessRuleOptions, AgentRuleOptions, Facts, RequiredRight, Subject, sees_all_users,
+};
 
 /// `GET /v1/access`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let rules = context.services.host.access().list().map(rule_view).collect();
+    let rules = context.services.host.access();
+    let of_agents = rules.agent_rules().map(agent_rule_view);
+    let rules = rules.list().map(rule_view).chain(of_agents).collect();
     let response = AccessAnswer { rules, sees_all_users: sees_all_users() };
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// The `@` distinguishes it from a local rule of the same name.
+fn agent_rule_view(rule: &AgentRuleOptions) -> AccessRuleView {
+    let name = format!("@{}", rule.rights.name);
+    AccessRuleView { name, uids: vec![(rule.uid(), rule.uid())], ..rule_view(&rule.rights) }
 }
 
 fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
@@ -53,8 +66,21 @@ pub(super) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
         context.permit(&request.subject, vec![RequiredRight::Admin])?;
     }
 
+    // The user id of a rule for agents stands for an agent with one of its tokens.
+    let rules = context.services.host.access();
+    let of_uid = rules.agent_rules().find(|rule| payload.uid.is_some_and(|uid| uid == rule.uid()));
+    let described = of_uid.and_then(|rule| rules.agent(rule.keys.first()?)).or(described);
+    let as_agent =
+        of_uid.map(|it| context.for_agent(Arc::new(AgentHost::new(&it.rights.name, ""))));
+    let context = as_agent.as_deref().unwrap_or(context);
+
     let subject = described.as_ref().unwrap_or(&request.subject);
-    let decision = context.services.host.access().decide(subject, &wanted);
+    let mut decision = rules.decide(subject, &wanted);
+    if context.agent.is_some() {
+        for name in decision.allowed_by.iter_mut().chain(&mut decision.applies) {
+            name.insert(0, '@');
+        }
+    }
     let facts = subject.facts();
     let response = AccessCheckAnswer {
         allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),

@@ -31,6 +31,7 @@ use super::status::status_of;
 use crate::enroll::has_left;
 use crate::enroll::member_status::{self, NoStatus};
 use crate::node::Node;
+use crate::node::agent_names::has_agent_names;
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
@@ -63,12 +64,12 @@ pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
-/// Returns true if this node serves agents, or a member that responds in time.
+/// Returns true if a member serves agents, or if there have been agents and a member is silent.
 pub(super) async fn serves_agents(context: &Context, time_limit: Duration) -> bool {
     context.services.serves_agents || survey(context, time_limit).await.1
 }
 
-/// Returns the status of all members, and whether one of them serves agents.
+/// Returns the status of all members, and whether one of them may serve agents.
 async fn survey(context: &Context, time_limit: Duration) -> (FullClusterAnswer, bool) {
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
@@ -114,7 +115,10 @@ async fn survey(context: &Context, time_limit: Duration) -> (FullClusterAnswer, 
     let mut responses = requests.join_all().await;
     responses.sort_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
     compare_agent_rules(&mut responses);
-    let serves_agents = responses.iter().any(|(_, extras, _)| extras.agent_rules.is_some());
+    let had_agents = has_agent_names(&context.node.view().machine);
+    let serves_agents = responses.iter().any(|(member, extras, _)| {
+        extras.agent_rules.is_some() || (had_agents && member.status.is_none())
+    });
 
     let silent = status.replica.members.iter().filter_map(|member| {
         let silent_ms = responses.iter().find_map(|(_, it, _)| it.silent_ms.get(&member.name));

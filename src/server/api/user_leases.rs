@@ -16,6 +16,7 @@ use super::http::response::{StoreVersion, json};
 use super::services::listed_queues;
 use super::shared::context::Context;
 use super::shared::permit::Requester;
+use crate::host::is_agent_uid;
 
 /// A supervisor's lease has no key until its next request. Leases are revoked only if they are at
 /// least this old.
@@ -44,6 +45,7 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     }
 
     let spared = match includes_locks {
+        true if is_agent_uid(uid) => Spared::Nothing,
         true => Spared::Listed(BTreeSet::from_iter(listed_queues(node))),
         false => Spared::All,
     };
@@ -93,6 +95,8 @@ enum Spared {
     All,
     /// These queues, and those whose names show that they are supervised.
     Listed(BTreeSet<QueueName>),
+    /// A compromised agent must not keep a lock by posing as a supervisor.
+    Nothing,
 }
 
 impl Spared {
@@ -104,6 +108,7 @@ impl Spared {
         // A supervisor renews its lease itself, so that the lease outlives its process.
         let may_supervise = lease.kind() == LeaseKind::Plain;
         lease.keys.iter().any(|key| match (parse_queue_key(key), self) {
+            (_, Self::Nothing) => false,
             (None, _) => is_reserved(key) || key.starts_with(OWN_PREFIX),
             (Some(_), Self::All) => true,
             (Some((queue, ..)), Self::Listed(listed)) => {

@@ -231,9 +231,14 @@ impl AccessRules {
         agent.keys.contains(subject.key.as_ref()?).then_some(agent)
     }
 
+    /// Returns the rules for agents.
+    pub(crate) fn agent_rules(&self) -> impl Iterator<Item = &AgentRuleOptions> {
+        self.agents.values().map(|(agent, _)| agent)
+    }
+
     /// Returns a text by which members compare their rules for agents.
     pub(crate) fn agents_fingerprint(&self) -> String {
-        fingerprint(self.agents.values().map(|(agent, _)| agent))
+        fingerprint(self.agent_rules())
     }
 
     /// Adds the warning about an empty section `access`, for the status.
@@ -555,7 +560,10 @@ fn name(wanted: &RequiredRight) -> Option<String> {
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { uid, what, name, rule } = self;
-        write!(f, "user {uid} may not {what}")?;
+        match is_agent_uid(*uid) {
+            true => write!(f, "an agent may not {what}")?,
+            false => write!(f, "user {uid} may not {what}")?,
+        }
         if let Some(name) = name {
             write!(f, " \"{name}\"")?;
         }

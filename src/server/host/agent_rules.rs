@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
+use quorumd_base::NamePattern;
+use quorumd_engine::state::QueueKind;
 use ring::digest::{SHA256, digest};
 
 use super::AccessRuleOptions;
@@ -33,6 +35,16 @@ impl AgentRuleOptions {
         let hash = digest(&SHA256, self.rights.name.as_bytes());
         let hash = u32::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"));
         UIDS.start + hash % (UIDS.end - UIDS.start)
+    }
+
+    /// Returns the patterns of the queues of one kind that its agents may read.
+    pub(crate) fn readable_queues(&self, kind: QueueKind) -> Vec<NamePattern> {
+        let usable = match kind {
+            QueueKind::Barrier | QueueKind::Lock => &self.rights.lock,
+            QueueKind::Election => &self.rights.campaign,
+        };
+        let texts = self.rights.read.iter().chain(usable);
+        texts.filter_map(|text| NamePattern::parse(text).ok()).collect()
     }
 }
 

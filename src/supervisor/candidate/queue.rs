@@ -141,6 +141,8 @@ pub fn entry_line(place: &Place) -> String {
 
 /// Formats the host, process and user of a holder, as far as they are known.
 pub fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
+    // The name of an agent's host already has the rule for which its user id stands.
+    let uid = uid.filter(|_| !node.contains('@'));
     let mut text = node.to_owned();
     for (name, id) in [("pid", pid), ("uid", uid)] {
         if let Some(id) = id {

@@ -7,3 +7,4 @@ mod grants;
 mod limits;
 mod port;
 mod tokens;
+mod views;

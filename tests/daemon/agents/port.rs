@@ -36,6 +36,7 @@ fn every_route_refuses_a_token_that_lacks_the_right() {
     shop.ask("PUT /v1/kv/own", &[], "1").expect(201);
     bank.ask("PUT /v1/kv/other", &[], "1").expect(201);
     let lock = bank.ask("POST /v1/locks/own?for=1h", &[], "").expect(200).json();
+    bank.ask("POST /v1/locks/private?for=1h", &[], "").expect(200);
     let leases = [
         bank.ask("POST /v1/leases", &[], r#"{"ttl":"1h"}"#),
         post(&member.socket, "/v1/leases", r#"{"ttl":"1h"}"#),
@@ -58,6 +59,9 @@ fn every_route_refuses_a_token_that_lacks_the_right() {
                 }
                 ("DELETE", "/v1/barriers/other") => ("?place=1", "", 403),
                 // These name nothing of others.
+                (_, "/v1/locks" | "/v1/elections" | "/v1/barriers") => {
+                    ("?start_after=own", "", 200)
+                }
                 ("POST", "/v1/leases") => ("", r#"{"bind":"connection"}"#, 400),
                 (_, "/v1/leases" | "/v1/status" | "/v1/reports/other") => ("", "", 200),
                 _ if path.starts_with("/problems/") => ("", "", 404),

@@ -13,6 +13,7 @@ use crate::support::agents::{ALL, AgentCluster, Direct};
 use crate::support::harness::{
     CLUSTER, Node, Port, ctl, expect_ctl, quorumd, test_directory, wait_until,
 };
+use crate::support::http::{get, put};
 
 /// Runs `quorumd` in a directory, and returns what it has printed.
 #[track_caller]
@@ -154,4 +155,44 @@ fn check_explains_invalid_rules_and_repeats_no_token() {
         let text = run(home, status, "check --config q.yaml");
         assert!(text.contains(words) && !text.contains("qa1."), "{text}");
     }
+}
+
+#[test]
+fn tokens_and_their_revocation_outlive_a_recovery() {
+    let mut agents = AgentCluster::start(&[("shop", ALL), ("bank", ALL)]);
+    let [shop, bank] = ["shop", "bank"].map(|rule| agents.agent(rule, "pod"));
+    put(&shop.socket, "/v1/kv/a", "1").expect(201);
+    let epoch = agents.cluster.nodes[0].get("/v1/kv/a").expect(200).number("quorumd-epoch");
+    let revoked = format!("\"{}\"", AgentToken::load(&bank.token).unwrap().key());
+    (0..3).for_each(|node| agents.edit(node, &revoked, ""));
+
+    agents.cluster.nodes[0].stop();
+    agents.cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let config = agents.cluster.nodes[0].config.display();
+    let recover = format!("recover --force-new-cluster --yes --config {config}");
+    run(agents.cluster.directory.path(), 0, &recover);
+    agents.cluster.restart_node(0);
+
+    shop.until_ready();
+    assert_eq!(get(&shop.socket, "/v1/kv/a").text(), "1");
+    get(&shop.socket, &format!("/v1/watch?key=a&from=1&epoch={epoch}")).expect(410);
+    assert_eq!(expect_ctl(&shop.socket, 0, "lock l -- echo works"), "works\n");
+    agents.connect(0, "bank").get("/v1/kv/a").expect(403);
+    wait_until("the agent says why", || get(&bank.socket, "/readyz").text().find("revoked"));
+}
+
+#[test]
+fn a_rotation_warns_of_agents_whose_member_is_down() {
+    let mut agents = AgentCluster::start(&[("shop", ALL)]);
+    agents.connect(0, "shop").ask("PUT /v1/kv/a", &[], "1").expect(201);
+    agents.cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut agents.cluster.nodes[1..] {
+        let config = fs::read_to_string(&node.config).unwrap();
+        fs::write(&node.config, config.split_once("agents:").unwrap().0).unwrap();
+        node.run();
+    }
+    agents.cluster.nodes[1].until_readable();
+
+    let said = ctl(agents.cluster.socket(1), &["ca", "rotate"]).2;
+    assert!(said.contains("give all agents new tokens"), "{said}");
 }

@@ -9,8 +9,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::support::agents::Agent;
 use crate::support::harness::{
-    Node, has, in_namespaces, program, quorumctl, test_directory, wait_until,
+    Node, expect_ctl, has, in_namespaces, program, quorumctl, test_directory, wait_until,
 };
 
 /// The first three hosts are the voters.
@@ -282,4 +283,41 @@ fn a_learner_whose_dns_hangs_keeps_empty_voters_from_bootstrapping() {
             voter.log().find("because q4 has the data")
         });
     }
+}
+
+#[test]
+fn an_agent_changes_its_member_while_dns_hangs() {
+    let Some(mut lan) = Lan::start(BY_NAME) else { return };
+    sh(&format!(
+        "ip address add 10.77.0.9/24 dev bridge0
+         ip neighbour replace {BLACK_HOLE} lladdr 02:00:00:00:00:01 dev bridge0
+         cd {}; {} agent-token token --members q1 --secret-file secret >key",
+        lan.directory.path().display(),
+        program("quorumd").display()
+    ));
+    let key = fs::read_to_string(lan.file("key")).unwrap();
+    let rule = format!("{{keys: ['{}'], write: a}}", key.trim());
+    for (index, node) in lan.hosts[..LEARNER].iter_mut().enumerate() {
+        let config = format!(
+            "name: {}\nvoters: [{BY_NAME}]\nsecret_file: ../secret\ndata_dir: data\n\
+             socket: {{path: s}}\nagents: {{listen: ':7403', rules: {{shop: {rule}}}}}\n",
+            node.name
+        );
+        node.config = node.socket.with_file_name("q.yaml");
+        fs::write(&node.config, config).unwrap();
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &format!("h{index}")]).arg(program("quorumd"));
+        node.kill();
+        node.run_as(command);
+    }
+    lan.hosts[..LEARNER].iter_mut().for_each(Node::until_ready);
+    lan.until_linked(0);
+
+    let arguments = vec!["--name=pod".to_owned()];
+    let mut agent =
+        Agent { socket: lan.file("s"), token: lan.file("token"), arguments, process: None };
+    agent.restart();
+    lan.hang_dns();
+    lan.hosts[0].kill();
+    expect_ctl(&agent.socket, 0, "put a 1 --retry-for 30s");
 }

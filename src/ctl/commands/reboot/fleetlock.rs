@@ -132,7 +132,11 @@ impl Server {
             cgroup: None,
             unit: None,
         };
-        match self.client.check_access(&question).await.map_err(Failure::from)?.allowed {
+        let response = self.client.check_access(&question).await.map_err(Failure::from)?;
+
+        // A local user gains nothing from having the id of a rule for agents.
+        let is_of_agents = response.rule.is_some_and(|rule| rule.starts_with('@'));
+        match response.allowed && !is_of_agents {
             true => Ok(()),
             false => {
                 Err(forbidden(format!("no access rule lets user {uid} write {}", Reboots::KEY)))

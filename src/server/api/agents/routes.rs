@@ -144,7 +144,7 @@ fn closed(route: &Route) -> ApiError {
     ApiError::forbidden(format!("an agent does not offer this request: {alternative}"))
 }
 
-/// The list of services covers only members.
+/// Nothing would delete the report of an agent that has gone.
 async fn ignore_report(context: &Context, request: ApiRequest) -> ApiResult {
     body::read(request.body, limits::SERVICE_REPORT_BYTES_MAX, "the request").await?;
     Ok(context.render(|_, _| ReportAnswer { hosts: Vec::new() }))

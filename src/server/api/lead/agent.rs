@@ -1,6 +1,6 @@
 //! Reads what an agent says about its candidate, and tells the agent what it must know.
 //!
-//! Such a candidate is in no list of services, and this node keeps no record of its steps.
+//! Such a candidate has no stored report, and this node keeps no record of its steps.
 
 use http::Response;
 use quorumd_base::limits;

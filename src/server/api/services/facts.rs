@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use super::{applications, behind, standby};
 use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::views::{node_name, past_holders};
+use crate::node::agent_names::agent_name;
 use crate::node::{Clock, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.
@@ -47,6 +48,7 @@ pub(super) struct Entry {
     pub(super) holders: Vec<(String, Option<u64>)>,
     /// True if the holder is the supervisor of a service file, which always reports.
     pub(super) holder_reports: bool,
+    pub(super) is_led_by_agent: bool,
     /// The name of this host, if it has no leader and the lease of its holder has run out.
     pub(super) lost_on: Option<String>,
     pub(super) waiters: Vec<String>,
@@ -86,6 +88,7 @@ impl Entry {
             pause: None,
             moves_to: None,
             holder_reports: false,
+            is_led_by_agent: false,
             unmanaged: None,
             unmanaged_since_ms: None,
             is_resuming: false,
@@ -108,7 +111,12 @@ impl Entry {
         self.is_held_by(host) || self.waiters.iter().any(|waiter| waiter == host)
     }
 
-    fn read(id: ServiceId, reports: Vec<HostReport>, view: &View, status: &NodeStatus) -> Self {
+    pub(super) fn read(
+        id: ServiceId,
+        reports: Vec<HostReport>,
+        view: &View,
+        status: &NodeStatus,
+    ) -> Self {
         let mut entry = Self::new(id, reports);
         let machine = &view.machine;
         let followed = entry.reports.iter().filter_map(|it| it.report.follows.as_deref());
@@ -135,9 +143,17 @@ impl Entry {
             .history
             .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
         let Some(queue) = machine.queue(&name) else { return entry };
+
+        // Agents run no service files, and are no standbys on which a member's drain may rely.
+        let agent = |it: &QueueEntry| agent_name(machine, machine.lease(it.lease)?.node);
+        let shows_agents = matches!(entry.id.kind, ServiceKind::Election | ServiceKind::Lock)
+            && !queue.holders.is_empty()
+            && queue.holders.iter().all(|holder| agent(holder).is_some());
+        entry.is_led_by_agent = shows_agents;
         let host = |it: &QueueEntry| {
-            let member = node_name(status, machine.lease(it.lease)?.node)?;
-            Some((member, machine.hold(it.token).map(|hold| hold.since.0)))
+            let member = node_name(status, machine.lease(it.lease)?.node);
+            let host = member.or_else(|| agent(it).filter(|_| shows_agents))?;
+            Some((host, machine.hold(it.token).map(|hold| hold.since.0)))
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
@@ -181,6 +197,13 @@ impl Entry {
             if is_candidate || own.report.is_of_application() {
                 let obstacle = applications::obstacle(machine, &host, &self.id);
                 applications::describe_leader(&mut own.report, lease, obstacle.as_deref());
+            }
+        } else if let Some(host) = agent_name(machine, lease.node) {
+            if is_candidate && self.is_led_by_agent {
+                let obstacle = applications::obstacle(machine, &host, &self.id);
+                let mut report = applications::standby_report();
+                applications::describe_leader(&mut report, lease, obstacle.as_deref());
+                self.reports.push(HostReport { host, revision: 0, report, file: None });
             }
         } else if is_candidate {
             // The step outlasts the membership, and the standbys must wait for it.

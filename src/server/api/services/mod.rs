@@ -4,6 +4,7 @@
 //! while all its hosts are down. They only explain: who runs a service and who waits for it is read
 //! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
 
+mod agents;
 mod agreement;
 pub(super) mod applications;
 pub(super) mod behind;
@@ -61,6 +62,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let reads_all = kinds.into_iter().all(|kind| context.may(&request.subject, read_queues(kind)));
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let (mut hosts, mut entries) = facts::collect(&context.node);
+    agents::add_elections(&context.node, &mut entries);
     hosts.is_outdated &= params.consistency()?.local;
     entries.retain(|entry| reads_all || entry.id.kind == ServiceKind::Service);
     let response = ServicesAnswer {

@@ -1,7 +1,10 @@
 //! Finds, lists and removes queue entries, in the same way for locks, elections and barriers.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{LeaseId, Revision, Token};
+use quorumd_base::{KeyRange, LeaseId, Revision, Token};
 use quorumd_client::messages::ReleaseAnswer;
 use quorumd_engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queue_key};
 use tokio::task::JoinSet;
@@ -28,7 +31,7 @@ pub async fn requested_queue(
     Ok(queue)
 }
 
-/// Returns the names of a page of queues, and true if more follow.
+/// Returns the names of a page of queues, and true if more follow. An agent gets those of its rule.
 pub async fn names(
     context: &Context,
     request: ApiRequest,
@@ -37,14 +40,30 @@ pub async fn names(
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let limit = limit(&params)?;
     let after = params.bytes("start_after");
-    context.permit(&request.subject, vec![read_queues(kind)])?;
+    let all = KeyRange::Prefix(Bytes::new());
+    let ranges = match context.services.host.access().agent_rule(&request.subject) {
+        Some(rule) => rule.readable_queues(kind).iter().filter_map(|it| it.part_of(&all)).collect(),
+        None => {
+            context.permit(&request.subject, vec![read_queues(kind)])?;
+            vec![all]
+        }
+    };
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let view = context.node.view();
-    let later = view.machine.queues(kind).filter(|name| Some(&name.name) > after.as_ref());
-    let mut names: Vec<QueueName> = later.take(limit + 1).collect();
+
+    // Filtering all queues would delay writes, however few of them the caller may read.
+    let mut names = BTreeSet::new();
+    for range in &ranges {
+        let (KeyRange::Key(start) | KeyRange::Prefix(start)) = range;
+        let first = QueueName { kind, name: after.clone().unwrap_or_default().max(start.clone()) };
+        let view = context.node.view();
+        let within = view.machine.queues_from(first).take_while(|queue| match range {
+            KeyRange::Key(name) => queue.name == *name,
+            KeyRange::Prefix(prefix) => queue.name.starts_with(prefix),
+        });
+        names.extend(within.filter(|queue| Some(&queue.name) > after.as_ref()).take(limit + 1));
+    }
     let more = names.len() > limit;
-    names.truncate(limit);
-    Ok((names, more))
+    Ok((names.into_iter().take(limit).collect(), more))
 }
 
 /// Releases the queue entry with the requested token, in a lock or an election.
