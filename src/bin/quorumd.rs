@@ -22,9 +22,10 @@ extern "C" fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Cluster coordination as a sidecar: one daemon per host.
+/// A sidecar for leader election, distributed locks, live configuration and high availability.
 #[derive(Parser)]
 #[command(name = "quorumd", version = quorumd_base::VERSION)]
+#[command(after_help = daemon::DevOptions::examples())]
 enum Command {
     /// Run one node in the foreground
     Run(daemon::RunOptions),

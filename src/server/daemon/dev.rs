@@ -41,6 +41,7 @@ const LOG_LINES: usize = 10;
 
 /// The command line options of `quorumd dev`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(after_help = Self::examples())]
 pub struct DevOptions {
     /// Number of voters, 1 to 9 [default: 3, or the number that --dir already contains]
     #[arg(long, value_name = "N")]
@@ -54,6 +55,14 @@ pub struct DevOptions {
     /// Also serve the API over TCP, as Java needs it: n1 on 127.0.0.1:PORT, n2 on the next port...
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65_000))]
     pub http: Option<u16>,
+}
+
+impl DevOptions {
+    /// Returns the end of the help: how to start a cluster, and the first requests to it.
+    pub fn examples() -> String {
+        let requests = requests("quorumd-dev/n1/quorumd.sock").replace('\n', "\n  ");
+        format!("Examples:\n  quorumd dev    # then, in a second terminal:\n  {requests}")
+    }
 }
 
 /// Runs a cluster until SIGINT or SIGTERM.
@@ -396,14 +405,24 @@ fn remove_cluster_file(cluster: &DevCluster) -> anyhow::Result<()> {
     }
 }
 
+/// Returns the three requests that applications need, as commands that can be repeated.
+fn requests(socket: &str) -> String {
+    let curl = format!("curl --unix-socket {socket}");
+    format!(
+        "# Lead for 5 s, and repeat this to stay the leader. Any other id gets 409.\n\
+         {curl} -X POST 'http://q/v1/lead/reports?for=5s&id=alice'\n\
+         # Wait for a lock, which ends by itself.\n\
+         {curl} -X POST 'http://q/v1/locks/order-1?for=2s&wait=20s'\n\
+         # Read configuration. Pass the returned revision and epoch to wait for a change.\n\
+         {curl} 'http://q/v1/kv?prefix=shop/&wait_after=0&epoch=0'"
+    )
+}
+
 /// Returns commands to try, with the paths of this cluster.
 fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
-    let sockets: Vec<_> = cluster.nodes.iter().map(|node| &node.config.socket.path).collect();
-    let (Some(first), Some(last)) = (sockets.first(), sockets.last()) else {
-        bail!("a cluster has at least one node");
-    };
-    let first = first.display();
-    let last = last.display();
+    let first = cluster.nodes.first().context("a cluster has at least one node")?;
+    let socket = first.config.socket.path.display().to_string();
+    let requests = requests(&socket);
 
     let control = std::env::current_exe()?.with_file_name("quorumctl");
     let control = if control.exists() {
@@ -416,19 +435,16 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
         learners => format!(", the last {learners} of them learners"),
     };
 
-    let over_tcp = cluster.nodes[0].http().map(|at| format!("curl http://{at}/v1/status\n"));
+    let over_tcp = first.http().map(|at| format!("curl http://{at}/v1/status\n"));
     let over_tcp = over_tcp.unwrap_or_default();
 
     Ok(format!(
         "{} nodes are ready in {}{learners}; Ctrl-C stops them\n\n\
-         curl --unix-socket {first} -X PUT -d hello http://q/v1/kv/greeting\n\
-         curl --unix-socket {last} http://q/v1/kv/greeting\n\
-         curl --unix-socket {last} -N 'http://q/v1/watch?prefix='\n\
-         curl --unix-socket {first} http://q/v1/status\n{over_tcp}\n\
-         export QUORUMD_SOCKET={first}\n\
-         {control} status\n\
-         {control} lock demo -- sh -c 'echo holding with token $QUORUMD_TOKEN; sleep 5'\n\
-         {control} elect demo -- sleep 60\n",
+         {requests}\n{over_tcp}\n\
+         export QUORUMD_SOCKET={socket}\n\
+         {control} put shop/greeting hello\n\
+         {control} lock demo -- sh -c 'echo holding with token $QUORUMD_TOKEN'\n\
+         {control} status\n",
         cluster.nodes.len(),
         cluster.directory.display()
     ))

@@ -38,8 +38,8 @@ fn readme_shows_the_commands_to_start_and_to_test() {
 }
 
 #[test]
-fn readme_commands_print_what_it_shows() {
-    follow("README.md");
+fn readme_commands_print_what_it_shows_and_can_be_repeated() {
+    follow("README.md", 2);
 }
 
 #[test]

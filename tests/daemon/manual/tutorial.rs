@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support::harness::{has, program, repository, test_directory};
-use crate::support::started::{Dev, Started, until};
+use crate::support::started::{Dev, Started, output_of, until};
 
 /// Marks the commands that show state which changes in the background. They are repeated until
 /// their output matches, because the test types faster than a reader.
@@ -57,6 +57,8 @@ fn matches(shown: &str, printed: &str) -> bool {
 
 /// Removes what differs between runs: the width of columns, times, and the numbers in JSON.
 fn normalized(line: &str) -> String {
+    // The output of `time`.
+    let line = if line.starts_with("real") { "real" } else { line };
     let is_time = |word: &&str| word.starts_with("20") && word.ends_with('Z');
     let words: Vec<&str> = line.split_whitespace().filter(|word| !is_time(word)).collect();
     let mut text = String::new();
@@ -133,8 +135,8 @@ impl Drop for Shell {
     }
 }
 
-/// Runs all steps of a page of the repository against a new cluster of `quorumd dev`.
-pub fn follow(page: &str) {
+/// Runs all steps of a page `rounds` times, in one shell beside a new cluster of `quorumd dev`.
+pub fn follow(page: &str, rounds: usize) {
     if !has(&["bash", "curl", "jq"]) {
         return;
     }
@@ -143,14 +145,34 @@ pub fn follow(page: &str) {
     let directory = test_directory();
     let _dev = Dev::start(&directory.path().join("quorumd-dev"), &[]);
     let mut shell = Shell::start(directory.path());
-    for step in &steps {
+    for step in std::iter::repeat_n(&steps, rounds).flatten() {
         shell.perform(step);
     }
 }
 
 #[test]
+fn dev_and_help_show_three_requests_that_can_be_repeated() {
+    if !has(&["bash", "curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("quorumd-dev"), &["--voters", "1"]);
+    until("dev has printed its commands", || dev.process.said().contains(" status\n"));
+    let help = String::from_utf8(output_of(&["--help"]).stdout).expect("text");
+    let responses = [r#"{"name":"reports",…"#, r#"{"name":"order-1",…"#, r#"{"revision":1,…"#];
+
+    let mut shell = Shell::start(directory.path());
+    for text in [dev.process.said(), help] {
+        let requests: Vec<_> = text.lines().filter(|line| line.contains("curl ")).collect();
+        assert_eq!(requests.len(), responses.len(), "{text}");
+        let output = responses.map(str::to_owned).into();
+        shell.perform(&Step { command: requests.join("\n"), output });
+    }
+}
+
+#[test]
 fn tutorial_commands_print_what_it_shows() {
-    follow("docs/guides/tutorial.md");
+    follow("docs/guides/tutorial.md", 1);
 }
 
 #[test]

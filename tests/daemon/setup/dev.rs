@@ -9,8 +9,7 @@ use crate::support::harness::{Port, test_directory};
 use crate::support::http::read_answer;
 use crate::support::started::{Dev, ask, ask_until, output_of, runs, signal_process, start, until};
 
-/// Follows the tour of the README, and adds what a tour does not have: `quorumd dev` is killed
-/// without a chance to clean up, and the cluster is started again with its data.
+/// `quorumd dev` is killed without a chance to clean up, and is started again with its data.
 #[test]
 fn dev_cluster_survives_a_killed_node_and_a_killed_dev() {
     let directory = tempfile::tempdir().expect("a temporary directory");
