@@ -107,15 +107,6 @@ skipped_stop_command() {
         shown "the supervisor lets a $action finish, and notices if somebody else does not"
     done
 
-    # The guard judges this stop, after systemd has forgotten the commands.
-    begin_slow reload
-    until_so 30 "the supervisor has seen the reload" \
-        prints reloading inside web2 systemctl show --property=StatusText quorumd-service@box
-    inside web2 sh -ec 'signal="systemctl kill --kill-whom=main quorumd-service@box --signal"
-        $signal STOP; systemctl stop box; systemctl daemon-reload; $signal KILL || true'
-    end_failed_stop 'box.* incomplete reload'
-    shown "a daemon-reload does not hide a skipped command"
-
     inside web2 systemctl start quorumd-service@box
     until_so 30 "web2 runs the service" listed '^web2 +running' box
     inside web2 systemctl start --no-block lid
@@ -132,6 +123,85 @@ skipped_stop_command() {
     until_so 30 "web3 runs the service" listed '^web3 +running' box
     on_all systemctl stop quorumd-service@box
     shown "a start whose first command fails still fails over"
+}
+
+# Like `docker start`, the start exits with 1 both after SIGTERM and if it cannot do its work.
+container_service() {
+    local linger='while [ -e /run/slow ]; do sleep 0.1; done'
+    on_all rm -f /run/refuse
+    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
+        "ExecStart=sh -ec 'trap \"exit 1\" TERM; [ ! -e /run/box ]; [ ! -e /run/refuse ]; touch /run/box; $linger'" \
+        "ExecReload=-sh -c '$linger'" 'ExecStop=test ! -e /run/busy' 'ExecStop=rm /run/box'
+    service_file box 'units: [box]' 'fence: reboot' 'ttl: 60s'
+    on_all systemctl daemon-reload
+}
+
+# unobserved SCRIPT: runs the script on web2 while the supervisor of box is frozen. Its guard judges
+# the result, after systemd has forgotten the commands.
+unobserved() {
+    inside web2 timeout 30 sh -ec 'signal="systemctl kill --kill-whom=main quorumd-service@box --signal"
+        $signal STOP; eval "$0"; systemctl daemon-reload; $signal KILL || true' "$1"
+}
+
+interrupted_start() {
+    local action
+    container_service
+    for action in stop restart; do
+        begin_slow start
+        inside web2 systemctl $action --no-block box
+        end_failed_stop 'box.* incomplete start'
+        shown "a start that exits with 1 because of a $action is a failed stop"
+    done
+
+    inside web2 touch /run/refuse
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "the start fails" listed 'box.service could not be started' box
+    inside web2 timeout 30 systemctl stop quorumd-service@box
+    shown "a start that exits with 1 by itself is not"
+}
+
+interrupted_reload() {
+    container_service
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    unobserved 'touch /run/slow; systemctl reload --no-block box
+        until [ "$(systemctl show -P SubState box)" = reload ]; do sleep 0.01; done
+        systemctl stop box'
+    end_failed_stop 'box.* incomplete reload'
+    shown "a daemon-reload does not hide a stop during a reload that the supervisor has not seen"
+
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    unobserved 'systemctl reload box; systemctl stop box'
+    inside web2 timeout 30 systemctl stop quorumd-service@box
+    inside web2 test ! -e /run/box
+    shown "nor does it make a clean stop fail"
+}
+
+failed_stray_stop() {
+    container_service
+    inside web2 touch /run/busy
+    inside web2 systemctl start box
+    inside web3 systemctl start quorumd-service@box
+    until_so 30 "web3 runs the service" listed '^web3 +running' box
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "the list names the failure" listed '^web2 +unfit.*ExecStop= of box' box
+    inside web2 rm /run/box /run/quorumd-service/box/failed-stop
+    until_so 30 "web2 is a standby" has_standbys box 1
+    on_all systemctl stop quorumd-service@box
+    shown "a standby that cannot stop a stray is unfit until the operator has done so"
+
+    inside web2 systemctl daemon-reload
+    inside web2 systemctl start box
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 has the lease" listed '^web2 +stopping' box
+    inside web3 systemctl start quorumd-service@box
+    until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of box' box
+    inside web3 test ! -e /run/box
+    inside web2 rm /run/busy /run/box /run/quorumd-service/box/failed-stop
+    until_so 30 "web3 runs the service" listed '^web3 +running' box
+    on_all systemctl stop quorumd-service@box
+    shown "without another holder, that host keeps the others from starting"
 }
 
 # end_failed_stop PATTERN: waits for this failure of the service box on web2, and stops the service.

@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_supervisor::unit::end_record;
 use quorumd_supervisor::unit::group::BOOT_TARGETS;
 
-use super::names::{instance, is_template, mount_table, mounts_for, stem, unit_type};
+use super::names::{instance, is_template, mount_table, mounts_for, stem, template, unit_type};
 use super::settings::Settings;
 use super::units::{Dependent, UnitFiles, Units};
 
@@ -84,6 +85,7 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
             let followers = all.iter().filter(|unit| may_remain_after_exit(units, unit));
             for unit in listed.iter().chain(followers) {
                 output.keep_loaded(name, unit);
+                output.record_ends(name, unit);
             }
         }
     }
@@ -169,6 +171,23 @@ impl Output<'_> {
     fn keep_loaded(&mut self, service: &str, unit: &str) {
         let supervisor = format!("quorumd-service@{service}.service");
         self.add(&supervisor, "quorumd-units", &format!("PropagatesReloadTo={unit}"));
+    }
+
+    /// Makes a pool or container record how it has ended.
+    fn record_ends(&mut self, service: &str, unit: &str) {
+        let template = template(unit);
+        let names = [unit, template.as_deref().unwrap_or(unit)];
+        let settings = names.map(|name| self.units.settings.get(name));
+        let has = |key: &str| settings.iter().flatten().any(|it| !it.values(&[key]).is_empty());
+
+        // The file of a linked unit may be on a disk that is not mounted yet.
+        let is_unknown = !has("ExecStart");
+        let may_be_pool = is_unknown || (has("RemainAfterExit") && has("ExecStop"));
+        if unit_type(unit) == "service" && may_be_pool {
+            let setting = end_record::setting(&format!("/run/quorumd-service/{service}"));
+            let path = format!("{unit}.d/quorumd-ends-{service}.conf");
+            self.files.insert(path, format!("[Service]\n{setting}\n"));
+        }
     }
 
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,

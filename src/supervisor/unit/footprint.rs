@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
+use super::end_record::EndRecord;
 use super::lifecycle::SILENCE;
 use super::notes::RuntimeDir;
 use super::state::UnitState;
-use super::stop_command::Transition;
 use super::stop_order::Leftovers;
 use super::{stop_command, systemctl};
 use crate::fence::Fence;
@@ -36,9 +36,6 @@ pub(crate) struct Resources {
     /// the time of its last stop before that run.
     #[serde(default)]
     unjudged: BTreeMap<String, u64>,
-    /// Those of them that were last seen starting or reloading.
-    #[serde(default)]
-    pending: BTreeMap<String, Transition>,
 }
 
 /// The resources of the units under one lease.
@@ -64,18 +61,21 @@ pub(super) struct Sweeps {
 impl Footprint {
     /// Begins with what an earlier process has recorded under the same lease.
     pub(super) fn load(notes: &RuntimeDir, fence: Fence) -> Self {
-        let resources = RefCell::new(notes.read_resources());
+        Self { resources: RefCell::new(notes.read_resources()), ..Self::empty(notes, fence) }
+    }
+
+    pub(super) fn empty(notes: &RuntimeDir, fence: Fence) -> Self {
         Self {
             notes: notes.clone(),
             fence,
-            resources,
+            resources: RefCell::default(),
             leftover: RefCell::default(),
             is_probing: Cell::default(),
         }
     }
 
-    /// Adds what the units use now. `earlier` is the result of the previous query.
-    pub(super) fn record(&self, units: &[UnitState], earlier: &[UnitState]) {
+    /// Adds the units whose stop must be judged. `earlier` is the result of the previous query.
+    pub(super) fn record_runs(&self, units: &[UnitState], earlier: &[UnitState]) {
         let mut resources = self.resources.borrow_mut();
         let before = resources.clone();
         for unit in units {
@@ -87,6 +87,18 @@ impl Footprint {
                     if unit.stopped_at < unit.started_at { unit.stopped_at } else { 0 };
                 resources.unjudged.entry(unit.id.clone()).or_insert(earlier_stop);
             }
+        }
+        resources.unjudged.retain(|name, _| units.iter().any(|unit| unit.id == *name));
+        self.save(&resources, &before);
+    }
+
+    /// Adds the runs of the units, and what they use now.
+    pub(super) fn record(&self, units: &[UnitState], earlier: &[UnitState]) {
+        self.record_runs(units, earlier);
+
+        let mut resources = self.resources.borrow_mut();
+        let before = resources.clone();
+        for unit in units {
             if !unit.control_group.is_empty() {
                 resources.cgroups.insert(unit.id.clone(), Cgroup(unit.control_group.clone()));
             }
@@ -97,21 +109,17 @@ impl Footprint {
             }
         }
 
-        let unjudged = units.iter().filter(|unit| resources.unjudged.contains_key(&unit.id));
-        let pending = unjudged.filter_map(|unit| {
-            let earlier = before.pending.get(&unit.id).copied();
-            Some((unit.id.clone(), Transition::pending(unit, earlier)?))
-        });
-        resources.pending = pending.collect();
-
         // Otherwise the instances of a socket with `Accept=yes` would pile up.
-        resources.unjudged.retain(|name, _| units.iter().any(|unit| unit.id == *name));
         resources.cgroups.retain(|name, cgroup| {
             units.iter().any(|unit| unit.id == *name) || cgroup.is_populated()
         });
-        if *resources != before {
+        self.save(&resources, &before);
+    }
+
+    fn save(&self, resources: &Resources, before: &Resources) {
+        if resources != before {
             // Without the file, the guard still finds what is in use when it begins.
-            let _ = self.notes.write_resources(&resources);
+            let _ = self.notes.write_resources(resources);
         }
     }
 
@@ -144,11 +152,11 @@ impl Footprint {
     }
 
     /// Returns what a failed `ExecStop=` may have left. systemd forgets that when it reloads.
-    async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
-        let Resources { unjudged, pending, .. } = self.resources.borrow().clone();
+    pub(super) async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
+        let unjudged = self.resources.borrow().unjudged.clone();
         for unit in units.iter().filter(|unit| unit.is_at_rest()) {
             let Some(&earlier_stop) = unjudged.get(&unit.id) else { continue };
-            match stop_failure(unit, earlier_stop, pending.get(&unit.id).copied()).await {
+            match stop_failure(&self.notes, unit, earlier_stop).await {
                 Err(silence) => return Some(silence.to_owned()),
                 Ok(None) => {}
                 Ok(Some(failure)) => {
@@ -163,14 +171,13 @@ impl Footprint {
             // Without the file, the guard would only report the same failure again.
             let mut resources = self.resources.borrow_mut();
             resources.unjudged.remove(&unit.id);
-            resources.pending.remove(&unit.id);
             let _ = self.notes.write_resources(&resources);
         }
         self.notes.failed_stop()
     }
 
-    pub(super) fn awaits_operator(&self) -> bool {
-        self.notes.failed_stop().is_some()
+    pub(super) fn failed_stop(&self) -> Option<String> {
+        self.notes.failed_stop()
     }
 
     pub(super) fn leftover(&self) -> Option<String> {
@@ -201,25 +208,25 @@ impl Footprint {
 
 /// Says how the `ExecStop=` of a unit at rest has failed, or why systemd has skipped it.
 async fn stop_failure(
+    notes: &RuntimeDir,
     unit: &UnitState,
     earlier_stop: u64,
-    pending: Option<Transition>,
 ) -> Result<Option<String>, &'static str> {
     let was_stopped = unit.stopped_at > earlier_stop && unit.was_stopped_alive();
     if !was_stopped && !unit.needs_no_process() {
         return Ok(None);
     }
 
-    // This comes first: if systemd has forgotten these commands, it has forgotten the others too.
-    let stop = systemctl::commands(&unit.id, "ExecStop").await.ok_or(SILENCE)?;
+    let record = EndRecord { notes, unit };
+    let stop = record.commands("ExecStop").await.ok_or(SILENCE)?;
     let failure = stop_command::failure(unit, &stop).filter(|_| was_stopped);
     if failure.is_some() || !unit.needs_no_process() || !stop_command::may_be_skipped(&stop) {
         return Ok(failure);
     }
 
-    let start = systemctl::commands(&unit.id, "ExecStart").await.ok_or(SILENCE)?;
-    let reload = systemctl::commands(&unit.id, "ExecReload").await.ok_or(SILENCE)?;
-    Ok(stop_command::omission(unit, pending, &start, &reload))
+    let start = record.commands("ExecStart").await.ok_or(SILENCE)?;
+    let uninterrupted_start = (!record.was_interrupted()).then_some(start.as_str());
+    Ok(stop_command::omission(unit, uninterrupted_start))
 }
 
 impl Sweeps {

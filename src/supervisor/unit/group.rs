@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::changes::UnitChanges;
 use super::footprint::{Footprint, Sweeps};
 use super::killer::kill_users;
 use super::lifecycle::{CleanEnd, SILENCE, essential};
 use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
+use super::strays::Strays;
 use super::systemctl::{self, Order};
 use super::unfinished::Unfinished;
 use crate::candidate::requirement::Requirement;
@@ -112,6 +112,7 @@ pub(crate) struct UnitGroup {
     /// The last response of systemd, for decisions that cannot wait for another one.
     seen: RefCell<Vec<UnitState>>,
     unfinished: Unfinished,
+    pub(super) strays: Strays,
     default_stop_timeout: Cell<Option<Duration>>,
     /// The number of queries that have failed since that of `seen`.
     failed_queries: Cell<u32>,
@@ -130,6 +131,7 @@ impl UnitGroup {
             footprint: RefCell::default(),
             seen: RefCell::default(),
             unfinished: Unfinished::default(),
+            strays: Strays::default(),
             default_stop_timeout: Cell::default(),
             failed_queries: Cell::default(),
             unfit: watch::Sender::default(),
@@ -150,6 +152,9 @@ impl UnitGroup {
         }
         if let Some(reason) = self.why_unresponsive() {
             return Some(reason);
+        }
+        if let Some(failure) = self.strays.why_unfit() {
+            return Some(failure);
         }
         if let Some(wait) = self.unfinished.awaited(&self.seen.borrow()) {
             return Some(format!("a unit runs although this host holds nothing: {wait}"));
@@ -173,6 +178,7 @@ impl UnitGroup {
     /// Records what the units use from now on, so that [`stop`](Self::stop) can verify its result.
     pub(super) fn begin_lease(&self, notes: &RuntimeDir) {
         self.footprint.replace(Some(Rc::new(Footprint::load(notes, self.fence()))));
+        self.strays.reset(notes, self.fence());
     }
 
     pub(super) fn end_lease(&self) {
@@ -186,7 +192,7 @@ impl UnitGroup {
 
     /// Returns true if a stop command has failed or cannot begin, so the stop needs an operator.
     pub(super) fn awaits_operator(&self) -> bool {
-        self.footprint().is_some_and(|footprint| footprint.awaits_operator())
+        self.footprint().is_some_and(|footprint| footprint.failed_stop().is_some())
             || self.unfinished.overdue(&self.seen.borrow()).is_some()
     }
 
@@ -297,7 +303,7 @@ impl UnitGroup {
         self.read_states().await.map(|_| self.stop_time())
     }
 
-    async fn learn_default_stop_timeout(&self) {
+    pub(super) async fn learn_default_stop_timeout(&self) {
         if self.default_stop_timeout.get().is_none() {
             self.default_stop_timeout.set(systemctl::default_stop_timeout().await);
         }
@@ -331,29 +337,13 @@ impl UnitGroup {
         }
     }
 
-    /// Waits until a unit runs although nothing is held, stops it, and returns a report.
-    pub(crate) async fn keep_stopped(&self) -> String {
-        let mut changes = UnitChanges::new();
-        loop {
-            if let Some(report) = self.stop_strays().await {
-                return report;
-            }
-            changes.next().await;
-        }
-    }
-
-    /// Stops the units if somebody else has started one of them, and returns a report about it.
-    pub(crate) async fn stop_strays(&self) -> Option<String> {
-        self.learn_default_stop_timeout().await;
-        let units = self.read_states().await?;
-        if self.policy.own_unit.is_some() {
-            // A stop would also cancel the starts that wait for this process to be ready.
-            return None;
-        }
-
-        let stray = units.iter().find(|unit| unit.runs() && unit.kind() != "target")?;
-        self.stop().await;
-        Some(format!("{} ran although this host held nothing, and was stopped", stray.id))
+    /// Returns what the `ExecStop=` of the units that were last seen at rest may have left.
+    pub(super) async fn judge_stop_commands(&self) -> Option<String> {
+        let footprint = self.footprint().or_else(|| self.strays.footprint())?;
+        let units = self.seen.borrow().clone();
+        let doubt = footprint.judge_stop_commands(&units).await;
+        self.update_fitness();
+        doubt
     }
 
     /// Stops the units, cancels their queued starts, and returns when none of them runs. A single
@@ -404,10 +394,13 @@ impl UnitGroup {
         let states = self.query().await;
         let failed_queries = self.failed_queries.get().saturating_add(1);
         self.failed_queries.set(if states.is_some() { 0 } else { failed_queries });
+        self.update_fitness();
+        states
+    }
 
+    pub(super) fn update_fitness(&self) {
         let unfit = self.why_unfit();
         self.unfit.send_if_modified(|known| std::mem::replace(known, unfit) != *known);
-        states
     }
 
     /// Queries systemd for the named units and all their followers, and remembers the result.
@@ -442,6 +435,8 @@ impl UnitGroup {
 
         if let Some(footprint) = self.footprint() {
             footprint.record(&found, &self.seen.borrow());
+        } else if let Some(footprint) = self.strays.footprint() {
+            footprint.record_runs(&found, &self.seen.borrow());
         }
         self.unfinished.observe(&found);
         self.seen.replace(found.clone());

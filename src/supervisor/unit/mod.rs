@@ -6,6 +6,7 @@
 //! systemd then runs its guard `unit-stop` as `ExecStopPost=`.
 
 pub(super) mod changes;
+pub mod end_record;
 mod footprint;
 pub mod group;
 mod killer;
@@ -19,6 +20,7 @@ pub(super) mod state;
 mod stop_command;
 mod stop_monitor;
 mod stop_order;
+mod strays;
 mod supervision;
 pub(super) mod systemctl;
 mod task;

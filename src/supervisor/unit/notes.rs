@@ -25,6 +25,8 @@ const STOPPING: &str = "stopping";
 const RESOURCES: &str = "resources.json";
 /// Describes the stop commands that have failed, until the operator removes it.
 const FAILED_STOP: &str = "failed-stop";
+/// Has a directory for each unit that has ended (`end_record.rs`).
+pub(super) const ENDS: &str = "ends";
 
 /// What `unit-stop` must know.
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,6 +97,8 @@ impl RuntimeDir {
         if let Some(directory) = &self.0 {
             // A lock unit makes this file whenever it stops. It is usually missing.
             let _ = fs::remove_file(directory.join(STOPPING));
+            // The earlier runs have been judged.
+            let _ = fs::remove_dir_all(directory.join(ENDS));
         }
         let text = format!("QUORUMD_TOKEN={token}\nQUORUMD_LEASE={lease}\n");
         self.replace(ENVIRONMENT, text.as_bytes())
@@ -136,6 +140,7 @@ impl RuntimeDir {
                 // A file may be missing.
                 let _ = fs::remove_file(directory.join(name));
             }
+            let _ = fs::remove_dir_all(directory.join(ENDS));
         }
     }
 }

@@ -9,7 +9,8 @@ pub(crate) const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubStat
     ConditionResult,NRestarts,MainPID,ControlPID,TimeoutStopUSec,DefaultDependencies,After,Wants,\
     BoundBy,ConsistsOf,RequiredBy,RequisiteOf,Triggers,Where,ConditionTimestampMonotonic,\
     InactiveExitTimestampMonotonic,ControlGroup,What,Requires,ActiveExitTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic,RemainAfterExit,Type,TimeoutStartUSec";
+    ExecMainExitTimestampMonotonic,RemainAfterExit,Type,TimeoutStartUSec,InvocationID,CanReload,\
+    ExecMainStatus";
 
 /// `ActiveState=`, as systemctl(1) lists its values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +61,11 @@ pub struct UnitState {
     /// When the last stop began, and when the main process ended. Zero if there was none.
     pub(super) stopped_at: u64,
     main_ended_at: u64,
+    /// The exit status of the main process, or the signal that has ended it.
+    main_status: u8,
+    /// Identifies the last run.
+    pub(super) invocation: String,
+    pub(super) can_reload: bool,
     remains_after_exit: bool,
     pub(super) is_oneshot: bool,
     /// True if the start ends when the main process says that it is ready.
@@ -127,6 +133,9 @@ impl UnitState {
                     "ExecMainExitTimestampMonotonic" => {
                         state.main_ended_at = value.parse().unwrap_or(0);
                     }
+                    "ExecMainStatus" => state.main_status = value.parse().unwrap_or(0),
+                    "InvocationID" => value.clone_into(&mut state.invocation),
+                    "CanReload" => state.can_reload = value == "yes",
                     "RemainAfterExit" => state.remains_after_exit = value == "yes",
                     "Type" => {
                         state.is_oneshot = value == "oneshot";
@@ -201,6 +210,11 @@ impl UnitState {
 
     pub(super) fn had_ended_before_stop(&self) -> bool {
         (1..=self.stopped_at).contains(&self.main_ended_at)
+    }
+
+    /// Returns true if the unit has failed with a main process that outlived the start.
+    pub(super) fn has_crashed(&self) -> bool {
+        !self.is_oneshot && self.main_status != 0 && !self.has_succeeded()
     }
 
     /// Describes a unit that [has died](Self::has_died).

@@ -6,8 +6,6 @@
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
-use serde::{Deserialize, Serialize};
-
 use super::state::UnitState;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -19,57 +17,34 @@ const SIGNAL_SENDERS: [&str; 6] =
 /// The exit statuses by which programs report SIGINT, SIGKILL and SIGTERM.
 const INTERRUPTED: [&str; 3] = ["130", "137", "143"];
 
-/// A state in which a stop skips `ExecStop=`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Transition {
-    Start,
-    Reload,
-}
-
-impl Transition {
-    /// Returns what the unit was not seen to complete. `earlier` is the previous result.
-    pub(super) fn pending(unit: &UnitState, earlier: Option<Self>) -> Option<Self> {
-        if unit.is_reloading() {
-            Some(Self::Reload)
-        } else if unit.is_starting() && unit.sub_state != "condition" {
-            Some(Self::Start)
-        } else {
-            let runs_stop_command = unit.sub_state == "stop";
-            earlier.filter(|_| !unit.is_active() && !runs_stop_command)
-        }
-    }
-}
-
 /// Returns true if the property `ExecStop` has a command whose work no signal can replace.
 pub(super) fn is_needed(shown: &str) -> bool {
     let mut paths = shown.split("{ path=").skip(1).filter_map(|rest| rest.split(" ; ").next());
     paths.any(|path| !SIGNAL_SENDERS.contains(&path.rsplit('/').next().unwrap_or(path)))
 }
 
-/// Returns true if no command of a needed `ExecStop` is known to have run. That alone proves
-/// nothing, because systemd forgets all commands when it reloads itself.
+/// Returns true if no command of a needed `ExecStop` is known to have run.
 pub(super) fn may_be_skipped(shown: &str) -> bool {
-    is_needed(shown) && !results(shown).any(has_run)
+    is_needed(shown) && !has_any_run(shown)
 }
 
-/// Says why systemd has skipped an `ExecStop=` that [`may_be_skipped`]. The unit is at rest, and
-/// the texts are its properties `ExecStart` and `ExecReload`.
-pub(super) fn omission(
-    unit: &UnitState,
-    pending: Option<Transition>,
-    start: &str,
-    reload: &str,
-) -> Option<String> {
-    // The times of a unit survive a `daemon-reload`, but not its unloading.
-    let was_unloaded = unit.started_at == 0 && unit.stopped_at == 0;
+pub(super) fn has_any_run(shown: &str) -> bool {
+    results(shown).any(has_run)
+}
+
+/// Counts an `ExecStop=` that [`may_be_skipped`] as skipped, unless there is evidence against that.
+/// The unit is at rest. `start` is its property `ExecStart`, or `None` after an interruption.
+pub(super) fn omission(unit: &UnitState, start: Option<&str>) -> Option<String> {
+    // Without the generator's drop-ins, systemd unloads the unit after every clean stop.
+    if unit.started_at == 0 && unit.stopped_at == 0 {
+        return None;
+    }
+
     let has_been_active = unit.stopped_at >= unit.started_at;
-    let (is_skipped, action) = if was_unloaded && pending == Some(Transition::Start) {
-        (true, "start")
-    } else if has_been_active {
-        (pending == Some(Transition::Reload) || results(reload).any(has_run), "reload")
+    let (is_skipped, action) = if has_been_active {
+        (unit.can_reload && !unit.has_crashed(), "reload")
     } else {
-        (!was_start_refused(unit, start), "start")
+        (!start.is_some_and(|start| was_start_refused(unit, start)), "start")
     };
     is_skipped
         .then(|| format!("the ExecStop= of {} was skipped after an incomplete {action}", unit.id))
@@ -218,40 +193,26 @@ mod tests {
             let shown = format!("Result={result}\nInactiveExitTimestampMonotonic=5");
             let unit = UnitState::read(&shown).remove(0);
             let start = format!("{{ path=a ; ignore_errors={ignores} ; pid={end} }}");
-            assert_eq!(
-                omission(&unit, Some(Transition::Start), &start, "").is_some(),
-                is_failure,
-                "{start}"
-            );
+            assert_eq!(omission(&unit, Some(&start)).is_some(), is_failure, "{start}");
+            assert!(omission(&unit, None).is_some());
         }
     }
 
     #[test]
-    fn a_stop_during_a_reload_differs_from_a_forgotten_stop() {
-        let unit = UnitState::read("Result=success\nActiveExitTimestampMonotonic=5").remove(0);
+    fn a_unit_that_can_reload_needs_evidence_of_its_stop_command() {
         let run = &NOT_RUN.replace("pid=0", "pid=7");
-        assert!(omission(&unit, None, run, run).is_some());
         assert!(may_be_skipped(NOT_RUN) && !may_be_skipped(run) && !may_be_skipped(""));
-        assert_eq!(omission(&unit, None, NOT_RUN, NOT_RUN), None);
-    }
 
-    #[test]
-    fn the_last_state_decides_if_systemd_has_forgotten_the_commands() {
-        let stopped = "InactiveExitTimestampMonotonic=1\nActiveExitTimestampMonotonic=5";
-        for (states, times, is_skipped) in [
-            ("activating inactive", "", true),
-            ("activating active inactive", "", false),
-            ("activating inactive", stopped, false),
-            ("reloading inactive", "", true),
-            ("reloading deactivating inactive", stopped, true),
-            ("reloading deactivating\nSubState=stop inactive", stopped, false),
-            ("reloading active inactive", stopped, false),
+        for (lines, is_skipped) in [
+            ("Result=success", true),
+            ("Result=signal", true),
+            ("Result=signal\nExecMainStatus=1\nType=oneshot", true),
+            ("Result=exit-code\nExecMainStatus=1", false),
+            ("Result=success\nCanReload=no", false),
         ] {
-            let pending = states.split(' ').fold(None, |earlier, state| {
-                Transition::pending(&UnitState::read(&format!("ActiveState={state}"))[0], earlier)
-            });
-            let omission = omission(&UnitState::read(times)[0], pending, NOT_RUN, NOT_RUN);
-            assert_eq!(omission.is_some(), is_skipped, "{states}, {times}");
+            let shown = format!("CanReload=yes\nActiveExitTimestampMonotonic=5\n{lines}");
+            let omission = omission(&UnitState::read(&shown)[0], Some(NOT_RUN));
+            assert_eq!(omission.is_some(), is_skipped, "{lines}");
         }
     }
 

@@ -67,6 +67,7 @@ impl<'a> UnitTask<'a> {
         runner: &Runner<'r>,
         restart: Restart,
     ) -> Self {
+        units.strays.reset(notes, units.fence());
         Self {
             units,
             notes,
@@ -353,6 +354,7 @@ impl Task for UnitTask<'_> {
         let status = if hosts.is_empty() {
             "waiting".to_owned()
         } else {
+            self.units.note_other_holder();
             format!("waiting; {} runs on {}", self.units.name(), hosts.join(", "))
         };
         self.set_status(status);
@@ -421,7 +423,7 @@ async fn prepare_units(
     ttl: Duration,
     reporter: &Reporter,
 ) -> Result<(), String> {
-    if let Some(line) = units.stop_strays().await {
+    if let Some(line) = units.stop_strays_before_start().await? {
         reporter.print_note(&line);
     }
     if let Some(advice) = stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting()) {

@@ -1,0 +1,61 @@
+//! What a fenced pool or container records each time its unit ends.
+//!
+//! systemd forgets the results of commands when it reloads itself, and never shows afterwards that
+//! a start was cancelled. A query may come too late for both, but an `ExecStopPost=` is a part of
+//! the stop, even while no supervisor runs.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::notes::{ENDS, RuntimeDir};
+use super::state::UnitState;
+use super::{stop_command, systemctl};
+
+/// Only a start that fails by itself still has its job. No later start removes `interrupted`,
+/// because that start may fail on what the interrupted one has left.
+const SCRIPT: &str = r#"PATH=/usr/bin:/bin; umask 077; [ -d "$1" ] || exit 0;
+    mkdir -p "$1/$2/$3" && cd "$1/$2/$3" || exit;
+    for list in ExecStop ExecStart; do
+    { echo "$INVOCATION_ID"; systemctl show --value -p $list -- "$3"; } >$list; done;
+    systemctl list-jobs --full -- "$3" | grep -q " start  *running" || : >interrupted"#;
+
+/// Returns the setting that makes a unit write its record to the directory of its supervisor.
+pub fn setting(directory: &str) -> String {
+    let script = SCRIPT.replace('$', "$$").replace('\n', " \\\n");
+    let directory = directory.replace('\\', r"\\");
+    format!("ExecStopPost=-+/bin/sh -c '{script}' \\\n    quorumd {directory} {ENDS} %n")
+}
+
+/// The record of a unit that is at rest.
+pub(super) struct EndRecord<'a> {
+    pub(super) notes: &'a RuntimeDir,
+    pub(super) unit: &'a UnitState,
+}
+
+impl EndRecord<'_> {
+    /// Returns true if the unit has ended in any other way than by an error of its start.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.path("interrupted").is_some_and(|path| path.exists())
+    }
+
+    /// Returns `ExecStart` or `ExecStop` of the last run, or `None` if systemd does not respond.
+    pub(super) async fn commands(&self, property: &str) -> Option<String> {
+        let shown = systemctl::commands(&self.unit.id, property).await?;
+        if stop_command::has_any_run(&shown) {
+            return Some(shown);
+        }
+        Some(self.recorded(property).unwrap_or(shown))
+    }
+
+    fn recorded(&self, property: &str) -> Option<String> {
+        let bytes = fs::read(self.path(property)?).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+        let (invocation, shown) = text.split_once('\n')?;
+        let is_complete = shown.ends_with(" }\n");
+        (invocation == self.unit.invocation && is_complete).then(|| shown.to_owned())
+    }
+
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.notes.path()?.join(ENDS).join(&self.unit.id).join(name))
+    }
+}
