@@ -93,6 +93,7 @@ impl Client {
             all.unchanged += page.unchanged;
             all.compacted |= page.compacted;
             all.evicted |= page.evicted;
+            all.epoch_revision = page.epoch_revision;
             all.revision = page.revision;
             if !page.more {
                 return Ok(all);

@@ -68,6 +68,9 @@ pub struct DiffAnswer {
     pub compacted: bool,
     /// True if the store has probably dropped keys that were deleted since then, of any prefix.
     pub evicted: bool,
+    /// The revision at which the cluster was last bootstrapped, restored or recovered.
+    #[serde(default)]
+    pub epoch_revision: u64,
     /// The store's newest revision.
     pub revision: u64,
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::support::harness::{Cluster, Options, ctl};
-use crate::support::http::{get, post, put};
+use crate::support::http::{ask, get, post, put};
 
 fn single_node() -> Cluster {
     Cluster::with(&Options { size: Some(1), ..Options::default() })
@@ -72,9 +72,8 @@ fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
     let part = run_json(socket, "undo --prefix a/");
     assert_eq!(part["changes"].as_array().unwrap().len(), 100);
     assert!(part["suggested_to"].as_u64() >= Some(before) && part["compacted"] == true, "{part}");
-    run(socket, "put a/new 1");
     let undo = format!("undo --prefix a/ --to {}", part["suggested_to"]);
-    assert!(run(socket, &undo).contains("created 1000, updated 0, deleted 1, unchanged 100"));
+    assert!(run(socket, &undo).contains("created 1000, updated 0, deleted 0, unchanged 100"));
     assert_eq!(run(socket, &undo), "created 0, updated 0, deleted 0, unchanged 1100\n");
     assert_eq!(run(socket, "export a/"), exported);
 }
@@ -84,14 +83,31 @@ fn a_key_whose_value_is_lost_is_named_and_kept() {
     let cluster = single_node();
     let socket = cluster.socket(0);
     run(socket, "put a/busy old");
+    run(socket, "put a/forgotten old");
+    run(socket, "put a/absent old");
+    run(socket, "delete a/absent");
     let before = revision(socket).to_string();
+    run(socket, "put a/new 1");
+    run(socket, "put a/absent again");
+    run(socket, "delete a/forgotten");
+    ask(socket, "DELETE /v1/log/a/forgotten", &[], b"").expect(200);
+    run(socket, "put a/forgotten again");
     for value in 0..6 {
         run(socket, &format!("put a/busy {value}"));
     }
-    run(socket, "put a/new 1");
     run(socket, &format!("compact {}", revision(socket)));
 
     let (status, out, err) = ctl(socket, &["undo", "--prefix", "a/", "--to", &before]);
-    assert!(out.starts_with("delete a/new\nskip a/busy") && status == Some(3), "{out}{err}");
+    assert!(out.starts_with("delete a/absent\ndelete a/new\nskip a/busy"), "{out}{err}");
+    assert!(out.contains("skip a/forgotten") && status == Some(3), "{out}{err}");
     assert_eq!(get(socket, "/v1/kv/a/busy").text(), "5");
+    assert_eq!(get(socket, "/v1/kv/a/forgotten").text(), "again");
+
+    let backup = cluster.nodes[0].home.join("backup").display().to_string();
+    run(socket, &format!("backup save {backup}"));
+    run(socket, &format!("backup restore --yes {backup}"));
+    for prefix in ["a/", "empty/"] {
+        let (status, _, err) = ctl(socket, &["undo", "--prefix", prefix, "--to", &before]);
+        assert!(status == Some(3) && err.contains("restored") && !err.contains("compact"), "{err}");
+    }
 }

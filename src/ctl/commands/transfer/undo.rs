@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumd_base::{is_activity_record, is_reserved, limits};
-use quorumd_client::messages::{ChangedKey, PrefixChange};
+use quorumd_client::messages::{ChangedKey, DiffAnswer, PrefixChange};
 use quorumd_client::{Client, Code, Error, KeyChange, KeyChangeKind, LogOptions};
 use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
@@ -61,7 +61,10 @@ impl UndoPrefix {
             return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
         }
         if diff.keys.is_empty() && diff.unchanged == 0 && diff.compacted {
-            return Err(no_changes(&self.prefix));
+            return Err(match before_epoch(&diff, to) {
+                Some(cause) => Failure::new(NOT_FOUND, format!("nothing was changed: {cause}")),
+                None => no_changes(&self.prefix),
+            });
         }
         let plan = plan(&diff.keys, diff.unchanged as usize);
         if let Some(Series { last, .. }) = series {
@@ -105,27 +108,38 @@ impl UndoPrefix {
         if plan.changes.is_empty() {
             hint_at_glob(&self.prefix);
         }
-        Ok(report_losses(&plan, &report))
+        Ok(report_losses(&plan, &diff, to))
     }
 }
 
-/// Says what compaction has lost or may have lost, and returns the exit status.
-fn report_losses(plan: &Plan, report: &UndoReport) -> u8 {
-    let to = report.to;
-    if report.evicted || plan.skipped.values().any(|skip| *skip == Skip::Lost) {
+/// Says what the history has lost or may have lost, and returns the exit status.
+fn report_losses(plan: &Plan, diff: &DiffAnswer, to: u64) -> u8 {
+    if diff.evicted || plan.skipped.values().any(|skip| *skip == Skip::Lost) {
+        let cause = before_epoch(diff, to).unwrap_or(format!("revision {to} is compacted"));
         print_note(&format!(
-            "the undo may be incomplete: compaction has dropped changes after revision {to}, and \
-             deleted keys may not even be listed; import their source again, or use a backup"
+            "the undo may be incomplete: {cause}. Keys whose state at that revision is unknown are \
+             skipped, even if they look new, and deleted keys may not even be listed; import their \
+             source again, or use a backup"
         ));
         return NOT_FOUND;
     }
-    if report.compacted {
+    if diff.compacted {
         print_note(&format!(
-            "warning: revision {to} is compacted, so keys that were deleted since may be missing, \
-             and one that was deleted and created again may count as new"
+            "warning: revision {to} is compacted, so keys that were deleted since may be missing"
         ));
     }
     SUCCESS
+}
+
+/// Says so if the revision `to` is older than the cluster's current history.
+fn before_epoch(diff: &DiffAnswer, to: u64) -> Option<String> {
+    let first = diff.epoch_revision;
+    (to < first).then(|| {
+        format!(
+            "revision {to} is from before the cluster was bootstrapped, restored or recovered, at \
+             revision {first}"
+        )
+    })
 }
 
 /// Returns the failure of a request for the changes below a prefix.
