@@ -103,6 +103,23 @@ fn a_forgotten_lock_ends_after_its_time_even_on_a_drained_host() {
 }
 
 #[test]
+fn a_waiter_that_an_operator_removes_does_not_queue_again() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let holder = token(lock(node, "for=1h"));
+    let removed = [waiter(node, 1), waiter(node, 2)];
+    let waiters = node.get(PATH).json()["waiters"].take();
+
+    let revoke = format!("DELETE /v1/leases/{}", waiters[0]["lease"].as_str().unwrap());
+    ask(&node.socket, &revoke, &[], b"").expect(200);
+    release(node, waiters[1]["token"].as_u64().unwrap());
+    release(node, holder);
+    for mut waiter in removed {
+        assert_eq!(read_answer(&mut waiter, false).unwrap().expect(404).code(), "lock_not_held");
+    }
+}
+
+#[test]
 fn a_retry_finds_its_entry_or_nothing() {
     let cluster = Cluster::start();
     let retry = |host| {

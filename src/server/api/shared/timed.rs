@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits};
 use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
-use quorumd_engine::state::{IdempotencyKey, Operation, Outcome, QueueKind, QueueName, Refusal};
+use quorumd_engine::state::{
+    IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal, queue_key,
+};
 use tokio::sync::oneshot;
 
 use super::context::Context;
@@ -18,6 +20,7 @@ use crate::node::{Clock, Topic};
 
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
+const REMOVED: &str = "a user has removed this request from the queue, or revoked its lease";
 
 /// The token and the time from the arrival of the request, or `None` if the queue entry is gone.
 type Granted = Result<Option<(Token, Span)>, ApiError>;
@@ -90,6 +93,7 @@ impl Attempt {
         let node = self.context.node.clone();
         let started = Clock.instant();
         let mut deadline = started + self.timeout;
+        let mut entry_lease = None;
         loop {
             if self.caller.is_closed() {
                 return Ok(None);
@@ -114,12 +118,20 @@ impl Attempt {
                 TimedAction::NotHeld => return Ok(None),
                 TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
                 TimedAction::Refuse => return Err(self.refusal()),
+                TimedAction::Submit(Operation::AcquireTimed(acquire), _)
+                    if entry_lease.is_some_and(|lease| self.was_removed(lease, acquire.mode)) =>
+                {
+                    return Err(ApiError::not_held(REMOVED));
+                }
                 TimedAction::Submit(..) if now >= deadline => {
                     return Err(RequestError::OutcomeUnknown.into());
                 }
                 TimedAction::Submit(operation, idempotency) => {
-                    request
-                        .applied(&self.submit(operation, idempotency, deadline.since(now)).await?);
+                    let outcome = self.submit(operation, idempotency, deadline.since(now)).await?;
+                    if let Outcome::Acquired { lease, .. } = outcome {
+                        entry_lease = Some(lease);
+                    }
+                    request.applied(&outcome);
                 }
                 // The wait goes on meanwhile, so that it ends in time even without a leader.
                 TimedAction::Renew(lease) => {
@@ -134,6 +146,15 @@ impl Attempt {
                 }
             }
         }
+    }
+
+    /// Returns true if a user has ended the queue entry, rather than an expiry or a daemon.
+    fn was_removed(&self, lease: LeaseId, mode: Mode) -> bool {
+        let key = queue_key(&self.queue, lease, mode);
+        let machine = &self.context.node.view().machine;
+        let last_change = machine.key_log(&key, machine.revision()).next();
+        let deletion = last_change.filter(|change| change.record.is_none());
+        deletion.and_then(|change| change.author?.uid).is_some()
     }
 
     async fn submit(
