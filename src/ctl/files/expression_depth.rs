@@ -82,7 +82,7 @@ fn skip_code(mut code: &str) -> Option<&str> {
 }
 
 /// Returns the length in bytes of the string, word or single character at the start of `code`.
-fn token_length(code: &str) -> usize {
+pub(super) fn token_length(code: &str) -> usize {
     let is_in_word = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
     let mut letters = code.chars();
     match letters.next() {

@@ -464,12 +464,18 @@ fn a_namespace_that_contains_itself_is_an_error() {
         "{% set a.x = [a] | reverse %}{{ a }}",
         "{% set c = a %}{% set a.x, b.x = b, c %}{{ a ~ '' }}",
         "{% for i in range(999) %}{% set a.x = a.x + [i] %}{% endfor %}{% set a.y = [a] %}",
+        "{% set a.x = range(60000) | list %}{% set a.x = a.x + [a] %}",
+        "{% set a.x | default(a, true) %}{% endset %}",
+        "{% set c = namespace(x=a).x %}{% set c.x = a %}",
+        "{% set b.x = namespace() %}{% set b.x.y = b.x %}",
+        "{% set a.x, b.x = b, b %}{{ a }}",
     ] {
         let error = run(cycle).unwrap_err();
         assert!(error.starts_with("line 2:") && error.contains("contain itself"), "{error}");
     }
     for (valid, expected) in [
         ("  {% set a.x = b %}\n{% set a.x.y = '%}' -%}  {{ b.y }}", "%}"),
+        ("{% for i in range(40) %}{% set a.x = [a.x, a.x] %}{% endfor %}{{ a.x | length }}", "2"),
         ("{% raw %}{% set a.x = a %}{% endraw %}{é", "{% set a.x = a %}{é"),
         ("{% set a.x | indent(width=1) %}c{% endset %}{{ a.x }}", "c"),
         ("{% for i in [1, 2] if i %}{% set a.x = a.x + [i] %}{% endfor %}{{ a.x }}", "[1, 2]"),

@@ -2,69 +2,123 @@
 //!
 //! minijinja prints and compares such a value until the stack overflows, which aborts the process.
 //! It has no hook for assignments, so a check is inserted after each `{% set ns.name = ... %}`.
+//!
+//! Checking a list after each appended item takes quadratic time. So the usual namespace, which
+//! is only used through its attributes and therefore is inside no value, gets no checks.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use minijinja::tests::is_sameas;
 use minijinja::{Environment, Error, ErrorKind, Value};
 
-use super::expression_depth;
+use super::expression_depth::{self, token_length};
 
 const CHECK: &str = "__check_namespace";
-/// Number of values that each check may visit.
-const OWN_VISITS_MAX: u64 = 100;
-/// Maximum number of further values that all checks of one rendering visit together.
-const SHARED_VISITS_MAX: u64 = 100_000;
+/// Maximum number of values that all checks of one rendering visit. That is enough to append
+/// 10,000 items one by one.
+const VISITS_MAX: u64 = 60_000_000;
+/// A value that is nested deeper counts as a cycle. One `set` can close several cycles, so the
+/// check of one namespace can run into the cycle of another.
+const DEPTH_MAX: usize = 20_000;
 
 /// Returns the template with its checks. Line numbers and whitespace control stay the same.
 pub(super) fn with_checks(text: &str) -> Result<String, String> {
+    let tags = expression_depth::check(text)?;
+    let passed: BTreeSet<_> = tags.iter().flat_map(|it| passed_names(&text[it.clone()])).collect();
+
     let mut checked = String::new();
     let mut copied = 0;
-    for tag in expression_depth::check(text)? {
-        let Some(unclosed) = text[tag.clone()].strip_suffix("%}") else { continue };
+    let mut open_blocks = Vec::new();
+    for tag in tags {
+        let Some(code) = statement(&text[tag.clone()]) else { continue };
+        let unclosed = &text[tag.start..tag.end - "%}".len()];
         let end = tag.start + unclosed.trim_end_matches(['-', '+']).len();
         checked += &text[copied..end];
         copied = end;
 
-        let targets = assignment_targets(unclosed).unwrap_or_default().split([',', '(', ')']);
-        for (namespace, name) in targets.filter_map(|target| target.trim().rsplit_once('.')) {
-            checked += &format!(" %}}{{% if {CHECK}({namespace}, {:?}) %}}{{% endif ", name.trim());
+        let targets = assigned_targets(code, &mut open_blocks).unwrap_or_default();
+        for (namespace, name) in targets.split([',', '(', ')']).filter_map(|it| it.rsplit_once('.'))
+        {
+            if namespace.contains('.') || passed.contains(namespace.trim()) {
+                let (namespace, name) = (namespace.trim(), name.trim());
+                checked += &format!(" %}}{{% if {CHECK}({namespace}, {name:?}) %}}{{% endif ");
+            }
         }
     }
     Ok(checked + &text[copied..])
 }
 
-fn assignment_targets(tag: &str) -> Option<&str> {
-    let statement = tag.strip_prefix("{%")?.trim_start_matches(['-', '+']).trim_start();
-    let (targets, _) = statement.strip_prefix("set")?.split_once('=')?;
-    // With a filter, the statement begins a block, and the `=` belongs to an argument.
-    (!targets.contains('|')).then_some(targets)
+/// Returns the code between `{%` and `%}`.
+fn statement(tag: &str) -> Option<&str> {
+    Some(tag.strip_prefix("{%")?.strip_suffix("%}")?.trim_matches(['-', '+']).trim())
+}
+
+/// Returns the targets that have a new value after this statement.
+fn assigned_targets<'a>(code: &'a str, open_blocks: &mut Vec<&'a str>) -> Option<&'a str> {
+    if code == "endset" {
+        return open_blocks.pop();
+    }
+    let code = code.strip_prefix("set")?;
+    let (targets, rest) = code.split_at(code.find(['=', '|']).unwrap_or(code.len()));
+    if rest.starts_with('=') {
+        return Some(targets);
+    }
+    open_blocks.push(targets);
+    None
+}
+
+/// Returns the variables that a tag may use as a whole, or bind to anything but a new namespace.
+/// The result has other words too, which only cause needless checks.
+fn passed_names(tag: &str) -> impl Iterator<Item = &str> {
+    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+    let code = if tag.starts_with("{#") { "" } else { namespace_arguments(tag).unwrap_or(tag) };
+    let words = code.split_inclusive(is_separator).filter(|word| !word.ends_with('.'));
+    words.map(move |word| word.trim_end_matches(is_separator))
+}
+
+/// Returns the arguments if the tag is exactly `{% set name = namespace(...) %}`.
+fn namespace_arguments(tag: &str) -> Option<&str> {
+    let (_, value) = statement(tag)?.strip_prefix("set")?.split_once('=')?;
+    let arguments = value.trim_start().strip_prefix("namespace(")?;
+    let mut rest = arguments;
+    let mut depth = 1;
+    while depth > 0 && !rest.is_empty() {
+        depth += i32::from(rest.starts_with('(')) - i32::from(rest.starts_with(')'));
+        rest = &rest[token_length(rest)..];
+    }
+    rest.is_empty().then_some(arguments)
 }
 
 /// Defines the function that the checks of one rendering call.
 pub(super) fn add_check(environment: &mut Environment<'_>) {
-    // Checking a list after each appended item takes quadratic time. Such a template is valid, so
-    // the checks end at these bounds instead of failing it.
-    let shared_visits = AtomicU64::new(0);
+    let visits = AtomicU64::new(0);
     environment.add_function(CHECK, move |namespace: Value, name: &str| -> Result<bool, Error> {
-        let mut own_visits = 0..OWN_VISITS_MAX;
-        let mut is_within_bound = || {
-            own_visits.next().is_some()
-                || shared_visits.fetch_add(1, Ordering::Relaxed) < SHARED_VISITS_MAX
+        let contents = |value: Value| {
+            let pairs = value.as_object()?.try_iter_pairs()?;
+            let counted = pairs.inspect(|_| _ = visits.fetch_add(1, Ordering::Relaxed));
+            Some(counted.flat_map(|(key, value)| [key, value]))
         };
 
         // A new cycle can only lead through the value that was just assigned.
-        let mut pending = vec![Value::from(vec![namespace.get_attr(name)?])];
-        while let Some(value) = pending.pop() {
-            let pairs = value.as_object().and_then(|object| object.try_iter_pairs());
-            let pairs = pairs.into_iter().flatten().take_while(|_| is_within_bound());
-            for inner in pairs.flat_map(|(key, value)| [key, value]) {
-                if is_sameas(&inner, &namespace) {
-                    let cause = "a namespace cannot contain itself";
-                    return Err(Error::new(ErrorKind::InvalidOperation, cause));
-                }
-                pending.extend(inner.as_object().is_some().then_some(inner));
+        let mut path = Vec::from_iter(contents(Value::from(vec![namespace.get_attr(name)?])));
+        while let Some(innermost) = path.last_mut() {
+            let Some(value) = innermost.next() else {
+                path.pop();
+                continue;
+            };
+            if is_sameas(&value, &namespace) || path.len() > DEPTH_MAX {
+                let cause = "a namespace cannot contain itself";
+                return Err(Error::new(ErrorKind::InvalidOperation, cause));
             }
+            if visits.load(Ordering::Relaxed) > VISITS_MAX {
+                let cause = format!(
+                    "more than {VISITS_MAX} values were checked for cycles: use the namespace only \
+                     through its attributes"
+                );
+                return Err(Error::new(ErrorKind::InvalidOperation, cause));
+            }
+            path.extend(contents(value));
         }
         Ok(true)
     });
