@@ -67,11 +67,20 @@ groups:
 
       # Covers disk_full.
       - alert: QuorumdDiskFull
-        expr: quorumd_storage_full == 1
+        expr: quorumd_storage_full == 1 and (quorumd_raft_leader == 1 or quorumd_ready == 0)
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "The disk of {{ $labels.instance }} is too full for writes"
+          runbook: docs/troubleshooting.md#quorumddiskfull
+
+      # A follower works until its preallocated log space is used up.
+      - alert: QuorumdDiskFull
+        expr: quorumd_storage_full == 1 unless (quorumd_raft_leader == 1 or quorumd_ready == 0)
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full, but the follower still works"
           runbook: docs/troubleshooting.md#quorumddiskfull
 
       # Covers disk_slow.

@@ -191,6 +191,56 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: a follower with a full disk falls behind
+    interval: 15s
+    input_series:
+      - series: 'quorumd_storage_full{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *zero_meanwhile
+      - series: 'quorumd_raft_leader{job="quorumd",instance="q1"}'
+        values: 0+0x100
+    promql_expr_test:
+      - expr: *tickets
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="QuorumdDiskFull"}', value: 1}
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdDiskFull"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
+  - name: a follower with a full disk has to lead
+    interval: 15s
+    input_series:
+      - series: 'quorumd_storage_full{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_raft_leader{job="quorumd",instance="q1"}'
+        values: 0+0x19 1+0x59 0+0x20
+    promql_expr_test:
+      - expr: *tickets
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="QuorumdDiskFull"}', value: 1}
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdDiskFull"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
   - name: the cluster has lost writes
     interval: 15s
     input_series:
