@@ -8,6 +8,7 @@ use clap::Args;
 use quorumd_client::{
     CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
 };
+use quorumd_supervisor::candidate::pause::{Paused, pause_key};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
@@ -89,6 +90,7 @@ impl Elect {
                 false => page(&view),
             };
             session.output.print(&view, text)?;
+            note_pause(session, &name).await;
             return Ok(SUCCESS);
         }
 
@@ -120,7 +122,21 @@ impl Elect {
 async fn list(session: &Session) -> Result<u8, Failure> {
     let response = session.client.elections().await?;
     session.output.print_pages(&response, response.elections.iter().map(page))?;
+    // A paused election has no candidates, and so is not in the list.
+    for paused in Paused::all(&session.client).await.unwrap_or_default() {
+        print_note(&paused.line());
+    }
     Ok(SUCCESS)
+}
+
+/// Mentions the pause of an election, if the access rules show it.
+async fn note_pause(session: &Session, election: &[u8]) {
+    for name in [Some(election), election.strip_prefix(b"service/")].into_iter().flatten() {
+        if let Ok(Some(pause)) = session.client.get(pause_key(name)).await {
+            let note = escaped(&pause.value.unwrap_or_default());
+            print_note(&format!("\"{}\" is paused {note}", escaped(name)));
+        }
+    }
 }
 
 /// Prints each new leader until interrupted. Reconnects when the connection breaks.

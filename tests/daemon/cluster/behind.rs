@@ -74,6 +74,8 @@ fn a_host_that_is_behind_says_so_everywhere() {
     files.until_logged("one", REASON);
     full.get("/v1/watch?key=k&require_leader=true").expect(503);
     assert!(full.get("/metrics").text().contains("quorumd_behind 1"));
+    let drain = quorumctl(&full.socket).args(["drain", "n1"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&drain.stderr).contains("use another host"), "{drain:?}");
     for request in [
         "health",
         "v3/maintenance/status -d {}",

@@ -109,6 +109,29 @@ fn doctor_names_a_killed_member_and_a_wrong_configuration() {
     assert!(said.contains("nonsense") && said.contains("the daemon cannot start"), "{said}");
 }
 
+#[test]
+fn doctor_checks_the_options_of_a_daemon_without_a_configuration_file() {
+    if Path::new("/etc/quorumd/quorumd.yaml").exists() {
+        return;
+    }
+    let data = harness::test_directory();
+    fs::write(data.path().join("command-line.yaml"), "nonsense: 1\n").unwrap();
+    let mut command = quorumctl(&data.path().join("socket"));
+    let output = command.arg("doctor").env("QUORUMD_DATA_DIR", data.path()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("nonsense"), "{output:?}");
+}
+
+#[test]
+fn the_list_of_elections_mentions_a_pause() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let run = |line: &str| ctl(cluster.socket(0), &Vec::from_iter(line.split(' '))).1;
+    run("pause web --reason upgrade");
+    for line in ["elect --list", "elect web --list", "elect service/web --list"] {
+        assert!(run(line).contains("upgrade"), "{line}");
+    }
+    assert!(!run("elect db --list").contains("upgrade"));
+}
+
 /// The names of keys are in the log at the level `debug`, and in the access rules.
 #[test]
 fn debug_archive_contains_no_keys_values_and_secrets() {

@@ -54,6 +54,7 @@ fn every_host_shows_when_a_timed_lock_ends() {
         let is_shown = said.contains(&time(ends)) && said.contains(&time(expires));
         assert!(is_shown && said.contains("timed"), "{line}: {said}");
     }
+    assert!(run(0, "pause nightly --wait 0s").contains("ignores the pause"));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
-/// milliseconds, and the default election timeout is a second.
+/// milliseconds, and the default election timeout is 625 ms.
 const SLOW_WRITE_MS: u64 = 200;
 /// One failure on each of three hosts within an hour is below this.
 const FLAPPING_FAILOVERS: usize = 4;

@@ -92,7 +92,7 @@ impl DebugArchive {
             ("metrics.txt", metrics),
             ("system.txt", system().await),
             ("log.txt", text_of(JOURNAL).await.lines().map(log_line).collect()),
-            ("quorumd.yaml", configuration(&self.config.path)),
+            ("quorumd.yaml", configuration(&self.config.file())),
         ];
 
         let files = files.map(|(name, content)| {

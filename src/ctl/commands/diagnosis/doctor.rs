@@ -25,6 +25,9 @@ use crate::session::Session;
 
 /// The configuration file of `quorumd.service`.
 const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";
+/// The file in the data directory that stands for the options of `quorumd run`.
+const CONFIG_GENERATED: &str = "command-line.yaml";
+const DATA_DIR_DEFAULT: &str = "/var/lib/quorumd";
 /// How long another program may take.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +48,18 @@ pub struct Doctor {
 pub struct ConfigArgs {
     /// Configuration file of the daemon
     #[arg(long = "config", value_name = "FILE", default_value = CONFIG_DEFAULT)]
-    pub path: PathBuf,
+    path: PathBuf,
+}
+
+impl ConfigArgs {
+    /// Returns the file that `quorumd check` would read, even for a daemon that has only options.
+    pub fn file(&self) -> PathBuf {
+        let data_dir = std::env::var_os("QUORUMD_DATA_DIR").filter(|it| !it.is_empty());
+        let data_dir = PathBuf::from(data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()));
+        let generated = data_dir.join(CONFIG_GENERATED);
+        let is_missing = self.path == Path::new(CONFIG_DEFAULT) && !self.path.exists();
+        if is_missing && generated.exists() { generated } else { self.path.clone() }
+    }
 }
 
 #[derive(Serialize)]
@@ -64,6 +78,7 @@ impl Doctor {
         let text = page(&findings);
         let mut notes = notes::collect(&session.client, &facts.services).await;
         notes.extend(notes::notices(&facts));
+        notes.extend(notes::even_voters(&facts));
         session.output.print(&Report { findings, notes: &notes }, text)?;
         for note in &notes {
             print_note(note);
@@ -122,7 +137,7 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
         Err(error) => return Err(error.into()),
     };
 
-    let check = if cluster.is_err() { Some(check(&config.path).await) } else { None };
+    let check = if cluster.is_err() { Some(check(&config.file()).await) } else { None };
     // A daemon that starts, or is of an older version, has no list.
     let services = match &cluster {
         Ok(_) => client.services(&ReadOptions::local()).await.ok(),
@@ -154,7 +169,8 @@ fn alone(status: StatusAnswer) -> ClusterAnswer {
 async fn check(config: &Path) -> Check {
     if let Ok(false) = config.try_exists() {
         let line = format!(
-            "{} does not exist: this host is not part of a cluster, or doctor needs --config",
+            "{} does not exist: this host is not part of a cluster, or doctor needs --config \
+             (DATA_DIR/{CONFIG_GENERATED} for a daemon that has only options)",
             config.display()
         );
         let command = "quorumd join --help".to_owned();

@@ -10,7 +10,7 @@ use quorumd_base::SERVICE_REPORT_PREFIX;
 use quorumd_client::messages::FullReport;
 use quorumd_client::messages::health::Severity;
 use quorumd_client::{
-    Client, DurationText, ListOptions, ReadOptions, Record, ServiceId, ServiceView,
+    Client, DurationText, ListOptions, MemberRole, ReadOptions, Record, ServiceId, ServiceView,
 };
 use quorumd_support::terminal::escaped;
 
@@ -41,6 +41,19 @@ pub(crate) fn notices(facts: &Facts) -> Vec<String> {
     let mut all = known_problems(facts);
     all.retain(|(problem, _)| problem.severity == Severity::Notice);
     all.iter().map(|(problem, members)| headline(problem, members)).collect()
+}
+
+/// Mentions a voter that adds no fault tolerance. The daemons report two voters themselves.
+pub(super) fn even_voters(facts: &Facts) -> Option<String> {
+    let members = &facts.cluster.as_ref().ok()?.members;
+    let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count();
+    (voters > 2 && voters.is_multiple_of(2)).then(|| {
+        format!(
+            "{voters} voters tolerate no more failures than {}, and stop if the network splits \
+             them in half: add or remove a voter (`quorumctl members --help`)",
+            voters - 1
+        )
+    })
 }
 
 fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {

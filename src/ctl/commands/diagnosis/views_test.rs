@@ -6,7 +6,7 @@ use quorumd_client::messages::health::{HealthCode, Platform, Severity, problems}
 use serde_json::json;
 
 use super::findings::{Facts, findings};
-use super::notes::notices;
+use super::notes::{even_voters, notices};
 use crate::commands::cluster::tests::healthy;
 use crate::commands::node::health_lines;
 use crate::dashboard::overview::status_overview;
@@ -114,4 +114,12 @@ fn one_full_disk_is_one_finding() {
 
     let pages: Vec<String> = findings(&facts).iter().map(|finding| finding.page()).collect();
     assert!(matches!(&pages[..], [page] if page.starts_with("n2: disk_full")), "{pages:?}");
+}
+
+#[test]
+fn a_fourth_voter_is_mentioned() {
+    let mut facts = cluster_with(HealthCode::DiskSlow);
+    assert_eq!(even_voters(&facts), None);
+    facts.cluster.as_mut().unwrap().members.extend_from_within(..1);
+    assert!(even_voters(&facts).unwrap().starts_with("4 voters tolerate no more failures than 3"));
 }
