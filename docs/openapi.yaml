@@ -538,6 +538,7 @@ paths:
           schema: {type: boolean}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/Quorumd-Takeover"}
       responses:
         "200":
           description: The lease is revoked.
@@ -778,6 +779,7 @@ paths:
           schema: {$ref: "#/components/schemas/Number"}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/Quorumd-Takeover"}
       responses:
         "200":
           description: The place is removed.
@@ -949,6 +951,7 @@ paths:
           schema: {$ref: "#/components/schemas/Number"}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/Quorumd-Takeover"}
       responses:
         "200":
           description: The candidate is removed.
@@ -1161,6 +1164,7 @@ paths:
           schema: {$ref: "#/components/schemas/Number"}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/Quorumd-Takeover"}
       responses:
         "200":
           description: The participant is removed.
@@ -2107,6 +2111,13 @@ components:
         within 10 minutes, the daemon returns the first outcome and does not apply the request
         again. Never share a key: two callers that request a lock with the same key both hold it.
       schema: {type: string, pattern: "^[!-~]{1,128}$"}
+    Quorumd-Takeover:
+      name: Quorumd-Takeover
+      in: header
+      description: >-
+        True if the request ends the work of another program. Every voter then logs the request,
+        even if that program has the caller's user.
+      schema: {type: boolean}
     detach:
       name: detach
       in: query
@@ -2619,12 +2630,13 @@ components:
       description: "The response to `GET /v1/diff`."
       properties:
         compacted: {"description":"True if `since` is compacted, so that deleted keys may be missing.","type":"boolean"}
+        epoch_revision: {"description":"The revision at which the cluster was last bootstrapped, restored or recovered.","format":"int64","type":"integer"}
         evicted: {"description":"True if the store has probably dropped keys that were deleted since then, of any prefix.","type":"boolean"}
         keys: {"description":"The keys that have changed, in key order.","items":{"$ref":"#/components/schemas/ChangedKey"},"type":"array"}
         more: {"description":"True if another page follows.","type":"boolean"}
         revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
         unchanged: {"description":"The number of other keys that exist in the range of this page.","format":"int64","type":"integer"}
-      required: ["keys","unchanged","more","compacted","evicted","revision"]
+      required: ["keys","unchanged","more","compacted","evicted","epoch_revision","revision"]
       type: "object"
     DurationText:
       description: "A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`."
@@ -3593,6 +3605,7 @@ components:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open"}
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"p7x2","remaining_ms":0,"replace":false,"role":"learner","state":"used","used_by":"web3"}
       properties:
+        ephemeral_ms: {"description":"The silence after which the token's hosts are removed, in milliseconds. Present for an ephemeral token in the list.","format":"int64","type":"integer"}
         expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970. 2^53 - 1 means never.","format":"int64","type":"integer"}
         hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}

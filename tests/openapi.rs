@@ -75,6 +75,11 @@ fn the_schemas_are_those_of_the_types() {
                 `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
         });
     }
+    schemas["TokenView"]["properties"]["ephemeral_ms"] = json!({
+        "description": "The silence after which the token's hosts are removed, in milliseconds. \
+            Present for an ephemeral token in the list.",
+        "format": "int64", "type": "integer",
+    });
     schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
     for Root { name, rewrite, .. } in REQUESTS.iter().chain(ANSWERS) {
         let name = &*name();

@@ -7,7 +7,8 @@ use hyper::Method;
 use super::call::{Call, Client};
 use super::error::Error;
 use super::messages::{
-    DurationText, JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView, TokensAnswer,
+    DurationText, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView,
+    TokensAnswer,
 };
 
 impl Client {
@@ -37,6 +38,11 @@ impl Client {
 
     /// Returns the join tokens that the cluster still remembers.
     pub async fn tokens(&self) -> Result<TokensAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/tokens")).await
+    }
+
+    #[doc(hidden)]
+    pub async fn full_tokens(&self) -> Result<FullTokensAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/tokens")).await
     }
 

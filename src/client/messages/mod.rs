@@ -91,6 +91,7 @@ pub use timed_views::{
     FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed,
 };
 pub use tokens::{
-    JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
+    FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest,
+    TokenView, TokensAnswer,
 };
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

@@ -95,6 +95,38 @@ pub struct TokensAnswer {
     pub tokens: Vec<TokenView>,
 }
 
+/// A [`TokenView`] with the field that this exhaustive type cannot gain.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullTokenView {
+    #[serde(flatten)]
+    pub view: TokenView,
+    /// The silence after which the token's hosts are removed, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ephemeral_ms: Option<u64>,
+}
+
+impl FullTokenView {
+    pub fn new(ephemeral_ms: Option<u64>, view: TokenView) -> Self {
+        Self { view, ephemeral_ms }
+    }
+}
+
+/// A [`TokensAnswer`] that shows when ephemeral hosts are removed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullTokensAnswer {
+    pub tokens: Vec<FullTokenView>,
+}
+
+impl FullTokensAnswer {
+    pub fn new(tokens: Vec<FullTokenView>) -> Self {
+        Self { tokens }
+    }
+}
+
 /// A pending join: a host that has used a token, and becomes a member when its daemon responds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest, TokenView};
+use quorumd_base::Span;
+use quorumd_client::messages::FullTokenView;
+use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
+use quorumd_support::yaml::values::duration_text;
 
 use super::members::{join_lines, note_cancelled_joins, pending_joins};
 use crate::output::table;
@@ -90,7 +93,7 @@ impl TokenCommand {
                 Ok(SUCCESS)
             }
             Self::List => {
-                let response = session.client.tokens().await.map_err(Failure::from);
+                let response = session.client.full_tokens().await.map_err(Failure::from);
                 let response = response.map_err(Failure::into_read_failure)?;
                 let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let text = tokens_table(&response.tokens) + &join_lines(&joins);
@@ -100,7 +103,9 @@ impl TokenCommand {
             Self::Revoke { id } => {
                 let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let seen = session.client.revoke_token(&id).await?;
-                session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
+                session
+                    .output
+                    .print(&seen, tokens_table(&[FullTokenView::new(None, seen.clone())]))?;
                 note_cancelled_joins("the revocation", joins.iter().filter(|it| it.token == id));
                 if seen.state == TokenPhase::Used {
                     let by = seen.used_by.unwrap_or_default();
@@ -118,11 +123,11 @@ impl TokenCommand {
     }
 }
 
-fn tokens_table(tokens: &[TokenView]) -> String {
+fn tokens_table(tokens: &[FullTokenView]) -> String {
     let heads = ["ID", "ROLE", "FOR", "STATE", "EXPIRES IN"];
     let mut rows = vec![heads.map(str::to_owned).to_vec()];
 
-    rows.extend(tokens.iter().map(|token| {
+    rows.extend(tokens.iter().map(|FullTokenView { view: token, ephemeral_ms, .. }| {
         let role = match token.role {
             MemberRole::Learner => "learner",
             MemberRole::Unknown => "unknown",
@@ -137,7 +142,11 @@ fn tokens_table(tokens: &[TokenView]) -> String {
             (TokenPhase::Used, Some(by)) => format!("last used by {}", escaped(by.as_bytes())),
             (TokenPhase::Used, None) => "used".to_owned(),
             (TokenPhase::Expired, _) => "expired".to_owned(),
-            (TokenPhase::Open, _) if token.never_expires() => "open for ephemeral hosts".to_owned(),
+            (TokenPhase::Open, _) if token.never_expires() => {
+                let silence = ephemeral_ms.map(Span::from_millis).map(duration_text);
+                let removal = silence.map(|time| format!(", removed after {time} of silence"));
+                format!("open for ephemeral hosts{}", removal.unwrap_or_default())
+            }
             (TokenPhase::Open, _) if token.hosts_left > 1 => {
                 format!("open for {} hosts", token.hosts_left)
             }

@@ -5,8 +5,8 @@
 use http::StatusCode;
 use quorumd_base::{Feature, Span};
 use quorumd_client::messages::{
-    DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
-    TokenView, TokensAnswer,
+    DurationText, FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, MemberRole, TokenAnswer,
+    TokenPhase, TokenRequest, TokenView,
 };
 
 use super::http::body;
@@ -74,8 +74,9 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
 /// `GET /v1/tokens`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let tokens = list_tokens(&context.node).await?.into_iter().map(view).collect();
-    Ok(json(StatusCode::OK, &TokensAnswer { tokens }, stamp(context)))
+    let full_view = |token: TokenInfo| FullTokenView::new(token.ephemeral_ms, view(token));
+    let tokens = list_tokens(&context.node).await?.into_iter().map(full_view).collect();
+    Ok(json(StatusCode::OK, &FullTokensAnswer::new(tokens), stamp(context)))
 }
 
 /// `DELETE /v1/tokens/{id}`
@@ -115,7 +116,8 @@ fn stamp(context: &Context) -> StoreVersion {
 }
 
 fn view(seen: TokenInfo) -> TokenView {
-    let TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left } = seen;
+    let TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left, .. } =
+        seen;
     let (state, used_by) = match state {
         TokenState::Used { name, .. } => (TokenPhase::Used, Some(name)),
         TokenState::Revoked => (TokenPhase::Revoked, None),

@@ -68,6 +68,8 @@ pub(super) enum Round {
     /// Servers have responded, but none with the CA that the token names.
     OtherCa {
         reasons: Vec<String>,
+        /// False if a member may still appear at an address that has not responded.
+        is_everywhere: bool,
     },
     /// No member could decide. `signers` are the addresses of those that have the CA key.
     Undecided {
@@ -83,7 +85,7 @@ impl Applicant<'_> {
         let mut signers = BTreeSet::new();
         let mut tried = BTreeSet::new();
         let mut has_met_member = false;
-        let mut has_met_other_ca = false;
+        let mut other_cas = 0;
         let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
 
         let client = pinned_client(self.token.pin)?;
@@ -104,7 +106,7 @@ impl Applicant<'_> {
                 Err(errors) => {
                     for (address, error) in queue.iter().zip(errors.into_values()) {
                         let is_other_ca = error == PeerError::Fault(PeerFault::CertificateIssuer);
-                        has_met_other_ca |= is_other_ca;
+                        other_cas += usize::from(is_other_ca);
                         let reason = if is_other_ca { OTHER_CA.into() } else { error.to_string() };
                         reasons.push(format!("{address}: {reason}"));
                     }
@@ -138,8 +140,8 @@ impl Applicant<'_> {
                 Err(reason) => reasons.push(format!("{address}: {reason}")),
             }
         }
-        if has_met_other_ca && !has_met_member {
-            return Ok(Round::OtherCa { reasons });
+        if other_cas > 0 && !has_met_member {
+            return Ok(Round::OtherCa { is_everywhere: other_cas == reasons.len(), reasons });
         }
         Ok(Round::Undecided { reasons, signers })
     }

@@ -67,6 +67,8 @@ pub struct TokenInfo {
     pub state: TokenState,
     /// How many hosts may still use it while it is open.
     pub hosts_left: usize,
+    /// The silence after which the token's hosts are removed, in milliseconds.
+    pub ephemeral_ms: Option<u64>,
 }
 
 fn check_request(order: &NewToken) -> Result<(), EnrollError> {
@@ -275,6 +277,6 @@ fn token_info(id: String, record: TokenRecord, now: u64) -> TokenInfo {
         expires_ms if has_expired(expires_ms, now) => (expires_ms, 0, hosts_left),
         expires_ms => (expires_ms, expires_ms - now, hosts_left),
     };
-    let TokenRecord { role, name, replace, state, .. } = record;
-    TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left }
+    let TokenRecord { role, name, replace, state, ephemeral_ms, .. } = record;
+    TokenInfo { id, role, name, replace, expires_ms, remaining_ms, state, hosts_left, ephemeral_ms }
 }

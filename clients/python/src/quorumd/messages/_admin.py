@@ -288,6 +288,7 @@ class TokenView:
     used_by: str | None = None
     expires_ms: int
     remaining_ms: int
+    ephemeral_ms: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
