@@ -29,6 +29,9 @@ const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
 /// Members dial again after at most a second. A new cluster has no history of jobs, so all of them
 /// would run at once if it granted locks before that.
 const DIALED_WITHIN: Duration = Duration::from_millis(1_500);
+/// Replaces that time if another cluster looks for a member at this IP address. The address may
+/// only be recycled, so the member's host name decides, which can take two slow lookups.
+const RESOLVED_WITHIN: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How soon a member notices that another one has blocked the cluster.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,6 +51,7 @@ async fn watch_lone_node(
     mut undecided: Option<watch::Sender<()>>,
     was_split: &AtomicBool,
 ) {
+    let mut within = DIALED_WITHIN;
     loop {
         let status = node.status();
         let was_alone =
@@ -70,7 +74,14 @@ async fn watch_lone_node(
                 return;
             }
         } else {
-            undecided.take_if(|_| status.uptime.as_duration() > DIALED_WITHIN);
+            if status.has_foreign_ip && undecided.is_some() && within < RESOLVED_WITHIN {
+                within = RESOLVED_WITHIN;
+                log::warn!(
+                    "another cluster had a member at this IP address; requests wait for up to \
+                     {within:?}, in case that cluster dials this node by name"
+                );
+            }
+            undecided.take_if(|_| status.uptime.as_duration() > within);
         }
 
         sleep(POLL_INTERVAL).await;

@@ -394,6 +394,7 @@ impl Runner {
         let draining = self.shared.draining.load(Ordering::Relaxed);
         let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);
         status.foreign_dialer = self.links.foreign_dialer();
+        status.has_foreign_ip = self.links.has_foreign_ip();
         status.certificates = self.shared.introducer.tls.expiries();
         status.longest_pause = self.pauses.longest();
         status
@@ -435,6 +436,7 @@ pub(super) fn collect(
         },
         links,
         foreign_dialer: None,
+        has_foreign_ip: false,
         certificates: Vec::new(),
         longest_pause: Span::ZERO,
         uptime: Clock.instant().since(facts.started),

@@ -42,6 +42,8 @@ pub struct NodeStatus {
     pub links: Vec<PeerStatus>,
     /// A host of another cluster that has lately dialed this node as one of its members.
     pub foreign_dialer: Option<std::net::IpAddr>,
+    /// True if a cluster with another CA has looked for a member at this node's IP address.
+    pub has_foreign_ip: bool,
     /// The expiry of the certificates in use: first this node's own, then those of trusted CAs.
     pub certificates: Vec<Expiry>,
     /// The longest time in the last one to two minutes in which the replica was busy without taking

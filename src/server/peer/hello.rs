@@ -317,15 +317,21 @@ pub(super) async fn receive(
 
     // Released versions send no name. Other programs, such as probes, do not offer our protocol.
     let own = server_name(&shared.options.name);
-    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own)
-        && start.client_hello().alpn().into_iter().flatten().any(|it| it == crate::pki::ALPN);
+    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own);
+    let is_by_ip = start.client_hello().server_name().is_some_and(|name| name == server_name(""));
+    let is_peer =
+        start.client_hello().alpn().into_iter().flatten().any(|it| it == crate::pki::ALPN);
 
     let config = Arc::clone(&tls.current().server);
     let stream = start.into_stream(config).await.map_err(PeerError::from);
     if let (true, Err(PeerError::Alert(UnknownCA | BadCertificate | DecryptError))) =
-        (is_meant, &stream)
+        (is_peer, &stream)
     {
-        *lock(&shared.foreign_dialer) = Some((from, Instant::now()));
+        if is_meant {
+            *lock(&shared.foreign_dialer) = Some((from, Instant::now()));
+        } else if is_by_ip {
+            *lock(&shared.has_foreign_ip) = true;
+        }
     }
 
     let stream = TlsStream::from(stream?);

@@ -152,6 +152,8 @@ pub(super) struct LinkContext {
     pub(super) refusals: RefusalLog,
     /// The last host that has dialed this node as its peer, but has another CA, and when.
     pub(super) foreign_dialer: Mutex<Option<(IpAddr, std::time::Instant)>>,
+    /// True if a cluster with another CA has looked for a member at this node's IP address.
+    pub(super) has_foreign_ip: Mutex<bool>,
     pub(super) join_queue: JoinSender,
     /// Limits how many requests for certificates are handled at once.
     pub(super) joins: Semaphore,
@@ -224,6 +226,7 @@ impl Links {
             inbound,
             refusals: RefusalLog::default(),
             foreign_dialer: Mutex::default(),
+            has_foreign_ip: Mutex::default(),
             join_queue,
             joins: Semaphore::new(join::AT_ONCE_MAX),
             peers: Mutex::default(),
@@ -243,6 +246,11 @@ impl Links {
     /// Like [`foreign_dialer`](Self::foreign_dialer), for this much of the past.
     pub(crate) fn foreign_dialer_within(&self, lately: Duration) -> Option<IpAddr> {
         lock(&self.shared.foreign_dialer).filter(|(_, at)| at.elapsed() < lately).map(|(ip, _)| ip)
+    }
+
+    /// Returns true if a cluster with another CA has looked for a member at this node's IP address.
+    pub(crate) fn has_foreign_ip(&self) -> bool {
+        *lock(&self.shared.has_foreign_ip)
     }
 
     /// The address on which this node listens.

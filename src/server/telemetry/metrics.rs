@@ -270,6 +270,7 @@ mod tests {
             cluster_name: "prod".to_owned(),
             version: "1.2.3",
             foreign_dialer: None,
+            has_foreign_ip: false,
             replica: ReplicaStatus {
                 cannot_write: Vec::new(),
                 node: NodeId(1),

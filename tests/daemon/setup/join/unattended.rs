@@ -2,10 +2,12 @@
 //! the daemon, and runs `init` on a host that was reinstalled.
 
 use std::fs;
-use std::process::Output;
+use std::io::BufReader;
+use std::process::{Command, Output};
 
 use super::hosts::{Hosts, configure, problem, said, until_problem};
-use crate::support::harness::{Node, Process, quorumctl, wait_until};
+use crate::support::harness::{Node, Process, has, in_namespaces, quorumctl, quorumd, wait_until};
+use crate::support::http;
 
 fn run(node: &Node, line: &str) -> Output {
     quorumctl(&node.socket).args(line.split(' ')).output().unwrap()
@@ -41,6 +43,10 @@ fn set_up_can_be_repeated_and_one_token_admits_several_learners() {
     assert!(!expect(0, &run(&hosts.nodes[0], "status")).contains("differ"));
     let doctor = said(&run(&hosts.nodes[0], "doctor"));
     assert!(doctor.contains("only web1 has the key of the CA"), "{doctor}");
+
+    hosts.token(0, &["--ephemeral", "90m"]);
+    let tokens = expect(0, &run(&hosts.nodes[0], "token list"));
+    assert!(tokens.contains("open for ephemeral hosts, removed after 90m"), "{tokens}");
 }
 
 #[test]
@@ -83,6 +89,47 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         assert!(expect(0, &run(first, "status")).contains("note: 127.0.0.1 has another CA"));
         assert_eq!(problem(first, "split_cluster"), None);
     }
+}
+
+#[test]
+fn a_reinstalled_host_grants_no_lock_while_the_old_cluster_resolves_its_name() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    expect(0, &Command::new("ip").args(["link", "set", "lo", "up"]).output().unwrap());
+    let mut hosts = Hosts::init(&[]);
+    let (two, token) = (hosts.host("web2"), hosts.token(0, &[]));
+    let (names, address) = (hosts.nodes[two].home.join("hosts"), hosts.nodes[two].port.address);
+    let resolve = || fs::write(&names, format!("{} web2.test\n", address.ip())).unwrap();
+    resolve();
+    expect(0, &Command::new("mount").arg("--bind").arg(&names).arg("/etc/hosts").output().unwrap());
+    expect(0, &hosts.join(two, &token, &["--advertise", &format!("web2.test:{}", address.port())]));
+    let options = hosts.host_options(two);
+    let node = &mut hosts.nodes[two];
+    node.run();
+    node.until_ready();
+
+    fs::write(&names, "").unwrap();
+    node.kill();
+    for folder in [&node.home.join("etc"), &node.data] {
+        fs::remove_dir_all(folder).unwrap();
+    }
+    expect(0, &quorumd().args(["init", "--if-missing"]).args(options).output().unwrap());
+    node.run();
+    let status = http::request("GET /v1/status", &[], b"");
+    wait_until("it has a leader", || {
+        let mut connection = BufReader::new(http::send(&node.socket, &status).ok()?);
+        http::read_answer(&mut connection, false).ok().filter(|it| it.json()["leader"] == "web2")
+    });
+    let request = http::request("POST /v1/locks/job?for=1m", &[], b"");
+    let mut caller = BufReader::new(http::send(&node.socket, &request).unwrap());
+    wait_until("a node that nobody dials would have granted the lock", || {
+        (node.get("/v1/status").json()["uptime_ms"].as_u64()? > 2_500).then_some(())
+    });
+
+    resolve();
+    let refusal = http::read_answer(&mut caller, false).unwrap().expect(503);
+    assert!(refusal.text().contains("another CA"), "{refusal:?}");
 }
 
 #[test]
