@@ -413,6 +413,12 @@ ansible_services() {
     is "$before" supervisor_ids
     shown "a unit that one host lacks changes no host, and neither does a dry run"
 
+    inside web3 ln -s /srv/unmounted/partial.service /etc/systemd/system/
+    wants_service 'ttl: 30s' partial
+    previews 3 --tags services
+    inside web3 rm /etc/systemd/system/partial.service
+    shown "a linked unit passes the check while the disk with its file is not mounted"
+
     role_stops_at_first_standby
 
     inside web3 tee /etc/quorumd/services/rolled.yaml <<<'units: [' >/dev/null

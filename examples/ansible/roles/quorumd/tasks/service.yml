@@ -41,6 +41,7 @@
           for unit in {{ [quorumd_settings.units | default([])] | flatten | map('quote') | join(' ') }}; do
               # The file of a linked unit may be on the disk that the service mounts.
               link=/etc/systemd/system/$unit
+              [ -L "$link" ] || link=$link.service
               [ -L "$link" ] && [ ! -e "$link" ] && continue
           {% if not ansible_check_mode %}
               is_loaded "$unit" || systemctl daemon-reload
