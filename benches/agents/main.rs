@@ -98,7 +98,7 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(shard) = arguments.shard {
         let serving = shard::serve(&arguments.dir, arguments.agents.into(), shard);
-        return LocalSet::new().block_on(&runtime, serving);
+        return runtime.block_on(serving);
     }
 
     fs::create_dir_all(&arguments.dir)?;

@@ -55,7 +55,8 @@ pub async fn serve(directory: &Path, agents: usize, shard: usize) -> Result<()> 
             directory: socket.with_extension("candidates"),
         };
         let sockets = Sockets { unix: UnixListener::bind(socket)?, tcp: None };
-        running.spawn_local(agent::serve(options, sockets, pending()));
+        // On a `LocalSet`, an agent's timers would overtake the tasks of its connections.
+        running.spawn(agent::serve(options, sockets, pending()));
     }
     Ok(running.join_next().await.context("this shard has no agents")???)
 }

@@ -1,7 +1,7 @@
 //! Finds a member that is ready, and opens a session with it.
 
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,27 +15,29 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorumd_client::messages::Problem;
 use quorumd_support::os::random_u64;
 use tokio::net::TcpStream;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::Options;
+use super::names::MemberNames;
 use crate::api::for_agent::protocol::{Beat, HOST_HEADER, SESSION_PATH};
-use crate::peer::resolve;
 use crate::pki::{AgentToken, PkiError};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
-/// The longest time between two attempts of one pass through the addresses.
+/// The longest wait for each attempt that is still open, before another address is dialed.
 const STAGGER: Duration = Duration::from_millis(400);
 /// The pause after a pass doubles up to this. It is well below what the shortest step has to spare.
 const PAUSE_MAX: Duration = Duration::from_millis(1_600);
-/// So many attempts may wait for one address. The second may reach another member behind a load
-/// balancer, and further ones would only add to the work of a busy member.
-const PENDING_MAX: usize = 2;
+/// The longest wait for each member that has accepted the connection, before another is dialed.
+/// Such a member is more often busy than hung, and quick attempts of thousands of agents would keep
+/// all members busy for ever.
+const PATIENCE: Duration = Duration::from_millis(1_600);
 /// How often the agent looks whether its token was replaced.
 const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
-/// Longest time for connecting, and for the member to become ready.
+/// Longest time for connecting, for the handshake, and for the member to become ready.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// What the agent buffers for a caller that does not read.
@@ -139,13 +141,12 @@ impl Session {
         }
     }
 
-    async fn open(target: Target, ip: SocketAddr) -> Result<Self, Fault> {
+    async fn open(target: Target, tcp: TcpStream) -> Result<Self, Fault> {
         let Target { address, host, token } = target;
         let tls = token.client_config()?;
-        let tcp = TcpStream::connect(ip).await?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
-        let stream = TlsConnector::from(tls).connect(ip.ip().into(), tcp).await;
+        let stream = TlsConnector::from(tls).connect(tcp.peer_addr()?.ip().into(), tcp).await;
         let stream = stream.map_err(Fault::Handshake)?;
 
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
@@ -184,14 +185,27 @@ struct Target {
     token: AgentToken,
 }
 
+/// When a member last accepted a connection. Each attempt in its handshake has a receiver.
+type Accepted = watch::Sender<Instant>;
+
 impl Target {
     /// Connects to one IP address of the name, because a name may stand for several members.
-    async fn attempt(self, pass: usize) -> Result<Session, Fault> {
-        let mut ips = resolve(&self.address).await.map_err(|_| Fault::Unresolved)?;
-        ips.sort_unstable();
+    async fn attempt(
+        self,
+        pass: usize,
+        names: MemberNames,
+        accepted: Accepted,
+    ) -> Result<Session, Fault> {
+        let ips = names.resolve(&self.address).await.ok_or(Fault::Unresolved)?;
+        let connecting = timeout(ATTEMPT_TIMEOUT, TcpStream::connect(ips[pass % ips.len()]));
+        let tcp = connecting.await.map_err(|_| Fault::Silent)??;
+        accepted.send_replace(Instant::now());
+        let waiting = accepted.subscribe();
 
-        let opening = timeout(ATTEMPT_TIMEOUT, Session::open(self, ips[pass % ips.len()]));
+        let opening = timeout(ATTEMPT_TIMEOUT, Session::open(self, tcp));
         let mut session = opening.await.map_err(|_| Fault::Silent)??;
+        drop(waiting);
+
         let ready = async {
             while !session.next_beat().await? {}
             Ok::<_, Fault>(())
@@ -204,15 +218,26 @@ impl Target {
 /// Knows where members may be.
 pub(super) struct Dialer {
     options: Options,
+    names: MemberNames,
     hints: Vec<String>,
     /// The member that the agent is leaving.
     last: Option<String>,
+    /// Selects among the addresses of a name. A search begins after that of the last session.
+    first_pass: usize,
     token_read_at: Instant,
 }
 
 impl Dialer {
     pub(super) fn new(options: Options) -> Self {
-        Self { options, hints: Vec::new(), last: None, token_read_at: Instant::now() }
+        let (names, hints, last) = Default::default();
+        let first_pass = usize::from(random_u64() as u16);
+        let dialer =
+            Self { options, names, hints, last, first_pass, token_read_at: Instant::now() };
+        // DNS may be down by the time that the agent needs a second member.
+        for address in dialer.addresses() {
+            dialer.names.look_up(address);
+        }
+        dialer
     }
 
     /// Remembers what the next search needs from the current session.
@@ -240,26 +265,34 @@ impl Dialer {
         }
     }
 
-    /// Dials until a member is ready. An attempt that hangs delays no other.
+    /// Dials until a member is ready. An attempt that hangs only delays the next one.
     pub(super) async fn search(&mut self, report: impl Fn(String)) -> Session {
-        let mut attempts = JoinSet::new();
-        let mut pending: Vec<(String, AbortHandle)> = Vec::new();
+        let mut attempts = JoinSet::<(usize, _)>::new();
+        let accepted = Accepted::new(Instant::now());
+        let patience = jittered(PATIENCE);
         let mut pause = STAGGER / 4;
-        let mut pass = usize::from(random_u64() as u16);
+        let mut pass = self.first_pass;
         let mut untried = self.addresses().into_iter();
         let mut next_at = Instant::now();
         loop {
             tokio::select! {
                 () = sleep_until(next_at) => {}
-                Some(Ok(result)) = attempts.join_next() => {
+                Some(Ok((its_pass, result))) = attempts.join_next() => {
+                    self.first_pass = its_pass + 1;
                     match result {
                         Ok(session) => return session,
                         Err(fault) => report(fault),
                     }
                     if untried.as_slice().is_empty() {
+                        next_at = next_at.min(Instant::now() + pause);
                         continue;
                     }
                 }
+            }
+
+            next_at = *accepted.borrow() + patience * accepted.receiver_count() as u32;
+            if Instant::now() < next_at {
+                continue;
             }
 
             if untried.as_slice().is_empty() {
@@ -268,18 +301,15 @@ impl Dialer {
                 pass += 1;
             }
             let address = untried.next().expect("a token has at least one address");
-            pending.retain(|(_, attempt)| !attempt.is_finished());
-            if pending.iter().filter(|(to, _)| *to == address).count() < PENDING_MAX {
-                let Options { name, token, .. } = &self.options;
-                let target =
-                    Target { address: address.clone(), host: name.clone(), token: token.clone() };
-                let to = address.clone();
-                let attempt =
-                    async move { target.attempt(pass).await.map_err(|it| format!("{to}: {it}")) };
-                pending.push((address, attempts.spawn(attempt)));
-            }
+            let Options { name, token, .. } = &self.options;
+            let target =
+                Target { address: address.clone(), host: name.clone(), token: token.clone() };
+            let attempt = target.attempt(pass, self.names.clone(), accepted.clone());
+            attempts.spawn(async move {
+                (pass, attempt.await.map_err(|it| format!("{address}: {it}")))
+            });
 
-            next_at = Instant::now() + jittered(STAGGER);
+            next_at = Instant::now() + jittered(STAGGER) * attempts.len() as u32;
             if untried.as_slice().is_empty() {
                 next_at += jittered(pause);
                 pause = PAUSE_MAX.min(pause * 2);

@@ -9,12 +9,13 @@
 //! | `steps.rs`, `step_files.rs` | names the candidates of `/v1/lead`, and lets them leave |
 //! | `locks.rs` | ends timed locks on time |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
-//! | `uplink.rs`, `dial.rs` | keeps one connection to a member that is ready |
+//! | `uplink.rs`, `dial.rs`, `names.rs` | keeps one connection to a member that is ready |
 
 mod dial;
 mod forward;
 mod local;
 mod locks;
+mod names;
 mod step_files;
 mod steps;
 mod uplink;

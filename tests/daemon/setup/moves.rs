@@ -313,11 +313,19 @@ fn an_agent_changes_its_member_while_dns_hangs() {
     lan.hosts[..LEARNER].iter_mut().for_each(Node::until_ready);
     lan.until_linked(0);
 
-    let arguments = vec!["--name=pod".to_owned()];
-    let mut agent =
-        Agent { socket: lan.file("s"), token: lan.file("token"), arguments, process: None };
-    agent.restart();
+    // The first agent learns of the others from its member. The second dials only its own names.
+    lan.hosts[1].signal(Signal::STOP);
+    let agents = ["--name=a", "--name=b --members=q1:7403,q2:7403"].map(|arguments| {
+        let socket = tempfile::tempdir_in(&lan.directory).unwrap().keep().join("s");
+        let arguments = arguments.split(' ').map(str::to_owned).collect();
+        let mut agent = Agent { socket, token: lan.file("token"), arguments, process: None };
+        agent.restart();
+        agent
+    });
+    lan.hosts[1].signal(Signal::CONT);
     lan.hang_dns();
     lan.hosts[0].kill();
-    expect_ctl(&agent.socket, 0, "put a 1 --retry-for 30s");
+    for agent in &agents {
+        expect_ctl(&agent.socket, 0, "put a 1 --retry-for 30s");
+    }
 }

@@ -1,0 +1,43 @@
+//! Resolves the names of members, and falls back on their last addresses while DNS is down.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::peer::resolve;
+
+/// The longest wait for DNS if a name has had addresses before.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(200);
+
+/// The last addresses of each name. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct MemberNames(Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>);
+
+impl MemberNames {
+    /// Returns the sorted addresses of `HOST:PORT`, or `None` if it has never had any.
+    pub(super) async fn resolve(&self, address: &str) -> Option<Vec<SocketAddr>> {
+        let is_known = self.known().contains_key(address);
+        let lookup = self.look_up(address.to_owned());
+        let _ = timeout(if is_known { LOOKUP_PATIENCE } else { Duration::MAX }, lookup).await;
+        self.known().get(address).cloned()
+    }
+
+    /// Begins a lookup. A late result serves the next attempt.
+    pub(super) fn look_up(&self, address: String) -> JoinHandle<()> {
+        let names = self.clone();
+        tokio::spawn(async move {
+            if let Ok(mut ips) = resolve(&address).await {
+                ips.sort_unstable();
+                names.known().insert(address, ips);
+            }
+        })
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
