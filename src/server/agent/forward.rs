@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body::Incoming;
 use quorumd_base::{Span, limits};
@@ -21,6 +21,7 @@ use super::uplink::{Health, Uplink};
 use crate::api::for_agent::{ApiError, Body, Params, encode};
 use crate::node::Clock;
 
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The longest wait for a member. With the time until a silent one is given up, a long poll ends
 /// within ten seconds.
 const MEMBER_WAIT_MAX: Span = Span::from_secs(5);
@@ -49,8 +50,8 @@ impl Call {
     /// Takes only the headers of the API, so that no caller speaks for the agent.
     pub(super) fn of(parts: &Parts, body: Bytes) -> Self {
         let passed = parts.headers.iter().filter(|(name, _)| {
-            [ACCEPT, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH].contains(name)
-                || ["idempotency-key", "last-event-id", "quorumd-takeover"].contains(&name.as_str())
+            [ACCEPT, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH].contains(name)
+                || ["last-event-id", "quorumd-takeover"].contains(&name.as_str())
         });
         Self {
             method: parts.method.clone(),
@@ -83,24 +84,48 @@ impl Call {
         Params::parse(self.param(name), &[name])?.duration(name)
     }
 
+    /// The member explains what is wrong with an invalid `wait`.
+    fn wait(&self) -> Span {
+        self.duration("wait").ok().flatten().unwrap_or_default()
+    }
+
+    /// Returns true if the request may wait in the queue of a timed lock.
+    pub(super) fn is_timed_waiter(&self) -> bool {
+        self.path.starts_with("/v1/locks/")
+            && self.param("for").is_some()
+            && self.param("token").is_none()
+            && self.wait() > Span::ZERO
+    }
+
     /// Callers count a grant from when they sent the request, so a later one covers that time too.
+    /// `locks.rs` gives each waiter an idempotency key.
     fn is_repeatable(&self) -> bool {
         let is_below = |prefix| self.path.starts_with(prefix);
         let is_renewal = (is_below("/v1/leases/") && self.path.ends_with("/keepalive"))
             || (is_below("/v1/locks/") && self.param("token").is_some());
         self.method.is_safe()
             || is_below("/v1/lead/")
-            || (self.method == Method::POST && is_renewal)
+            || (self.method == Method::POST && (is_renewal || self.is_timed_waiter()))
+    }
+
+    /// Returns true if the member would say that nothing was applied, which it cannot know.
+    fn misleads_if_repeated(&self, status: StatusCode) -> bool {
+        !self.method.is_safe() && (!is_decided(status) || status == StatusCode::FORBIDDEN)
+    }
+
+    /// Returns what is left of `timeout`, which begins when `wait` is over.
+    fn timeout_left(&self) -> Result<Span, ApiError> {
+        let timeout = self.duration("timeout")?.unwrap_or(limits::TIMEOUT_DEFAULT);
+        let used = Clock.moment().since(self.arrived).less(self.wait());
+        Ok(timeout.less(used).max(timeout.min(REPEATED_TIMEOUT_MIN)))
     }
 
     /// Returns the same request with what is left of its times.
-    fn after(&self, elapsed: Span) -> Result<Self, ApiError> {
+    fn repeated(&self) -> Result<Self, ApiError> {
+        let wait_left = self.wait().less(Clock.moment().since(self.arrived));
         let mut call = self.clone();
-        for (name, least) in [("timeout", REPEATED_TIMEOUT_MIN), ("wait", Span::ZERO)] {
-            if let Some(time) = self.duration(name)? {
-                let left = time.less(elapsed).max(least.min(time));
-                call.set_param(name, Some(format!("{}ms", left.as_millis())));
-            }
+        for (name, left) in [("timeout", self.timeout_left()?), ("wait", wait_left)] {
+            call.set_param(name, self.param(name).map(|_| format!("{}ms", left.as_millis())));
         }
         Ok(call)
     }
@@ -118,33 +143,30 @@ impl Call {
 impl Uplink {
     /// Returns the member's response, and when the request was last sent.
     pub(super) async fn forward(&self, call: &Call) -> Result<(Reply, Moment), ApiError> {
-        let timeout = call.duration("timeout")?.unwrap_or(limits::TIMEOUT_DEFAULT);
-        let is_write = !call.method.is_safe();
         let is_repeatable = call.is_repeatable();
         // A member that is not ready may still renew leases.
-        let least = if is_repeatable { Health::Unready } else { Health::Ready };
+        let least =
+            if is_repeatable && !call.is_timed_waiter() { Health::Unready } else { Health::Ready };
 
         for attempt in 0..ATTEMPTS_MAX {
-            let elapsed = || Clock.moment().since(call.arrived);
-            let left = || timeout.less(elapsed()).max(timeout.min(REPEATED_TIMEOUT_MIN));
-            let link = match self.link(least, left().min(MEMBER_WAIT_MAX).as_duration()).await {
+            let patience = call.timeout_left()?.min(MEMBER_WAIT_MAX);
+            let link = match self.link(least, patience.as_duration()).await {
                 Ok(link) => link,
                 Err(error) if attempt == 0 => return Err(error),
                 Err(_) => break,
             };
 
             let sent = Clock.moment();
-            let request =
-                if attempt == 0 { call.request() } else { call.after(elapsed())?.request() };
+            let request = if attempt == 0 { call.request() } else { call.repeated()?.request() };
+            let left = call.timeout_left()?;
             let overdue = async {
-                sleep(left().as_duration()).await;
+                sleep(left.as_duration()).await;
                 self.until_lost(&link, Health::Unready).await;
             };
             tokio::select! {
                 biased;
                 result = exchange(&link, request?) => match result {
-                    // The member would say that nothing was applied, which it cannot know.
-                    Ok(reply) if attempt > 0 && is_write && !is_decided(reply.status()) => break,
+                    Ok(reply) if attempt > 0 && call.misleads_if_repeated(reply.status()) => break,
                     Ok(reply) => return Ok((reply, sent)),
                     // The session learns of a broken connection a moment later.
                     Err(_) => sleep(Duration::from_millis(5)).await,
@@ -157,9 +179,9 @@ impl Uplink {
             }
         }
 
-        Err(match is_write {
-            false => self.unavailable(),
-            true => ApiError::outcome_unknown("the agent has lost its member during this request"),
+        Err(match call.method.is_safe() {
+            true => self.unavailable(),
+            false => ApiError::outcome_unknown("the agent has lost its member during this request"),
         })
     }
 

@@ -12,12 +12,12 @@ use http::{HeaderMap, Method};
 use quorumd_base::{Span, limits};
 use quorumd_client::messages::TimedLockAnswer;
 use quorumd_engine::replica::{Moment, TIMED_GRACE, Worker};
-use quorumd_support::os::random_u64;
+use quorumd_support::os::{random_bytes, random_u64};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::Grants;
-use super::forward::{Call, Reply, granted, replace_json};
+use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
 use super::uplink::Uplink;
 use crate::api::for_agent::protocol::{GRANT_HEADER, GRANTS_PATH, write_header};
 use crate::api::for_agent::{ApiError, Params, Workers};
@@ -98,6 +98,10 @@ pub(super) async fn respond(
         arrived: call.arrived,
     };
 
+    // With a key, the next member finds the waiter's entry, or a grant whose response was lost.
+    if call.is_timed_waiter() && !call.headers.contains_key(IDEMPOTENCY_KEY) {
+        write_header(&mut call.headers, IDEMPOTENCY_KEY, &u128::from_be_bytes(random_bytes()));
+    }
     let (mut reply, answer) = request.send(&mut call).await?;
     let Some(mut answer) = answer else { return Ok(reply) };
     pid.check_alive(grants)?;
@@ -106,9 +110,10 @@ pub(super) async fn respond(
     let length = call.duration("for")?.unwrap_or_default();
     let is_short =
         Span::from_millis(answer.until_ms) + SHORTFALL_MAX < now.since(call.arrived) + length;
-    if is_short && token.is_none() && call.param("wait").is_some() {
+    if is_short && call.is_timed_waiter() {
         let mut extension =
             Call { headers: HeaderMap::new(), body: Bytes::new(), arrived: now, ..call };
+        extension.set_param("wait", None);
         extension.set_param("token", Some(answer.token.to_string()));
         let Ok((_, Some(extended))) = request.send(&mut extension).await else {
             return Err(ApiError::outcome_unknown(

@@ -1,8 +1,10 @@
 //! Tests what callers see when their agent's member, or the agent itself, fails.
 
 use std::io::BufReader;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -37,6 +39,8 @@ fn outlasts(fault: impl Fn(&mut AgentCluster, usize)) {
     let line = format!("GET /v1/kv/k?wait_after={revision}&timeout=60s");
     let poll = send(socket, &request(&line, &[], b"")).unwrap();
     let watch = Stream::open(socket, "GET /v1/watch?prefix=k", &[], b"");
+    let waiter = send(socket, &request("POST /v1/locks/x?for=1h&wait=5m", &[], b"")).unwrap();
+    wait_until("it waits", || get(socket, "/v1/locks/x").json()["waiters"].get(0).cloned());
 
     let member = member_of(&site, &agent);
     fault(&mut site, member);
@@ -50,6 +54,11 @@ fn outlasts(fault: impl Fn(&mut AgentCluster, usize)) {
     assert!(polled.text().contains("new"), "{}", polled.text());
     // The stream ends, so that its reader resumes.
     while watch.line().is_some() {}
+
+    ask(socket, &format!("DELETE /v1/locks/x?token={lock}"), &[], b"").expect(200);
+    let granted = read_answer(&mut BufReader::new(waiter), false).unwrap().expect(200).json();
+    assert!(granted["token"].as_u64() > lock.as_u64(), "{granted}");
+    assert!(granted["until_ms"].as_u64() >= Some(3_600_000), "{granted}");
 }
 
 #[test]
@@ -68,12 +77,32 @@ fn callers_outlast_a_member_that_is_cut_off() {
 }
 
 #[test]
+fn an_agent_dials_busy_members_less_and_less_often() {
+    let mut site = AgentCluster::start(&[("shop", ALL)]);
+    let busy = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut members = site.members(&[0]);
+    for listener in &busy {
+        listener.set_nonblocking(true).unwrap();
+        members += &format!(",{}", listener.local_addr().unwrap());
+    }
+    let accept = || busy.iter().find_map(|listener| listener.accept().ok());
+    let _agent = site.agent_with("shop", "pod", &["--members", &members]);
+
+    let killed = Instant::now();
+    while accept().is_some() {}
+    site.cluster.nodes[0].kill();
+    let _unanswered = [(); 3].map(|()| wait_until("the agent dials", accept));
+    assert!(killed.elapsed() >= Duration::from_millis(800 + 1_600));
+}
+
+#[test]
 fn a_write_in_flight_is_not_sent_again() {
     let site = AgentCluster::start(&[("shop", ALL)]);
     let agent = site.agent("shop", "pod");
     token(site.cluster.socket(0), "/v1/locks/x?for=1h");
-    let waiter =
-        send(&agent.socket, &request("POST /v1/locks/x?for=1h&wait=5m", &[], b"")).unwrap();
+    let lease = post(&agent.socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"].take();
+    let body = format!(r#"{{"lease": {lease}}}"#);
+    let waiter = send(&agent.socket, &request("POST /v1/locks/x", &[], body.as_bytes())).unwrap();
     wait_until("it waits", || get(&agent.socket, "/v1/locks/x").json()["waiters"].get(0).cloned());
 
     site.cluster.nodes[member_of(&site, &agent)].signal(Signal::STOP);

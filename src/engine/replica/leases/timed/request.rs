@@ -57,6 +57,7 @@ pub struct TimedRequest {
     purpose: Purpose,
     length: Span,
     wait_ends: Instant,
+    has_waited: bool,
     has_written: bool,
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
@@ -124,6 +125,7 @@ impl TimedRequest {
             purpose,
             length: Span::ZERO,
             wait_ends: arrived.instant,
+            has_waited: false,
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived.instant + RENEW_WAITER_EVERY,
@@ -170,6 +172,7 @@ impl TimedRequest {
             return self.enter(machine, now.instant);
         };
         if machine.is_waiting(&self.queue, token) {
+            self.has_waited = true;
             return self.wait(lease.id, token, now.instant);
         }
 
@@ -197,9 +200,6 @@ impl TimedRequest {
             }
         }
 
-        if is_first_grant && self.is_remote {
-            self.length = self.length.min(REMOTE_OFFER_MAX);
-        }
         let granted = if is_first_grant {
             Span::ZERO
         } else if matches!(self.purpose, Purpose::Keepalive) {
@@ -207,6 +207,13 @@ impl TimedRequest {
         } else {
             view.claims.granted_ttl(lease, now.instant)
         };
+        if self.is_remote && (is_first_grant || self.has_waited) {
+            // That is no offer, so the agent has got the lock through another member.
+            if granted > ttl_for(REMOTE_OFFER_MAX).times(2) {
+                return TimedAction::NotHeld;
+            }
+            self.length = self.length.min(REMOTE_OFFER_MAX);
+        }
         mutant!(ExtensionShortensLock, let granted = Span::ZERO);
         self.kept = now.since(self.arrived) + covered_by(granted);
         let ttl = ttl_for(self.length + self.extra_allowance).max(granted).min(limits::TTL_MAX);

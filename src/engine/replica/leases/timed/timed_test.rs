@@ -394,3 +394,29 @@ fn a_lock_that_is_shorter_than_a_write_is_granted() {
     }
     assert!(matches!(scene.decide(&mut request), TimedAction::Grant(..)));
 }
+
+#[test]
+fn a_wait_that_an_agent_has_left_behind_does_not_prolong_its_lock() {
+    let remote = |(node, mut request): Request| {
+        request.is_remote = true;
+        by(Some(Worker(1)), (node, request))
+    };
+    for is_extended_first in [false, true] {
+        let mut scene = Scene { key: key(), ..Scene::new() };
+        let mut left_behind = remote(scene.after_waiting(3_600, 1));
+        let (token, _) = scene.granted(remote(scene.request(THERE, 3_600, 300)));
+        if is_extended_first {
+            scene.granted(remote(scene.extension(THERE, 3_600, token)));
+        }
+        scene.serve(&mut left_behind);
+        if let Some(release) = scene.finish(left_behind) {
+            scene.submit(HERE, release, None);
+        }
+        scene.granted(remote(scene.extension(THERE, 3_600, token)));
+        assert_eq!(scene.after(10), 1);
+
+        let now = scene.now(THERE);
+        scene.daemons.get_mut(&THERE).unwrap().worker_exited(Worker(1), now);
+        assert_eq!(scene.after(1), 0);
+    }
+}
