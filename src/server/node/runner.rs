@@ -20,7 +20,7 @@ use tokio::task::yield_now;
 
 use super::alarm::Alarm;
 use super::audit::Auditor;
-use super::courier::Responses;
+use super::courier::{self, Responses};
 use super::defragment::Defragmenter;
 use super::disk_wait::DiskWait;
 use super::error::Ended;
@@ -256,10 +256,7 @@ impl Runner {
         for action in actions {
             self.perform(action, &mut responses)?;
         }
-        if !responses.is_empty() {
-            // Closed only if the callers' runtime has ended.
-            let _ = self.courier.send(responses);
-        }
+        courier::send(&self.courier, responses);
         Ok(())
     }
 
