@@ -10,10 +10,10 @@ use clap::Args;
 use quorumd_base::{NODE_NAME_RULE, is_node_name, log};
 use quorumd_support::systemd::{NotifyState, notify};
 use rustix::fs::Mode;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use rustix::process::umask;
 use tokio::net::TcpListener;
 
-use super::descriptors::Descriptors;
+use super::descriptors::{Descriptors, raise_descriptor_limit};
 use super::exit::{ExitCode, Failure, report_result};
 use super::run_options::value;
 use super::signals::StopSignals;
@@ -63,11 +63,7 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
         telemetry::init_logging(LogOptions::default()).map_err(|it| usage(anyhow!("{it}")))?;
     let descriptors = Descriptors::take().map_err(usage)?;
     umask(Mode::RWXG | Mode::RWXO);
-
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        log::warn!(%error, "cannot raise the limit on open files");
-    }
+    raise_descriptor_limit();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.context("cannot start the runtime")?.block_on(async {

@@ -11,8 +11,18 @@ use anyhow::{Context, bail};
 use quorumd_base::log;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::sockopt::socket_acceptconn;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::host::STORED_PROCESS_PREFIX;
+
+/// Raises the soft limit on open files to the hard limit. Each caller needs descriptors, and
+/// systemd starts processes with a soft limit of 1024.
+pub(super) fn raise_descriptor_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        log::warn!(%error, "cannot raise the limit on open files");
+    }
+}
 
 /// The descriptors that this process received from systemd.
 #[derive(Debug, Default)]

@@ -16,12 +16,12 @@ use quorumd_base::log;
 use quorumd_engine::raft::Role;
 use quorumd_support::systemd::{NotifyState, notify, try_notify};
 use rustix::fs::Mode;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use rustix::process::umask;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::descriptors::Descriptors;
+use super::descriptors::{Descriptors, raise_descriptor_limit};
 use super::exit::{ExitCode, Failure, report_result};
 use super::learner::{self, Learner, keep_joined};
 use super::reload::Reloader;
@@ -74,7 +74,10 @@ fn start(options: &RunOptions) -> Result<(), Failure> {
     let descriptors = Descriptors::take().map_err(usage)?;
     // Files that this process creates are private to its user, unless the code sets another mode.
     umask(Mode::RWXG | Mode::RWXO);
-    raise_descriptor_limit(&config);
+    raise_descriptor_limit();
+    if let Err(shortage) = check_open_files(config.limits.connections) {
+        log::warn!("{shortage}");
+    }
 
     // A node that sets itself up has its certificate only later.
     let credentials = config.declared.is_none().then(|| check::credentials(&config)).transpose()?;
@@ -111,19 +114,6 @@ fn start(options: &RunOptions) -> Result<(), Failure> {
     // Nothing waits for the tasks that are still running.
     runtime.shutdown_background();
     result
-}
-
-/// Raises the soft limit on open files to the hard limit. Each caller needs descriptors, and
-/// systemd starts processes with a soft limit of 1024.
-fn raise_descriptor_limit(config: &Config) {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        log::warn!(%error, "cannot raise the limit on open files");
-    }
-    if let Err(shortage) = check_open_files(config.limits.connections) {
-        log::warn!("{shortage}");
-    }
 }
 
 /// Creates the data directory and locks it against other daemons. The files in it have locks of
