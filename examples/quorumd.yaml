@@ -6,9 +6,10 @@
 #
 # `quorumd check --config FILE` reports all errors without starting anything.
 #
-# A running daemon reads the file again when it changes. `access`, `limits`, `log.level`, `tls`,
-# `http.token_file`, `metrics.elections` and `shutdown_grace` take effect at once. If another
-# setting has changed, except `members`, the daemon refuses the file and needs a restart.
+# A running daemon reads the file again when it changes. `access`, `agents.rules`, `bootstrap`,
+# `ca`, `limits`, `log.level`, `tls`, `http.token_file`, `metrics.elections` and `shutdown_grace`
+# take effect at once. If another setting has changed, except `members`, the daemon refuses the file
+# and needs a restart.
 #
 # A line that begins with "#key:" shows a default: removing the "#" changes nothing. A line that
 # begins with "##key:" is an example of a setting that is off by default.
