@@ -17,7 +17,11 @@ concurrency:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [x86-64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 90
     # As root on Debian, `.ci/run` installs the programs that the tests need. The tests create
     # namespaces and mount file systems, and leave orphaned processes for init to reap.
@@ -26,6 +30,7 @@ jobs:
       options: --privileged --init
     env:
       QUORUMD_REQUIRE_ADVISORIES: "1"
+      QUORUMD_SKIP_PORTABLE: ${{ matrix.arch == 'arm64' && '1' || '' }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -37,7 +42,8 @@ jobs:
       # The checkout belongs to another user, and the seeds of the tests follow from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
-      - uses: actions/upload-artifact@v4
+      - if: matrix.arch == 'x86-64'
+        uses: actions/upload-artifact@v4
         with:
           name: manual
           path: target/site

@@ -35,7 +35,11 @@ jobs:
         run: tail --verbose --lines=100 target/released/*/failures/*
 
   availability:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [x86-64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 100
     container:
       image: rust:1.95-bookworm
@@ -55,7 +59,7 @@ jobs:
       - if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: availability
+          name: availability-${{ matrix.arch }}
           path: target/tmp/availability-*
           if-no-files-found: ignore
           retention-days: 7
@@ -74,9 +78,56 @@ jobs:
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3 valgrind
       - run: python3 -B benches/work --check
 
+  # The files of a release. The job `systemd` tests the Debian package.
+  packages:
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [x86-64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2
+      - run: packaging/release --without-systemd
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.arch }}
+          path: target/packages
+          retention-days: 7
+
+  # Both architectures in one cluster.
+  mixed:
+    needs: packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: packages-*
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 jq qemu-user
+      - run: for archive in packages-*/*.tar.gz; do tar --extract --file "$archive"; done
+      - run: .ci/mixed quorumd-*-linux-x86_64 quorumd-*-linux-aarch64
+
   # Builds once what all groups install.
   programs:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [x86-64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 60
     container: rust:1.95-bookworm
     outputs:
@@ -103,17 +154,18 @@ jobs:
           tar --create --file programs.tar target/programs
       - uses: actions/upload-artifact@v4
         with:
-          name: programs
+          name: programs-${{ matrix.arch }}
           path: programs.tar
           retention-days: 3
 
   systemd:
     needs: programs
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
+        arch: [x86-64, arm64]
         suite: [bookworm, trixie]
         group: ${{ fromJSON(needs.programs.outputs.groups) }}
     # The machines are overlays in /var/tmp, which cannot be on the container's own overlay.
@@ -132,7 +184,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/download-artifact@v4
         with:
-          name: programs
+          name: programs-${{ matrix.arch }}
       - run: tar --extract --file programs.tar
       - run: .ci/systemd --programs target/programs "$GROUP"
 
@@ -151,7 +203,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/download-artifact@v4
         with:
-          name: programs
+          name: programs-x86-64
       - run: tar --extract --file programs.tar
       - run: .ci/kernel --programs target/programs
       - if: failure()

@@ -1,4 +1,5 @@
-# The package, on the machine that runs Ansible.
+# The package, on the machine that runs Ansible. With both x86-64 and arm64 hosts, set it in the
+# inventory for each group of hosts.
 quorumd_deb: "{{ playbook_dir }}/quorumd.deb"
 
 quorumd_voters: "{{ groups['quorumd_voters'] }}"
