@@ -125,8 +125,8 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
         for ChangedKey { key, former, current } in page.items {
             let mut changed = ChangedView::new(key, change_view(machine, &status, current));
             match former {
-                FormerState::Absent if is_known_at(machine, &changed.key, since) => {}
-                FormerState::Absent | FormerState::Lost => changed.lost = true,
+                FormerState::Absent => {}
+                FormerState::Lost => changed.lost = true,
                 FormerState::Set(change) => {
                     changed.former = Some(change_view(machine, &status, change))
                 }
@@ -138,12 +138,6 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
     response.more = page.more;
     response.revision = version.revision.get();
     Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
-}
-
-/// Returns true if the log of a key reaches back to `revision`. A log that begins with a later
-/// creation proves nothing, because `forget` and evictions drop a key's past without a trace.
-fn is_known_at(machine: &StateMachine, key: &Bytes, revision: Revision) -> bool {
-    revision >= machine.compact_revision() || machine.key_log(key, revision.next()).next().is_some()
 }
 
 fn readable_prefix(

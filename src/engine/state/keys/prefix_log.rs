@@ -32,19 +32,19 @@ impl<'a> KeyLog<'a> {
             Some(Version { content: None, .. }) => FormerState::Absent,
             Some(version) => FormerState::Set(version.change(self.key)),
             None if revision >= machine.compact_revision => FormerState::Absent,
-            None if self.was_first_created_after(revision, machine) => FormerState::Absent,
+            None if self.begins_with_creation_at(revision.next()) => FormerState::Absent,
             None => FormerState::Lost,
         }
     }
 
-    /// A log that begins with a creation may have lost an earlier value and its deletion.
-    fn was_first_created_after(&self, revision: Revision, machine: &StateMachine) -> bool {
-        let Some(oldest) = self.versions().next() else { return false };
-        let is_creation = oldest.content.as_ref().is_some_and(|content| content.version == 1)
-            && oldest.author.is_some_and(|author| author.cause != Cause::Restore);
-        let is_whole = self.retained.len() < limits::TRAIL_VERSIONS_MAX
-            && !machine.has_evicted_after(revision);
-        is_creation && (is_whole || oldest.revision == revision.next())
+    /// A later creation proves nothing about the time before `revision`, because `forget` and
+    /// evictions drop a key's past without a trace.
+    fn begins_with_creation_at(&self, revision: Revision) -> bool {
+        self.versions().next().is_some_and(|oldest| {
+            oldest.revision == revision
+                && oldest.content.as_ref().is_some_and(|content| content.version == 1)
+                && oldest.author.is_some_and(|author| author.cause != Cause::Restore)
+        })
     }
 }
 

@@ -310,10 +310,12 @@ fn a_key_that_has_lost_its_deletion_does_not_pass_for_a_new_one() {
     for _ in 0..=limits::TRAIL_VERSIONS_MAX {
         store.put("busy", "new", None);
     }
+    let just_before = store.machine.revision();
     store.put("new", "", None);
     store.compact();
     assert_eq!(store.former("busy", before), Some(FormerState::Lost));
-    assert_eq!(store.former("new", before), Some(FormerState::Absent));
+    assert_eq!(store.former("new", before), Some(FormerState::Lost));
+    assert_eq!(store.former("new", just_before), Some(FormerState::Absent));
     assert!(matches!(store.former("evicted", before), Some(FormerState::Set(_))));
 
     for number in 0..=limits::TRAIL_POOL_BYTES_MAX / 60_000 {
