@@ -24,8 +24,8 @@ use crate::api::for_agent::{ApiError, Params, Workers};
 use crate::host::Caller;
 use crate::node::Clock;
 
-/// After a wait, a member grants only seconds, less a margin for the time of the wait. If more than
-/// this is missing from `for`, the agent extends the lock before it responds.
+/// After a wait or a retry, a member grants only seconds, less a margin for the time of the wait.
+/// If more than this is missing from `for`, the agent extends the lock before it responds.
 const SHORTFALL_MAX: Span = Span::from_millis(20);
 /// The two clocks can run apart, so a long time is approached in steps.
 const LOOK_EVERY: Span = Span::from_secs(1);
@@ -110,7 +110,7 @@ pub(super) async fn respond(
     let length = call.duration("for")?.unwrap_or_default();
     let is_short =
         Span::from_millis(answer.until_ms) + SHORTFALL_MAX < now.since(call.arrived) + length;
-    if is_short && call.is_timed_waiter() {
+    if is_short && token.is_none() && call.headers.contains_key(IDEMPOTENCY_KEY) {
         let mut extension =
             Call { headers: HeaderMap::new(), body: Bytes::new(), arrived: now, ..call };
         extension.set_param("wait", None);

@@ -12,7 +12,7 @@
 //! - So only the daemon of the newest claim can release. It first waits until each earlier daemon
 //!   has sent its void release, or until that daemon's claim has run out (`claims.rs`).
 //!
-//! A grant to an agent's caller lasts as long as the lease, unless the agent reports its end.
+//! A grant to an agent's caller has the full margins of a lease, unless the agent reports its end.
 
 pub(crate) mod claims;
 pub(crate) mod grants;

@@ -13,8 +13,8 @@ use crate::state::{
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
 /// time that is left for the work.
 const WRITE_ALLOWANCE: Span = Span::from_millis(500);
-/// The longest grant to an agent's waiter, whose agent may have lost this node meanwhile. An agent
-/// that receives it extends it at once.
+/// The longest grant to an agent's request that has waited or is repeated. The agent may have lost
+/// this node, and would then never report the end. An agent that receives the offer extends it.
 const REMOTE_OFFER_MAX: Span = Span::from_secs(5);
 /// How often the lease of a waiter is renewed.
 const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
@@ -57,7 +57,7 @@ pub struct TimedRequest {
     purpose: Purpose,
     length: Span,
     wait_ends: Instant,
-    has_waited: bool,
+    is_offer: bool,
     has_written: bool,
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
@@ -125,7 +125,7 @@ impl TimedRequest {
             purpose,
             length: Span::ZERO,
             wait_ends: arrived.instant,
-            has_waited: false,
+            is_offer: false,
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived.instant + RENEW_WAITER_EVERY,
@@ -172,7 +172,7 @@ impl TimedRequest {
             return self.enter(machine, now.instant);
         };
         if machine.is_waiting(&self.queue, token) {
-            self.has_waited = true;
+            self.reduce_to_offer();
             return self.wait(lease.id, token, now.instant);
         }
 
@@ -200,6 +200,7 @@ impl TimedRequest {
             }
         }
 
+        self.reduce_to_offer();
         let granted = if is_first_grant {
             Span::ZERO
         } else if matches!(self.purpose, Purpose::Keepalive) {
@@ -207,18 +208,23 @@ impl TimedRequest {
         } else {
             view.claims.granted_ttl(lease, now.instant)
         };
-        if self.is_remote && (is_first_grant || self.has_waited) {
-            // That is no offer, so the agent has got the lock through another member.
-            if granted > ttl_for(REMOTE_OFFER_MAX).times(2) {
-                return TimedAction::NotHeld;
-            }
-            self.length = self.length.min(REMOTE_OFFER_MAX);
-        }
         mutant!(ExtensionShortensLock, let granted = Span::ZERO);
         self.kept = now.since(self.arrived) + covered_by(granted);
         let ttl = ttl_for(self.length + self.extra_allowance).max(granted).min(limits::TTL_MAX);
         let claim = Claim { queue, token, generation: lease.generation, ttl };
         TimedAction::Submit(Operation::Claim(claim), None)
+    }
+
+    fn reduce_to_offer(&mut self) {
+        if self.is_remote && !self.is_extension() {
+            self.is_offer = true;
+            self.length = self.length.min(REMOTE_OFFER_MAX);
+        }
+    }
+
+    /// Returns a time that covers this request's grant on the clock of another host.
+    pub(super) fn remote_time(&self, lease: &Lease) -> Span {
+        if self.is_offer { ttl_for(self.length) } else { lease.ttl }
     }
 
     /// Enters the queue, also again: a waiter's entry expires while its host is paused or cut off.
@@ -262,7 +268,8 @@ impl TimedRequest {
         let needed = self.length.less(lateness);
         let covered = on_slowest_clock((sent + reliable_part(lease.ttl)).since(now.instant));
 
-        let left = needed.max(self.kept.less(waited)).min(covered);
+        let kept = if self.is_offer { Span::ZERO } else { self.kept.less(waited) };
+        let left = needed.max(kept).min(covered);
         let waited = if self.is_remote { covered_by(waited) } else { waited };
         (left >= needed && left > Span::ZERO).then_some(waited + left)
     }

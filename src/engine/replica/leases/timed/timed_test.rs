@@ -161,6 +161,11 @@ fn by(worker: Option<Worker>, (node, mut request): Request) -> Request {
     (node, request)
 }
 
+fn remote((node, mut request): Request) -> Request {
+    request.is_remote = true;
+    by(Some(Worker(1)), (node, request))
+}
+
 fn key() -> Option<IdempotencyKey> {
     Some(IdempotencyKey::new(7, "k"))
 }
@@ -397,26 +402,35 @@ fn a_lock_that_is_shorter_than_a_write_is_granted() {
 
 #[test]
 fn a_wait_that_an_agent_has_left_behind_does_not_prolong_its_lock() {
-    let remote = |(node, mut request): Request| {
-        request.is_remote = true;
-        by(Some(Worker(1)), (node, request))
-    };
     for is_extended_first in [false, true] {
         let mut scene = Scene { key: key(), ..Scene::new() };
-        let mut left_behind = remote(scene.after_waiting(3_600, 1));
+        let left_behind = remote(scene.after_waiting(3_600, 1));
         let (token, _) = scene.granted(remote(scene.request(THERE, 3_600, 300)));
         if is_extended_first {
             scene.granted(remote(scene.extension(THERE, 3_600, token)));
         }
-        scene.serve(&mut left_behind);
-        if let Some(release) = scene.finish(left_behind) {
-            scene.submit(HERE, release, None);
+        scene.granted(left_behind);
+        if !is_extended_first {
+            scene.granted(remote(scene.extension(THERE, 3_600, token)));
         }
-        scene.granted(remote(scene.extension(THERE, 3_600, token)));
         assert_eq!(scene.after(10), 1);
 
         let now = scene.now(THERE);
         scene.daemons.get_mut(&THERE).unwrap().worker_exited(Worker(1), now);
         assert_eq!(scene.after(1), 0);
     }
+}
+
+#[test]
+fn a_wait_that_an_agent_has_left_behind_keeps_a_free_lock_only_briefly() {
+    let mut scene = Scene::new();
+    let (holder, _) = scene.granted(scene.request(THERE, 600, 0));
+    let mut left_behind = remote(scene.request(HERE, 3_600, 300));
+    assert!(matches!(scene.serve(&mut left_behind), TimedAction::Wait(..)));
+    assert_eq!(scene.after(15), 1);
+    scene.release(holder);
+
+    let (_, deadline) = scene.granted(left_behind);
+    assert!(scene.now(HERE).until(deadline) <= Span::from_secs(5));
+    assert_eq!([scene.after(6), scene.after(2)], [1, 0]);
 }
