@@ -15,9 +15,11 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use super::expression_depth::{self, token_length};
 
 const CHECK: &str = "__check_namespace";
-/// Maximum number of values that all checks of one rendering visit. That is enough to append
-/// 10,000 items one by one.
-const VISITS_MAX: u64 = 60_000_000;
+/// Number of values that the checks of one rendering visit together. That is enough to append
+/// 4,000 items one by one. A larger template is valid too, so its checks end instead of failing it.
+const SHARED_VISITS_MAX: u64 = 10_000_000;
+/// Number of values that each check may visit even after that.
+const OWN_VISITS_MAX: u64 = 100;
 /// A value that is nested deeper counts as a cycle. One `set` can close several cycles, so the
 /// check of one namespace can run into the cycle of another.
 const DEPTH_MAX: usize = 20_000;
@@ -94,6 +96,7 @@ fn namespace_arguments(tag: &str) -> Option<&str> {
 pub(super) fn add_check(environment: &mut Environment<'_>) {
     let visits = AtomicU64::new(0);
     environment.add_function(CHECK, move |namespace: Value, name: &str| -> Result<bool, Error> {
+        let visits_max = SHARED_VISITS_MAX.max(visits.load(Ordering::Relaxed) + OWN_VISITS_MAX);
         let contents = |value: Value| {
             let pairs = value.as_object()?.try_iter_pairs()?;
             let counted = pairs.inspect(|_| _ = visits.fetch_add(1, Ordering::Relaxed));
@@ -111,12 +114,8 @@ pub(super) fn add_check(environment: &mut Environment<'_>) {
                 let cause = "a namespace cannot contain itself";
                 return Err(Error::new(ErrorKind::InvalidOperation, cause));
             }
-            if visits.load(Ordering::Relaxed) > VISITS_MAX {
-                let cause = format!(
-                    "more than {VISITS_MAX} values were checked for cycles: use the namespace only \
-                     through its attributes"
-                );
-                return Err(Error::new(ErrorKind::InvalidOperation, cause));
+            if visits.load(Ordering::Relaxed) > visits_max {
+                break;
             }
             path.extend(contents(value));
         }

@@ -68,8 +68,6 @@ pub(super) enum Round {
     /// Servers have responded, but none with the CA that the token names.
     OtherCa {
         reasons: Vec<String>,
-        /// False if a member may still appear at an address that has not responded.
-        is_everywhere: bool,
     },
     /// No member could decide. `signers` are the addresses of those that have the CA key.
     Undecided {
@@ -85,7 +83,7 @@ impl Applicant<'_> {
         let mut signers = BTreeSet::new();
         let mut tried = BTreeSet::new();
         let mut has_met_member = false;
-        let mut other_cas = 0;
+        let mut has_met_other_ca = false;
         let mut queue: VecDeque<String> = self.token.addresses.iter().cloned().collect();
 
         let client = pinned_client(self.token.pin)?;
@@ -106,7 +104,7 @@ impl Applicant<'_> {
                 Err(errors) => {
                     for (address, error) in queue.iter().zip(errors.into_values()) {
                         let is_other_ca = error == PeerError::Fault(PeerFault::CertificateIssuer);
-                        other_cas += usize::from(is_other_ca);
+                        has_met_other_ca |= is_other_ca;
                         let reason = if is_other_ca { OTHER_CA.into() } else { error.to_string() };
                         reasons.push(format!("{address}: {reason}"));
                     }
@@ -140,8 +138,8 @@ impl Applicant<'_> {
                 Err(reason) => reasons.push(format!("{address}: {reason}")),
             }
         }
-        if other_cas > 0 && !has_met_member {
-            return Ok(Round::OtherCa { is_everywhere: other_cas == reasons.len(), reasons });
+        if has_met_other_ca && !has_met_member {
+            return Ok(Round::OtherCa { reasons });
         }
         Ok(Round::Undecided { reasons, signers })
     }

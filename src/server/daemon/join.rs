@@ -158,15 +158,13 @@ async fn apply(applicant: &Applicant<'_>, patience: Duration) -> anyhow::Result<
 
     loop {
         let asking = |address: &str| show_once(format!("Asking {address} for a certificate"));
-        let round = applicant.round(asking).await?;
-        let is_final = matches!(round, Round::OtherCa { is_everywhere: true, .. });
-        let (reasons, advice) = match round {
+        let (reasons, advice) = match applicant.round(asking).await? {
             Round::Admitted(admission) => return Ok(admission),
             Round::Refused { by, refusal } => bail!("{by} refused the request: {refusal}"),
-            Round::OtherCa { reasons, .. } => (reasons, OTHER_CA_ADVICE.to_owned()),
+            Round::OtherCa { reasons } => (reasons, OTHER_CA_ADVICE.to_owned()),
             Round::Undecided { reasons, signers } => (reasons, retry_advice(signers)),
         };
-        if is_final || Instant::now() >= give_up {
+        if Instant::now() >= give_up {
             bail!("no member could issue a certificate; {advice}:\n  {}", reasons.join("\n  "));
         }
 

@@ -104,7 +104,7 @@ impl<'a> Learner<'a> {
 
         let admission = match applicant.round(|_| {}).await? {
             Round::Admitted(admission) => admission,
-            Round::OtherCa { reasons, .. } | Round::Undecided { reasons, .. } => {
+            Round::OtherCa { reasons } | Round::Undecided { reasons, .. } => {
                 return Ok(Attempt::Postponed(reasons.join("; ")));
             }
             // The members may not have noticed yet that the last host of this name is gone.

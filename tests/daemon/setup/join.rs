@@ -206,8 +206,6 @@ fn joining_host_rejects_attackers_and_other_clusters() {
     let other = Hosts::init(&[]);
     let there = with_addresses(&token, &[other.nodes[0].port.address]);
     hosts.join_must_fail(two, &there, &[], words);
-    let patient = said(&hosts.join(two, &there, &[]));
-    assert!(!patient.contains("Trying again"), "{patient}");
     // If the pin in the token was changed, no real member matches it.
     let mut mistaken = JoinToken::parse(&token).unwrap();
     mistaken.pin = fake.pin();
