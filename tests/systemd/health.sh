@@ -204,6 +204,40 @@ failed_stray_stop() {
     shown "without another holder, that host keeps the others from starting"
 }
 
+unusual_containers() {
+    container_service
+    put_file box.service.d/post.conf '[Service]' 'ExecStopPost=systemctl daemon-reload'
+    inside web2 systemctl daemon-reload
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    inside web2 timeout 30 systemctl stop quorumd-service@box
+    begin_slow reload
+    inside web2 systemctl stop box
+    end_failed_stop 'box.* incomplete reload'
+    on_all rm -r /etc/systemd/system/box.service.d
+    shown "a unit that reloads systemd after each stop is judged like any other"
+
+    put_file box.service '[Service]' Type=forking RemainAfterExit=yes User=nobody \
+        ProtectSystem=strict 'ExecStart=test ! -e /run/refuse' ExecStop=true
+    inside web2 systemctl daemon-reload
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    unobserved 'touch /run/refuse; systemctl restart box || true
+        grep -q code=exited /run/quorumd-service/box/ends/box.service/ExecStart'
+    inside web2 timeout 30 systemctl stop quorumd-service@box
+    inside web2 rm /run/refuse
+    shown "a sandboxed init script that stops cleanly and refuses to start again has stopped"
+
+    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
+        'ExecStart=/usr/bin/docker start box' 'ExecStop=/usr/bin/docker stop box'
+    inside web2 systemctl daemon-reload
+    prints 'box.service may leave.*warning' inside web2 quorumctl service box --check
+    inside web2 sed -i 's/ExecStart=/&-/' /etc/systemd/system/box.service
+    inside web2 systemctl daemon-reload
+    lacks 'may leave' inside web2 quorumctl service box --check
+    shown "the check warns of a container that no ExecStop= would stop after a failed start"
+}
+
 # end_failed_stop PATTERN: waits for this failure of the service box on web2, and stops the service.
 end_failed_stop() {
     local note=/run/quorumd-service/box/failed-stop

@@ -184,9 +184,14 @@ impl Output<'_> {
         let is_unknown = !has("ExecStart");
         let may_be_pool = is_unknown || (has("RemainAfterExit") && has("ExecStop"));
         if unit_type(unit) == "service" && may_be_pool {
-            let setting = end_record::setting(&format!("/run/quorumd-service/{service}"));
-            let path = format!("{unit}.d/quorumd-ends-{service}.conf");
-            self.files.insert(path, format!("[Service]\n{setting}\n"));
+            let directory = format!("/run/quorumd-service/{service}");
+            let mut text = format!("[Service]\n{}\n", end_record::setting(&directory));
+
+            // Only where it is needed, because earlier supervisors take it for the unit's own.
+            if has("ExecReload") && has("ExecStop") && has("ExecStopPost") {
+                text.extend([end_record::stop_setting(&directory).as_str(), "\n"]);
+            }
+            self.files.insert(format!("{unit}.d/quorumd-ends-{service}.conf"), text);
         }
     }
 

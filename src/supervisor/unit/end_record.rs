@@ -9,21 +9,35 @@ use std::path::PathBuf;
 
 use super::notes::{ENDS, RuntimeDir};
 use super::state::UnitState;
-use super::{stop_command, systemctl};
+use super::stop_command::{self, RECORDER};
+use super::systemctl;
+
+const ENTER: &str = r#"PATH=/usr/bin:/bin; umask 077; [ -d "$1" ] || exit 0;
+    mkdir -p "$1/$2/$3" && cd "$1/$2/$3" || exit;"#;
 
 /// Only a start that fails by itself still has its job. No later start removes `interrupted`,
 /// because that start may fail on what the interrupted one has left.
-const SCRIPT: &str = r#"PATH=/usr/bin:/bin; umask 077; [ -d "$1" ] || exit 0;
-    mkdir -p "$1/$2/$3" && cd "$1/$2/$3" || exit;
-    for list in ExecStop ExecStart; do
+const SCRIPT: &str = r#"for list in ExecStop ExecStart; do
     { echo "$INVOCATION_ID"; systemctl show --value -p $list -- "$3"; } >$list; done;
+    [ "$SERVICE_RESULT" = success ] && grep -q code=exited ExecStop &&
+    ! grep -qE "code=(dumped|killed)" ExecStop && exit;
     systemctl list-jobs --full -- "$3" | grep -q " start  *running" || : >interrupted"#;
 
 /// Returns the setting that makes a unit write its record to the directory of its supervisor.
 pub fn setting(directory: &str) -> String {
-    let script = SCRIPT.replace('$', "$$").replace('\n', " \\\n");
+    command("ExecStopPost", SCRIPT, directory)
+}
+
+/// Returns the setting that records that `ExecStop=` was not skipped. The unit's own
+/// `ExecStopPost=` runs before that of [`setting`], and systemd may reload meanwhile.
+pub fn stop_setting(directory: &str) -> String {
+    command("ExecStop", r#"echo "$INVOCATION_ID" >stopped"#, directory)
+}
+
+fn command(key: &str, script: &str, directory: &str) -> String {
+    let script = format!("{ENTER}\n    {script}").replace('$', "$$").replace('\n', " \\\n");
     let directory = directory.replace('\\', r"\\");
-    format!("ExecStopPost=-+/bin/sh -c '{script}' \\\n    quorumd {directory} {ENDS} %n")
+    format!("{key}=-+/bin/sh -c '{script}' \\\n    {RECORDER} {directory} {ENDS} %n")
 }
 
 /// The record of a unit that is at rest.
@@ -33,9 +47,15 @@ pub(super) struct EndRecord<'a> {
 }
 
 impl EndRecord<'_> {
-    /// Returns true if the unit has ended in any other way than by an error of its start.
+    /// Returns true if the unit has ended by neither a clean stop nor an error of its start.
     pub(super) fn was_interrupted(&self) -> bool {
         self.path("interrupted").is_some_and(|path| path.exists())
+    }
+
+    /// Returns true if the last run has reached the command of [`stop_setting`].
+    pub(super) fn has_run_stop(&self) -> bool {
+        let text = self.path("stopped").and_then(|path| fs::read_to_string(path).ok());
+        text.is_some_and(|text| text.strip_suffix('\n') == Some(self.unit.invocation.as_str()))
     }
 
     /// Returns `ExecStart` or `ExecStop` of the last run, or `None` if systemd does not respond.

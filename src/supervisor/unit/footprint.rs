@@ -220,7 +220,8 @@ async fn stop_failure(
     let record = EndRecord { notes, unit };
     let stop = record.commands("ExecStop").await.ok_or(SILENCE)?;
     let failure = stop_command::failure(unit, &stop).filter(|_| was_stopped);
-    if failure.is_some() || !unit.needs_no_process() || !stop_command::may_be_skipped(&stop) {
+    let may_be_skipped = stop_command::may_be_skipped(&stop) && !record.has_run_stop();
+    if failure.is_some() || !unit.needs_no_process() || !may_be_skipped {
         return Ok(failure);
     }
 

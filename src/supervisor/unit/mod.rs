@@ -42,6 +42,7 @@ use self::task::UnitTask;
 use super::address::work::{AddressTask, remove_leftovers};
 use super::candidate::Candidate;
 use super::exit::{Failure, SUCCESS, UNAVAILABLE};
+use super::fence::Fence;
 use super::kernel::process::Process;
 use super::machine::{Event, Supervisor};
 use super::policy::Restart;
@@ -149,6 +150,18 @@ pub(super) async fn refuse_stale_mounts(units: &UnitGroup) -> Result<(), Failure
     units.read_states().await;
     let mount = stale_mounts::find(&units.mount_sources()).await;
     mount.map_or(Ok(()), |mount| Err(Failure::new(UNAVAILABLE, mount)))
+}
+
+/// Describes the fenced units whose failed start could leave a container running.
+pub fn container_warnings(units: &[String], fence: Fence) -> Vec<String> {
+    let may_leave_container = |unit: &&String| {
+        fence != Fence::None
+            && systemctl::show_blocking(unit).is_some_and(|state| state.needs_no_process())
+            && systemctl::commands_blocking(unit, "ExecStart")
+                .is_some_and(|start| stop_command::may_leave_container(&start))
+    };
+    let advice = "may leave its container running after a failed start: use `ExecStart=-`";
+    units.iter().filter(may_leave_container).map(|unit| format!("{unit} {advice}")).collect()
 }
 
 /// Runs `unit-stop`, the guard of a unit.

@@ -212,9 +212,12 @@ impl UnitState {
         (1..=self.stopped_at).contains(&self.main_ended_at)
     }
 
-    /// Returns true if the unit has failed with a main process that outlived the start.
+    /// Returns true if the unit has failed because of its main process, and not because a stop has
+    /// ended that process.
     pub(super) fn has_crashed(&self) -> bool {
-        !self.is_oneshot && self.main_status != 0 && !self.has_succeeded()
+        let is_cause =
+            self.had_ended_before_stop() || matches!(self.result.as_str(), "oom-kill" | "watchdog");
+        is_cause && !self.is_oneshot && self.main_status != 0 && !self.has_succeeded()
     }
 
     /// Describes a unit that [has died](Self::has_died).

@@ -13,14 +13,29 @@ const DAY_SECONDS: u64 = 86_400;
 /// They fail whenever their daemon hangs, which is just when it must fail over.
 const SIGNAL_SENDERS: [&str; 6] =
     ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
+/// These programs may exit with an error while their container goes on to start.
+const CONTAINER_CLIENTS: [&str; 4] = ["docker", "docker-compose", "nerdctl", "podman"];
+/// The `$0` of the generated commands (`end_record.rs`).
+pub(super) const RECORDER: &str = "quorumd-end-record";
 
 /// The exit statuses by which programs report SIGINT, SIGKILL and SIGTERM.
 const INTERRUPTED: [&str; 3] = ["130", "137", "143"];
 
 /// Returns true if the property `ExecStop` has a command whose work no signal can replace.
 pub(super) fn is_needed(shown: &str) -> bool {
-    let mut paths = shown.split("{ path=").skip(1).filter_map(|rest| rest.split(" ; ").next());
-    paths.any(|path| !SIGNAL_SENDERS.contains(&path.rsplit('/').next().unwrap_or(path)))
+    programs(shown).any(|program| !SIGNAL_SENDERS.contains(&program))
+}
+
+/// Returns true if an error of the property `ExecStart` would fail over although a container runs.
+pub(super) fn may_leave_container(start: &str) -> bool {
+    programs(start).next().is_some_and(|program| CONTAINER_CLIENTS.contains(&program))
+        && results(start).next().is_some_and(|fields| fields.starts_with("no"))
+}
+
+/// Returns the file name of each command that is the unit's own.
+fn programs(shown: &str) -> impl Iterator<Item = &str> {
+    let commands = shown.split("{ path=").skip(1).filter(|command| !command.contains(RECORDER));
+    commands.filter_map(|command| command.split(" ; ").next()?.rsplit('/').next())
 }
 
 /// Returns true if no command of a needed `ExecStop` is known to have run.
@@ -158,6 +173,7 @@ mod tests {
         let hung = "{ path=/usr/bin/pg_ctlcluster ; ignore_errors=no ; start_time=[n/a] ; \
                     stop_time=[n/a] ; pid=7 ; code=killed ; status=15/TERM }";
         assert_eq!(failure(&unit, hung), None);
+        assert!(!is_needed(&format!("{hung}\n{{ path=/bin/sh ; argv[]=sh {RECORDER} ; pid=0 }}")));
         assert!(failure(&unit, &format!("{hung}\n{{ path=umount ; pid=0 }}")).is_some());
     }
 
@@ -207,7 +223,9 @@ mod tests {
             ("Result=success", true),
             ("Result=signal", true),
             ("Result=signal\nExecMainStatus=1\nType=oneshot", true),
-            ("Result=exit-code\nExecMainStatus=1", false),
+            ("Result=exit-code\nExecMainStatus=1\nExecMainExitTimestampMonotonic=4", false),
+            ("Result=exit-code\nExecMainStatus=1\nExecMainExitTimestampMonotonic=6", true),
+            ("Result=watchdog\nExecMainStatus=6\nExecMainExitTimestampMonotonic=6", false),
             ("Result=success\nCanReload=no", false),
         ] {
             let shown = format!("CanReload=yes\nActiveExitTimestampMonotonic=5\n{lines}");

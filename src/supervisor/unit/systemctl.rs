@@ -77,12 +77,17 @@ pub(super) async fn commands(unit: &str, property: &str) -> Option<String> {
 
 /// Returns the state of a unit, for a command that may block. Returns `None` without systemd.
 pub(crate) fn show_blocking(unit: &str) -> Option<UnitState> {
-    let mut command = systemctl(&["show", PROPERTIES, "--", unit]);
+    UnitState::read(&blocking_output_of(systemctl(&["show", PROPERTIES, "--", unit]))?).pop()
+}
+
+/// Like [`commands`], for a command that may block.
+pub(super) fn commands_blocking(unit: &str, property: &str) -> Option<String> {
+    blocking_output_of(systemctl(&["show", "--value", "--property", property, "--", unit]))
+}
+
+fn blocking_output_of(mut command: Command) -> Option<String> {
     let output = command.as_std_mut().stdout(Stdio::piped()).output().ok()?;
-    if !output.status.success() {
-        return None;
-    }
-    UnitState::read(&String::from_utf8_lossy(&output.stdout)).pop()
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Returns true if this host runs without systemd. A systemd that is only slow does not count.

@@ -15,6 +15,7 @@ use quorumd_supervisor::service::check::{Check, unusable_units};
 use quorumd_supervisor::service::claimed::{Claims, FILES};
 use quorumd_supervisor::service::file::{Followed, ServiceOptions, load};
 use quorumd_supervisor::service::run_service;
+use quorumd_supervisor::unit::container_warnings;
 use quorumd_support::terminal::print_note;
 
 use crate::commands::work::NotesOption;
@@ -97,7 +98,8 @@ pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> R
     });
     let is_empty = !options.has_work();
     let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
-    let units = unusable_units(&options.units);
+    let mut units = unusable_units(&options.units);
+    units.extend(container_warnings(&options.units, options.fence));
 
     for warning in [interface, check, empty].into_iter().flatten().chain(units) {
         print_note(&format!("{warning} (warning)"));
