@@ -184,19 +184,17 @@ impl Agent {
         let is_delete = call.method == Method::DELETE;
         let is_post = call.method == Method::POST;
         let Self { uplink, grants, workers } = self;
-        match (path, path.strip_prefix("/v1/lead/")) {
-            ("/healthz", _) => Ok(plain("ok\n")),
-            ("/readyz", _) => {
+        match (path, path.strip_prefix("/v1/lead/"), path.strip_prefix("/v1/locks/")) {
+            ("/healthz", ..) => Ok(plain("ok\n")),
+            ("/readyz", ..) => {
                 uplink.link(Health::Ready, Duration::ZERO).await.map(|_| plain("ready\n"))
             }
-            (_, Some(name)) if is_post || is_delete => {
+            (_, Some(name), _) if is_post || is_delete => {
                 steps::respond(grants, workers, caller, name, call).await
             }
-            (_, Some(_)) => grants.candidates.probe(&call).await,
-            _ if path.starts_with("/v1/locks/")
-                && (is_delete || is_post && call.param("for").is_some()) =>
-            {
-                locks::respond(grants, workers, caller, call).await
+            (_, Some(_), _) => grants.candidates.probe(&call).await,
+            (_, _, Some(name)) if is_delete || is_post && call.param("for").is_some() => {
+                locks::respond(grants, workers, caller, name, call).await
             }
             _ if path.starts_with("/agent/") || !path.starts_with('/') => {
                 Err(ApiError::no_such_route())

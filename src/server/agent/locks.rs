@@ -2,7 +2,7 @@
 //!
 //! Each lock has a random number, under which the member makes its grants. The agent gives the
 //! number up before it reports their end, so a late report ends no later grant. Nothing here is
-//! stored: after a restart or a failover, the earlier grants last as long as their lease.
+//! stored: after a restart, the earlier grants last as long as their lease.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +12,7 @@ use http::{HeaderMap, Method};
 use quorumd_base::{Span, limits};
 use quorumd_client::messages::TimedLockAnswer;
 use quorumd_engine::replica::{Moment, TIMED_GRACE, Worker};
+use quorumd_engine::state::Claim;
 use quorumd_support::os::{random_bytes, random_u64};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -19,7 +20,9 @@ use tokio::time::timeout;
 use super::Grants;
 use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
 use super::uplink::Uplink;
-use crate::api::for_agent::protocol::{GRANT_HEADER, GRANTS_PATH, write_header};
+use crate::api::for_agent::protocol::{
+    GENERATION_HEADER, GRANT_HEADER, GRANTS_PATH, read_header, write_header,
+};
 use crate::api::for_agent::{ApiError, Params, Workers};
 use crate::host::Caller;
 use crate::node::Clock;
@@ -45,8 +48,13 @@ struct Table {
 
 #[derive(Default)]
 struct Record {
+    /// The name of the lock, as it is in a path.
+    name: String,
     /// `None` before the first grant.
     token: Option<u64>,
+    /// The generation of the lease, as long as each one has come from a grant under this number.
+    /// Nobody else relies on the lock then, so any member may end it.
+    generation: Option<u64>,
     open_requests: usize,
     /// When the grants of each named process are over. `None` stands for all other callers.
     ends: BTreeMap<Option<Worker>, Moment>,
@@ -77,6 +85,7 @@ pub(super) async fn respond(
     grants: &Grants,
     workers: &Arc<Workers>,
     caller: &Caller,
+    name: &str,
     mut call: Call,
 ) -> Result<Reply, ApiError> {
     let locks = &grants.locks;
@@ -93,7 +102,7 @@ pub(super) async fn respond(
     call.set_param("pid", None);
     let request = OpenRequest {
         locks,
-        number: locks.begin(token),
+        number: locks.begin(name, token),
         worker: pid.worker(),
         arrived: call.arrived,
     };
@@ -138,19 +147,23 @@ impl OpenRequest<'_> {
     /// Returns the member's response, and its grant as counted from the arrival of this request.
     async fn send(&self, call: &mut Call) -> Result<(Reply, Option<TimedLockAnswer>), ApiError> {
         write_header(&mut call.headers, GRANT_HEADER, &self.number);
-        let (reply, sent) = self.locks.uplink.forward(call).await?;
+        let (mut reply, sent) = self.locks.uplink.forward(call).await?;
         if !reply.status().is_success() {
             return Ok((reply, None));
         }
         let mut answer: TimedLockAnswer = granted(&reply)
             .ok_or_else(|| ApiError::outcome_unknown("the member's response cannot be read"))?;
         answer.until_ms += sent.since(self.arrived).as_millis();
+        let generation = read_header(reply.headers(), GENERATION_HEADER);
+        reply.headers_mut().remove(GENERATION_HEADER);
 
         let Table { by_number, by_token } = &mut *self.locks.table();
         if let Some(record) = by_number.get_mut(&self.number) {
             let end = self.arrived.after(Span::from_millis(answer.until_ms) + TIMED_GRACE);
             record.ends.entry(self.worker).and_modify(|it| *it = it.or_later(end)).or_insert(end);
             record.token = Some(answer.token);
+            record.generation =
+                record.generation.map(|last| last + 1).filter(|&next| Some(next) == generation);
             record.has_exited = false;
             by_token.insert(answer.token, self.number);
         }
@@ -177,12 +190,13 @@ impl Locks {
     }
 
     /// Counts a request among the open ones of its lock, and returns the lock's number.
-    fn begin(self: &Arc<Self>, token: Option<u64>) -> u64 {
+    fn begin(self: &Arc<Self>, name: &str, token: Option<u64>) -> u64 {
         let mut table = self.table();
         let number =
             token.and_then(|it| table.by_token.get(&it).copied()).unwrap_or_else(random_u64);
         let record = table.by_number.entry(number).or_insert_with(|| {
-            let record = Record::default();
+            let generation = Some(Claim::NONE_YET);
+            let record = Record { name: name.to_owned(), generation, ..Record::default() };
             tokio::spawn(self.clone().attend(number, record.changed.clone()));
             record
         });
@@ -220,12 +234,15 @@ impl Locks {
         }
 
         // A grant whose response was lost stays, because a retry with its idempotency key finds it.
-        let Record { token, has_exited, .. } = table.by_number.remove(&number)?;
+        let Record { name, token, generation, has_exited, .. } = table.by_number.remove(&number)?;
         let token = token?;
         if table.by_token.get(&token) == Some(&number) {
             table.by_token.remove(&token);
         }
-        let mut call = Call::delete(format!("{GRANTS_PATH}/{number}"));
+        let mut call = Call::delete(format!("{GRANTS_PATH}/{name}"));
+        write_header(&mut call.headers, GRANT_HEADER, &number);
+        call.set_param("token", Some(token.to_string()));
+        call.set_param("generation", generation.map(|it| it.to_string()));
         call.set_param("exited", Some(has_exited.to_string()));
         tokio::spawn(self.uplink.clone().release(call, limits::TIMEOUT_MAX));
         None

@@ -13,7 +13,7 @@ use quorumd_engine::state::{
     Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
 
-use super::agents::grants::{refuse_pid, worker_of};
+use super::agents::grants::{refuse_pid, with_generation, worker_of};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -72,10 +72,11 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let granted = granted.map_err(|error| name_service(&context.node, &queue, error))?;
     let (token, until) = granted.ok_or_else(|| gone(extended, idempotency.as_ref()))?;
     let version = StoreVersion::of(&context.node.view());
+    let name = queue.name.clone();
     let mut answer =
-        TimedLockAnswer::new(queue.name, token.get(), until.as_millis(), version.revision.get());
+        TimedLockAnswer::new(name, token.get(), until.as_millis(), version.revision.get());
     (answer.watches_pid, answer.pid_ignored) = pid.fields();
-    Ok(json(StatusCode::OK, &answer, version))
+    Ok(with_generation(json(StatusCode::OK, &answer, version), context, &queue, token))
 }
 
 fn queue_entry(

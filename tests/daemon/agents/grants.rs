@@ -56,6 +56,47 @@ fn an_exit_ends_only_the_grants_of_that_process() {
 }
 
 #[test]
+fn an_exit_ends_a_lock_whose_member_has_failed() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let mut site = AgentCluster::start(&[("shop", ALL)]);
+    let agent = site.agent_with("shop", "a", &["--members", &site.members(&[0])]);
+    let other = site.agent_with("shop", "b", &["--members", &site.members(&[1])]);
+    let other = &other.socket;
+    let (holder, _) = caller(&agent.socket, "/v1/locks/x?for=1h");
+
+    // Somebody else extends one lock after the agent's last grant, and one before.
+    let (first, token) = caller(&agent.socket, "/v1/locks/after?for=1h");
+    post(other, &format!("/v1/locks/after?for=1h&token={token}"), "").expect(200);
+    let token = post(other, "/v1/locks/before?for=1h", "").json()["token"].take();
+    let (second, _) = caller(&agent.socket, &format!("/v1/locks/before?for=1h&token={token}"));
+
+    site.cluster.nodes[0].kill();
+    site.cluster.run(0);
+    agent.until_ready();
+    drop((first, second, holder));
+    until_granted(other, "/v1/locks/x?for=1h");
+    assert_eq!(get(other, "/v1/locks/x").json()["history"][0]["end"], "exited");
+    for name in ["after", "before"] {
+        post(other, &format!("/v1/locks/{name}?for=1h&wait=1s"), "").expect(409);
+    }
+}
+
+#[test]
+fn an_agent_cannot_end_the_lock_of_another_rule() {
+    let site = AgentCluster::start(&[("shop", ALL), ("mail", ALL)]);
+    let held = site.connect(0, "shop").ask("POST /v1/locks/x?for=1h", &[], "").expect(200);
+    let (token, generation) = (&held.json()["token"], held.number("quorumd-agent-generation"));
+    let line = format!("DELETE /agent/grants/x?token={token}&generation={generation}");
+
+    for (rule, status, next) in [("mail", 403, 409), ("shop", 200, 200)] {
+        site.connect(1, rule).ask(&line, &[("quorumd-agent-grant", "1")], "").expect(status);
+        post(site.cluster.socket(1), "/v1/locks/x?for=1h", "").expect(next);
+    }
+}
+
+#[test]
 fn a_lock_lasts_its_time_and_a_waiter_gets_all_of_its_own() {
     let site = AgentCluster::start(&[("shop", ALL)]);
     let [one, other] = ["a", "b"].map(|name| site.agent("shop", name));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// Streams [`Beat`]s.
 pub const SESSION_PATH: &str = "/agent/session";
-/// `DELETE` with a number below this path ends the grants that had it in [`GRANT_HEADER`].
+/// `DELETE` with a lock's name below this path ends the grants that had the same [`GRANT_HEADER`].
 pub const GRANTS_PATH: &str = "/agent/grants";
 /// The time between two beats.
 pub const BEAT_EVERY: Duration = Duration::from_millis(500);
@@ -22,6 +22,8 @@ pub const AGENT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent");
 pub const HOST_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-host");
 /// A random number, under which the agent later ends this grant of a timed lock.
 pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
+/// The generation of a timed lock's lease, in the response with a grant.
+pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-generation");
 /// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
 pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
 

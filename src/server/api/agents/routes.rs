@@ -44,8 +44,8 @@ impl Offer {
     pub(super) fn of(context: &Context, request: &mut ApiRequest) -> Result<Self, ApiError> {
         let (method, path) = (&request.parts.method, request.parts.uri.path());
         let grant = path.strip_prefix(GRANTS_PATH).and_then(|rest| rest.strip_prefix('/'));
-        if let (&Method::DELETE, Some(number)) = (method, grant) {
-            request.rest = number.to_owned();
+        if let (&Method::DELETE, Some(name)) = (method, grant) {
+            request.rest = name.to_owned();
             return Ok(Self::EndGrant);
         }
         let (route, rest) = route::find(method, path)?;
