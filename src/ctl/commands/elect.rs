@@ -188,13 +188,22 @@ async fn follow(
     }
 }
 
+/// Omits an empty value where the info would look like the value.
+fn place_line(place: &Place) -> String {
+    let mut place = place.clone();
+    if !place.info.is_empty() {
+        place.value.take_if(|value| value.is_empty());
+    }
+    entry_line(&place)
+}
+
 fn leader_line(leader: Option<&Place>) -> String {
-    leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", entry_line(place)))
+    leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", place_line(place)))
 }
 
 fn page(view: &ElectionView) -> String {
     let mut lines = vec![escaped(&view.name), format!("  {}", leader_line(view.leader.as_ref()))];
-    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", entry_line(place))));
+    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", place_line(place))));
     lines.join("\n")
 }
 
@@ -217,5 +226,9 @@ mod tests {
              candidate: token 5 on n2 pid 6 uid 0 lease 4 value "
         );
         assert_eq!(leader_line(None), "no leader");
+
+        let place = r#"{"value":"","token":5,"lease":"4","node":"n2","uid":0,"info":"id=a"}"#;
+        let line = leader_line(Some(&serde_json::from_str(place).unwrap()));
+        assert!(line.ends_with("lease 4 (id=a)"), "{line}");
     }
 }

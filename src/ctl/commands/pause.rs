@@ -18,6 +18,9 @@ use tokio::time::timeout;
 use super::services::{manage, outstanding_step};
 use crate::session::{ADDRESS_PREFIX, Session, duration};
 
+/// A stop that takes longer than this is explained.
+const QUIET_FOR: Duration = Duration::from_millis(500);
+
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -82,11 +85,7 @@ impl Pause {
             session.output.print(&response, format!("\"{name}\" is paused"))?;
             return Ok(SUCCESS);
         }
-        let stopped = timeout(self.wait, async {
-            for queue in &queues {
-                queue.until(client, |places| places.holders.is_empty().then_some(())).await;
-            }
-        });
+        let stopped = timeout(self.wait, until_stopped(client, &queues, &election));
         if stopped.await.is_err()
             && let Some(place) = holder(client, &queues).await?
         {
@@ -105,6 +104,25 @@ impl Pause {
         session.output.print(&response, format!("\"{name}\" is paused, and runs on no host"))?;
         Ok(SUCCESS)
     }
+}
+
+/// Waits until the queues have no holders, and says for whom.
+async fn until_stopped(client: &Client, queues: &[Queue], name: &[u8]) {
+    let stopped = || async {
+        for queue in queues {
+            queue.until(client, |places| places.holders.is_empty().then_some(())).await;
+        }
+    };
+    if timeout(QUIET_FOR, stopped()).await.is_ok() {
+        return;
+    }
+
+    if let Ok(Some(place)) = holder(client, queues).await {
+        let step = step_of(client, name).await;
+        let state = step.unwrap_or_else(|| format!("is still held by {}", entry_line(&place)));
+        print_note(&format!("waiting: \"{}\" {state}", escaped(name)));
+    }
+    stopped().await;
 }
 
 /// Says what to do if the service with this name is unmanaged.

@@ -57,6 +57,23 @@ fn a_deletion_is_found_and_undone_beside_leased_keys() {
 }
 
 #[test]
+fn a_deletion_behind_later_writes_is_pointed_to() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    run(socket, "put jobs/a 1");
+    run(socket, "put jobs/report 1");
+    run(socket, "delete --prefix jobs/");
+    let to = revision(socket) - 1;
+    for line in ["put jobs/report 2", "delete jobs/report", "put jobs/report 3"] {
+        run(socket, line);
+    }
+
+    let (_, _, err) = ctl(socket, &["undo", "--prefix", "jobs/", "--dry-run"]);
+    assert!(err.contains(&format!("check with --to {to} --dry-run")), "{err}");
+    assert!(run(socket, &format!("undo --prefix jobs/ --to {to}")).contains("create jobs/a"));
+}
+
+#[test]
 fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
     let cluster = single_node();
     let socket = cluster.socket(0);

@@ -240,6 +240,19 @@ fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
         let printed = ctl(&cluster, 4, &format!("{command} --wait 1s"));
         assert!(printed.contains("whose last step ends"), "{printed}");
     }
+    let notes = tempfile::NamedTempFile::new().unwrap();
+    let mut pause = quorumctl(cluster.socket(0));
+    let mut pause =
+        pause.args(["pause", "billing"]).stderr(notes.reopen().unwrap()).spawn().unwrap();
+    wait_until("the pause says what it waits for", || {
+        std::fs::read_to_string(&notes)
+            .ok()?
+            .contains("waiting: \"billing\" is still")
+            .then_some(())
+    });
+    pause.kill().unwrap();
+    pause.wait().unwrap();
+
     wait_until("the host reports the exact time", || {
         service(&cluster)["candidates"][0]["detail"].as_str()?.contains("ends by 2").then_some(())
     });

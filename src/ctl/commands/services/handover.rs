@@ -133,7 +133,7 @@ impl<'a> Handover<'a> {
         match (target.state, Remark::read(&target.detail)) {
             _ if now - *seen_at < patience => Progress::Pending,
             (CandidateState::Standby, Remark::Application) => {
-                Progress::Failed(format!("{host} is down, or its application has stopped calling"))
+                Progress::Failed(format!("no copy of the application is calling on {host}"))
             }
             (CandidateState::Standby, _) => {
                 Progress::Failed(format!("{host} or its supervisor is down"))

@@ -25,6 +25,8 @@ const SERIES_CHANGES_MAX: usize = 100_000;
 /// Maximum number of compacted pages in that search, because each costs a scan of the prefix. They
 /// hold about as many deletions as are retained.
 const SERIES_SCANS_MAX: usize = 4;
+/// A deletion is mentioned if it precedes the last change by at most this long.
+const RECENT_MS: u64 = 3_600_000;
 
 pub(crate) struct UndoPrefix {
     pub(crate) prefix: Bytes,
@@ -67,7 +69,8 @@ impl UndoPrefix {
             });
         }
         let plan = plan(&diff.keys, diff.unchanged as usize);
-        if let Some(Series { last, .. }) = series {
+        if let Some(ref series @ Series { last, .. }) = series {
+            hint_at_deletion(client, &self.prefix, series).await;
             if diff.evicted {
                 let message = format!(
                     "nothing was changed: the history before or after revision {last} is \
@@ -210,6 +213,8 @@ struct Series {
     keys: BTreeSet<Bytes>,
     /// True if the search has ended at one of its bounds.
     may_begin_earlier: bool,
+    /// True if the log has no other changes.
+    is_whole_log: bool,
 }
 
 impl Series {
@@ -221,6 +226,7 @@ impl Series {
             oldest: newest.clone(),
             keys: BTreeSet::new(),
             may_begin_earlier: false,
+            is_whole_log: false,
         }
     }
 
@@ -254,6 +260,58 @@ impl Series {
             first - 1
         )
     }
+}
+
+/// Points to a deletion that later writes hide from an undo of the last revision.
+async fn hint_at_deletion(client: &Client, prefix: &[u8], last: &Series) {
+    if !last.is_whole_log
+        && let Some(deletion) = recent_deletion(client, prefix).await
+        && deletion.last < last.last
+    {
+        let or_earlier = if deletion.may_begin_earlier { " or earlier" } else { "" };
+        print_note(&format!(
+            "a deletion of several keys began at revision {}{or_earlier}: to undo it and all \
+             later writes, pause the writers, and check with --to {} --dry-run",
+            deletion.first,
+            deletion.first - 1
+        ));
+    }
+}
+
+/// Returns the newest series of revisions that each delete several keys.
+async fn recent_deletion(client: &Client, prefix: &[u8]) -> Option<Series> {
+    let mut deleted = Vec::new();
+    let mut newest_ms = None;
+    let mut options = LogOptions::default();
+    options.limit = Some(limits::LIST_KEYS_MAX as u64);
+    let mut start_after = Bytes::new();
+    let mut more = true;
+    for _ in 0..SERIES_SCANS_MAX {
+        let page = client.log_prefix(prefix, &start_after, &options).await.ok()?;
+        more = page.more;
+        for PrefixChange { key, change, .. } in page.changes {
+            options.revision = Some(change.revision);
+            start_after = key.clone();
+            let time_ms = change.time_ms.unwrap_or(0);
+            if time_ms.abs_diff(*newest_ms.get_or_insert(time_ms)) > RECENT_MS {
+                more = false;
+            } else if change.value.is_none() && !is_activity_record(&key) && !is_of_lease(&change) {
+                deleted.push((key, change));
+            }
+        }
+        if !more {
+            break;
+        }
+    }
+
+    let revisions = deleted.chunk_by(|(_, one), (_, other)| one.revision == other.revision);
+    let mut changes = revisions.filter(|keys| keys.len() > 1).flatten().peekable();
+    let mut series = Series::new(&changes.peek()?.1);
+    if changes.all(|(key, change)| series.extend(key.clone(), change.clone())) {
+        series.first = series.oldest.revision;
+        series.may_begin_earlier = more;
+    }
+    Some(series)
 }
 
 /// Ignores the keys that an undo skips, because running programs change those all the time.
@@ -291,7 +349,10 @@ async fn last_series(client: &Client, prefix: &[u8]) -> Result<Series, Failure> 
     }
 
     match found {
-        Some(series) => Ok(Series { first: series.oldest.revision, ..series }),
+        Some(series) => {
+            let is_whole_log = series.keys.len() == changes_read;
+            Ok(Series { first: series.oldest.revision, is_whole_log, ..series })
+        }
         None if start_after.is_empty() => Err(no_changes(prefix)),
         None => {
             let message = "nothing to undo: only leased keys and quorumd's own have changed";

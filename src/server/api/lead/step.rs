@@ -270,7 +270,12 @@ impl Campaign<'_> {
             Reason::Barred => {}
         }
 
+        let mut marked_at = Clock.instant();
         while self.obstacle().is_some() {
+            if Clock.instant().since(marked_at).as_duration() >= RENEW_WAITER_EVERY {
+                self.mark_as_standby().await;
+                marked_at = Clock.instant();
+            }
             sleep(applications::CHECK_OBSTACLE_EVERY.as_duration()).await;
         }
         Ok(())

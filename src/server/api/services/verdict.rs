@@ -3,7 +3,7 @@
 use quorumd_base::age_ms;
 use quorumd_client::messages::{
     CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceKind, ServiceProblem,
-    ServiceProblemCode as Code, ServiceState, ServiceView,
+    ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
 
 use super::agreement::Files;
@@ -345,6 +345,9 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     let age_ms = report.map_or(0, |report| age_ms(report.since_ms, hosts.now_ms));
     let is_expected = entry.expected.iter().any(|it| it == host);
     let is_application = entry.id.kind == ServiceKind::Election;
+    // A pause empties the queue, but the refused requests of an application still mark its host.
+    let would_be_marked =
+        hosts.marks_followers && report.is_some_and(ServiceReport::is_of_application);
 
     // The queue counts before the report, because a report outlives the supervisor that wrote it.
     let state = match report.map(|report| report.state) {
@@ -359,6 +362,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         Some(Following) if hosts.marks_followers && !is_expected && age_ms > SILENT_MS => Absent,
         Some(state @ (Following | Unfit)) => state,
         Some(state @ (Standby | Starting)) if is_expected && is_application => state,
+        Some(Standby) if entry.pause.is_some() && would_be_marked => Absent,
         Some(Standby) if entry.pause.is_some() || entry.moves_to.is_some() => Standby,
         _ => Absent,
     };
@@ -407,7 +411,7 @@ fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if Remark::read(detail) == Remark::Application => {
-            format!("{host} is down, or its application has stopped calling")
+            format!("no copy of the application is calling on {host}")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
         CandidateState::Following | CandidateState::Unfit => format!("{host}: {detail}"),

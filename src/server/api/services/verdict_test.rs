@@ -29,6 +29,7 @@ fn judged(id: &str, reports: &str) -> ServiceView {
             detail: match words.last() {
                 Some(&"stuck") => "cannot stop: why".to_owned(),
                 Some(&"broken") => "not working: why".to_owned(),
+                Some(&"application") => ServiceReport::APPLICATION.to_owned(),
                 _ => "why".to_owned(),
             },
             failure: host_if("failed")
@@ -113,6 +114,15 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
     ] {
         assert_eq!(verdict("service/db", reports), wanted, "{reports}");
     }
+}
+
+#[test]
+fn a_pause_makes_no_standby_of_a_dead_application() {
+    let reports = "standby paused application, standby marked application, standby";
+    assert_eq!(judged("election/db", reports).standbys, ["b", "c"]);
+
+    let problem = judged("election/db", "running holds, standby application").problem.unwrap();
+    assert!(problem.detail.ends_with("no copy of the application is calling on b"));
 }
 
 #[test]
