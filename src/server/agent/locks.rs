@@ -12,7 +12,6 @@ use http::{HeaderMap, Method};
 use quorumd_base::{Span, limits};
 use quorumd_client::messages::TimedLockAnswer;
 use quorumd_engine::replica::{Moment, TIMED_GRACE, Worker};
-use quorumd_engine::state::Claim;
 use quorumd_support::os::{random_bytes, random_u64};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -21,7 +20,7 @@ use super::Grants;
 use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
 use super::uplink::Uplink;
 use crate::api::for_agent::protocol::{
-    GENERATION_HEADER, GRANT_HEADER, GRANTS_PATH, read_header, write_header,
+    GENERATION_HEADER, GRANT_HEADER, GRANTS_PATH, UNCLAIMED, read_header, write_header,
 };
 use crate::api::for_agent::{ApiError, Params, Workers};
 use crate::host::Caller;
@@ -195,7 +194,7 @@ impl Locks {
         let number =
             token.and_then(|it| table.by_token.get(&it).copied()).unwrap_or_else(random_u64);
         let record = table.by_number.entry(number).or_insert_with(|| {
-            let generation = Some(Claim::NONE_YET);
+            let generation = Some(UNCLAIMED);
             let record = Record { name: name.to_owned(), generation, ..Record::default() };
             tokio::spawn(self.clone().attend(number, record.changed.clone()));
             record

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::{AgentDeparture, CandidateLease};
+use quorumd_engine::state::Claim;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub const SESSION_PATH: &str = "/agent/session";
 /// `DELETE` with a lock's name below this path ends the grants that had the same [`GRANT_HEADER`].
 pub const GRANTS_PATH: &str = "/agent/grants";
+/// The generation of a timed lock's lease before its first grant.
+pub const UNCLAIMED: u64 = Claim::NONE_YET;
 /// The time between two beats.
 pub const BEAT_EVERY: Duration = Duration::from_millis(500);
 
