@@ -129,7 +129,11 @@ impl TimedGrants {
         if let TimedAction::Grant(_, until) = action {
             let earlier_end = record.end.unwrap_or(now);
             let end = match request.lease(&view.machine) {
-                Some(lease) if request.is_remote => now.after(request.remote_time(lease)),
+                Some(lease) if request.is_remote => {
+                    // The agent may release this generation through any member.
+                    record.released = lease.generation;
+                    now.after(request.remote_time(lease))
+                }
                 _ => request.arrived.after(until + GRACE),
             };
             record.end = Some(earlier_end.or_later(end));

@@ -8,7 +8,7 @@ use quorumd_testkit::caught_by;
 use super::claims::OpenClaims;
 use crate::replica::tests::cluster::{Cluster, timed_lock};
 use crate::replica::{Moment, TimedAction, TimedGrants, TimedRequest, Worker};
-use crate::state::{IdempotencyKey, Operation, Outcome};
+use crate::state::{Claim, IdempotencyKey, Operation, Outcome};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const TICK: Span = Span::from_millis(50);
@@ -433,4 +433,17 @@ fn a_wait_that_an_agent_has_left_behind_keeps_a_free_lock_only_briefly() {
     let (_, deadline) = scene.granted(left_behind);
     assert!(scene.now(HERE).until(deadline) <= Span::from_secs(5));
     assert_eq!([scene.after(6), scene.after(2)], [1, 0]);
+}
+
+#[test]
+fn an_agent_that_releases_its_generation_ends_no_other_grant() {
+    let mut scene = Scene { key: key(), ..Scene::new() };
+    let [first, second] = [(); 2].map(|()| remote(scene.request(HERE, 60, 0)));
+    let (token, _) = scene.granted(first);
+    assert_eq!(scene.granted(second).0, token);
+
+    let queue = timed_lock("l").queue;
+    let lapse = Operation::Lapse { queue, token, generation: Claim::FIRST, has_exited: true };
+    scene.submit(THERE, lapse, None);
+    assert_eq!(scene.after(1), 1);
 }
