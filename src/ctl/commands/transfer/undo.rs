@@ -282,8 +282,8 @@ async fn hint_at_deletion(client: &Client, prefix: &[u8], last: &Series) {
 async fn recent_deletion(client: &Client, prefix: &[u8]) -> Option<Series> {
     let mut deleted = Vec::new();
     let mut newest_ms = None;
-    let mut options = LogOptions::default();
-    options.limit = Some(limits::LIST_KEYS_MAX as u64);
+    let mut options =
+        LogOptions { limit: Some(limits::LIST_KEYS_MAX as u64), ..LogOptions::default() };
     let mut start_after = Bytes::new();
     let mut more = true;
     for _ in 0..SERIES_SCANS_MAX {
