@@ -108,7 +108,12 @@ impl Session for Client {
     }
 
     async fn get(&mut self, key: &str) -> Result<()> {
-        self.range(key, Vec::new()).await
+        let request = RangeRequest { key: key.into() };
+        let answer: RangeResponse = self.channel.unary("/etcdserverpb.KV/Range", &request).await?;
+        if answer.count != 1 {
+            bail!("key {key} does not exist");
+        }
+        Ok(())
     }
 
     async fn grant(&mut self, ttl: Duration) -> Result<String> {
@@ -147,22 +152,18 @@ impl Session for Client {
     }
 
     async fn watch(&mut self, key: &str) -> Result<()> {
-        self.watch_range(key, Vec::new()).await
+        let request = WatchRequest { create: Some(CreateWatch { key: key.into() }) };
+        let stream = self.channel.stream("/etcdserverpb.Watch/Watch", &request).await?;
+        if !self.events.insert(stream).message().await?.created {
+            bail!("the watch was not created");
+        }
+        Ok(())
     }
 
     async fn event(&mut self) -> Result<()> {
         let events = self.events.as_mut().context("no watch on this connection")?;
         while events.message().await?.events.is_empty() {}
         Ok(())
-    }
-
-    async fn poll(&mut self, prefix: &str) -> Result<()> {
-        let end = [prefix.as_bytes(), b"\xff"].concat();
-        match self.events {
-            Some(_) => self.event().await?,
-            None => self.watch_range(prefix, end.clone()).await?,
-        }
-        self.range(prefix, end).await
     }
 }
 
@@ -178,24 +179,5 @@ impl Client {
         let answer: GrantResponse =
             self.channel.unary("/etcdserverpb.Lease/LeaseGrant", &request).await?;
         Ok((answer.id.to_string(), Duration::from_secs(answer.ttl.try_into()?)))
-    }
-
-    /// Reads the keys from `key` up to `range_end`, or only `key` if that is empty.
-    async fn range(&mut self, key: &str, range_end: Vec<u8>) -> Result<()> {
-        let request = RangeRequest { key: key.into(), range_end };
-        let answer: RangeResponse = self.channel.unary("/etcdserverpb.KV/Range", &request).await?;
-        if answer.count == 0 {
-            bail!("key {key} does not exist");
-        }
-        Ok(())
-    }
-
-    async fn watch_range(&mut self, key: &str, range_end: Vec<u8>) -> Result<()> {
-        let request = WatchRequest { create: Some(CreateWatch { key: key.into(), range_end }) };
-        let stream = self.channel.stream("/etcdserverpb.Watch/Watch", &request).await?;
-        if !self.events.insert(stream).message().await?.created {
-            bail!("the watch was not created");
-        }
-        Ok(())
     }
 }

@@ -83,9 +83,9 @@ impl System {
             Figure::Native(Scenario::HolderKilled(Grant::Lock(5)), _) => {
                 matches!(self, Self::Etcd | Self::ZooKeeper | Self::Quorumd)
             }
-            // The baseline may be a release without the requests of these two arms.
-            Figure::Native(Scenario::Poll(_), _) => matches!(self, Self::Etcd | Self::Quorumd),
+            // The baseline may be a release without these requests.
             Figure::Native(Scenario::Load(Work::Lead, ..) | Scenario::HolderKilled(_), _)
+            | Figure::Native(Scenario::Poll(_), _)
             | Figure::NamesRate(_)
             | Figure::NamesMemory(_) => self == Self::Quorumd,
             _ if self == Self::Redis => false,
