@@ -169,7 +169,11 @@ fn verdict(question: &str, request: &AccessCheckRequest, response: &AccessCheckA
         |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let groups = listed(gids.iter().map(u32::to_string).collect());
     let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
-    let who = format!("user {uid} (groups: {groups}{})", place.unwrap_or_default());
+    let who = if response.applies.iter().any(|rule| rule.starts_with('@')) {
+        "an agent".to_owned()
+    } else {
+        format!("user {uid} (groups: {groups}{})", place.unwrap_or_default())
+    };
     let about = listed(response.applies.clone());
     match &response.rule {
         Some(rule) if !response.allowed => format!(

@@ -70,7 +70,10 @@ fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
         AgentToken::create(authority.cluster(), authority.pin(), members.clone())
     } else {
         let (config, _) = check::read(config).map_err(|Failure { code, error }| {
-            Failure::new(code, anyhow!("{error}; give --secret-file, or run this on a member"))
+            Failure::new(
+                code,
+                anyhow!("{error}; give --secret-file, or a member's file as --config"),
+            )
         })?;
         let pin = check::credentials(&config)?.issuer();
         let pin = pin.context("no CA in `tls.ca` has signed this node's certificate")?;

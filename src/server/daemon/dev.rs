@@ -410,6 +410,7 @@ fn requests(socket: &str) -> String {
     let curl = format!("curl --unix-socket {socket}");
     format!(
         "# Lead for 5 s, and repeat this to stay the leader. Any other id gets 409.\n\
+         # A program must draw a random id, because two copies with the same id both lead.\n\
          {curl} -X POST 'http://q/v1/lead/reports?for=5s&id=alice'\n\
          # Wait for a lock, which ends by itself.\n\
          {curl} -X POST 'http://q/v1/locks/order-1?for=2s&wait=20s'\n\

@@ -45,7 +45,7 @@ fn operators_see_a_rule_by_its_name_and_can_check_its_rights() {
 
     assert!(ctl(0, "access list").lines().any(|it| it.contains("@shop") && it.contains(SHOP_UID)));
     let check = |status, right| ctl(status, &format!("access check {right} --uid {SHOP_UID}"));
-    assert!(check(0, "write a").contains("by the rule @shop"));
+    assert!(check(0, "write a").contains("an agent may write a, by the rule @shop"));
     assert!(check(4, "write b").contains("rules that apply: @shop"));
 
     // An agent borrows no reservation from its member.
