@@ -108,11 +108,11 @@ def watch_event(cluster: Cluster) -> Passes:
 
     writer = cluster.leader.connect()
     while True:
-        for _ in range(BATCH):
+        for _ in range(LONE_OPERATIONS):
             writer.call("PUT", "/v1/kv/bench", VALUE)
             for watcher in watchers:
                 expect(watcher, "changes")
-        yield BATCH * len(watchers)
+        yield LONE_OPERATIONS * len(watchers)
 
 
 LOADS: dict[str, Callable[[Cluster], Passes]] = {
