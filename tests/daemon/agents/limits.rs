@@ -141,7 +141,12 @@ fn assert_holders_work(agent: &Direct) {
 fn an_agent_that_never_reads_uses_up_only_the_memory_of_its_rule() {
     let agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000")), ("bank", ALL)]);
     let member = &agents.cluster.nodes[0];
-    let [stuck, shop, bank] = ["shop", "shop", "bank"].map(|rule| agents.connect(0, rule));
+    let [stuck, shop, bank] = ["shop", "shop", "bank"].map(|rule| {
+        // A member closes a connection whose first request takes too long to arrive.
+        let agent = agents.connect(0, rule);
+        agent.get("/v1/status").expect(200);
+        agent
+    });
 
     // Equal values would share their memory.
     let unread = Vec::from_iter(('a'..='p').map(|letter| {
