@@ -24,6 +24,8 @@ MEMORY_DISK = Path("/dev/shm")
 RARE_HEARTBEATS = 'raft: {heartbeat_interval: "500ms"}\n'
 DAEMON_PRIORITY = 1
 CLIENT_PRIORITY = 2
+# Periodic tasks run by the real clock and only add work, so the cheapest pass is the most exact.
+PASSES = 3
 PROFILE = "callgrind.out"
 # valgrind counts `rep movsb` as one instruction for each byte, so glibc must copy in another way.
 TUNABLES = [f"glibc.cpu.x86_rep_{name}_threshold={2**30}" for name in ("movsb", "stosb")]
@@ -58,19 +60,27 @@ def count(program: Path, load: Callable[[Cluster], Passes], keep: Path | None) -
         passes = load(running)
         next(passes)
         _command(running, "instrumentation on")
-        operations = next(passes)
-        _command(running, "dump")
+        counts = [_count_pass(running, passes, number, keep) for number in range(1, PASSES + 1)]
 
-        totals: Counter[str] = Counter()
-        for number, daemon in enumerate(running.daemons):
-            profile = daemon.directory / f"{PROFILE}.1"
-            totals.update(read_profile(profile))
-            if keep:
-                keep.mkdir(parents=True, exist_ok=True)
-                shutil.copy(profile, keep / f"{PROFILE}.{number}")
-
-    if not totals["allocations"]:
+    if not counts[0]["allocations"]:
         raise Failure(f"{program} has no symbols: build it with CARGO_PROFILE_DIST_STRIP=none")
+    return min(counts, key=lambda it: it["instructions"])
+
+
+def _count_pass(
+    running: Cluster, passes: Passes, number: int, keep: Path | None
+) -> dict[str, float]:
+    _command(running, "zero")
+    operations = next(passes)
+    _command(running, "dump")
+
+    totals: Counter[str] = Counter()
+    for index, daemon in enumerate(running.daemons):
+        profile = daemon.directory / f"{PROFILE}.{number}"
+        totals.update(read_profile(profile))
+        if keep:
+            keep.mkdir(parents=True, exist_ok=True)
+            shutil.copy(profile, keep / f"{PROFILE}.pass{number}.daemon{index}")
     return {name: total / operations for name, total in totals.items()}
 
 

@@ -1,7 +1,7 @@
 """The kinds of work that are counted.
 
 Each load is a generator. It prepares its clients, and then yields the number of operations that it
-has completed after each pass. The first pass warms the daemons up, and the second is counted.
+has completed after each pass. The first pass warms the daemons up, and is not counted.
 """
 
 import json
@@ -95,7 +95,9 @@ def lock_cycle(cluster: Cluster) -> Passes:
 
 def watch_event(cluster: Cluster) -> Passes:
     def expect(watcher: Connection, kind: str) -> None:
-        message = watcher.next_message()
+        # A watch reports its progress when it is idle, as it is between two passes.
+        while (message := watcher.next_message())["type"] == "progress":
+            pass
         if message["type"] != kind:
             raise Failure(f"a watch sent {message} instead of a message of type {kind}")
 
