@@ -151,7 +151,8 @@ impl Session for Client {
     /// Forgetting a prefix also compacts the history of all keys up to the current revision.
     async fn purge(&mut self, prefix: &str) -> Result<()> {
         for resource in ["kv", "log"] {
-            let target = format!("/v1/{resource}?prefix={prefix}");
+            // A million keys are a thousand revisions, which outlast the default timeout.
+            let target = format!("/v1/{resource}?prefix={prefix}&timeout=60s");
             let (status, body) = self.http.call("DELETE", &target, b"").await?;
             expect(status, &[200], body)?;
         }
