@@ -5,11 +5,12 @@ has completed after each pass. The first pass warms the daemons up, and is not c
 """
 
 import json
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
 from cluster import Cluster, Daemon
-from connection import Connection, Failure
+from connection import TIMEOUT_SECONDS, Connection, Failure
 
 Passes = Iterator[int]
 
@@ -95,9 +96,11 @@ def lock_cycle(cluster: Cluster) -> Passes:
 
 def watch_event(cluster: Cluster) -> Passes:
     def expect(watcher: Connection, kind: str) -> None:
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        message = watcher.next_message()
         # A watch reports its progress when it is idle, as it is between two passes.
-        while (message := watcher.next_message())["type"] == "progress":
-            pass
+        while message["type"] == "progress" and time.monotonic() < deadline:
+            message = watcher.next_message()
         if message["type"] != kind:
             raise Failure(f"a watch sent {message} instead of a message of type {kind}")
 
