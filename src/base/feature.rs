@@ -74,6 +74,12 @@ features! {
     SkipsDuringMove = 6,
     /// A command can name an agent's host, which then owns what the command creates.
     Agents = 6,
+    /// The jump after a long outage keeps the history of the keys.
+    JumpKeepsHistory = 7,
+    /// A candidate whose token is outdated gets a new one, and keeps its place.
+    RenewedTokens = 7,
+    /// A new cluster can refuse applications until a backup has been restored.
+    AwaitsRestore = 7,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
