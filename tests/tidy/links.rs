@@ -20,14 +20,18 @@ const FOREIGN: &[&str] = &["docs/design.md"];
 const RELEASED_IN_DOCS: &str = "api.md applications.md#connect configuration.md etcd.md fencing.md \
     files.md guarantees.md#fencing-tokens openapi.yaml operations.md \
     recovery.md#quorum-lost-for-good security.md troubleshooting.md";
+/// The same for the releases since the manual has folders.
+const RELEASED_IN_FOLDERS: &str = "guides/fencing.md guides/files.md operations/cluster.md \
+    operations/recovery.md operations/security.md reference/api.md reference/configuration.md \
+    reference/etcd.md reference/guarantees.md#fencing-tokens";
 /// The further pages that released units name in `Documentation=`.
-const RELEASED_IN_PACKAGE: &str = "address.md backup.md cron-jobs.md locks.md once.md one-host.md \
-    reboots.md services.md virtual-ip.md";
+const RELEASED_IN_PACKAGE: &str = "address.md backup.md cluster.md cron-jobs.md locks.md once.md \
+    one-host.md reboots.md services.md virtual-ip.md";
 /// The released alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
-const RELEASED_ALERTS: &str = "addressconflict certificateexpires diskfull diskslow down \
-    jobinterrupted joboverdue leaderchanges limitnearlyreached memberlags noleader notready \
-    rebootoverdue requestsfail servicedown servicefailed serviceflapping servicenostandby \
-    storenearlyfull";
+const RELEASED_ALERTS: &str = "addressconflict certificateexpires clusterdown diskfull diskslow \
+    down jobinterrupted joboverdue leaderchanges limitnearlyreached memberlags noleader notready \
+    problem rebootoverdue requestsfail servicedown servicefailed serviceflapping servicenostandby \
+    splitbrain storenearlyfull";
 
 /// The text of each file by its path relative to the root. The text of a binary file is empty.
 pub type Files = BTreeMap<String, String>;
@@ -80,7 +84,8 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
 
 /// Checks that the links of released programs and alerts still lead to their pages in `docs/`.
 pub fn check_released(files: &Files) -> Vec<Violation> {
-    unreachable(files, "docs/", released_links())
+    let in_folders = RELEASED_IN_FOLDERS.split(' ').map(str::to_owned);
+    unreachable(files, "docs/", released_links().chain(in_folders))
 }
 
 /// Checks the files that the Debian package installs: the links of released programs, units and
