@@ -30,6 +30,7 @@ pub(crate) fn genesis(membership: Membership) -> Genesis {
         epoch: None,
         format: None,
         revision: None,
+        awaits_restore: false,
     }
 }
 

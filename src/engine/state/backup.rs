@@ -84,6 +84,17 @@ impl Content {
 }
 
 impl StateMachine {
+    /// Lets a state without entries wait for a backup.
+    pub(crate) fn awaiting_restore(self) -> Self {
+        assert!(self.applied_index.get() == 0, "a cluster that has served never begins to wait");
+        Self { awaits_restore: true, ..self }
+    }
+
+    /// Returns true if the cluster was bootstrapped for a backup that has not been restored yet.
+    pub fn awaits_restore(&self) -> bool {
+        self.awaits_restore
+    }
+
     /// Returns the memory in bytes that the keys of an unfinished restore take after the next
     /// entry, which has the stamp `next`. The records of jobs are left out as far as they may have
     /// exceeded the quota, so that a full store can restore its own backup.
@@ -179,6 +190,7 @@ impl StateMachine {
         // The format may have risen since a restore began without drawing an epoch.
         let least = Feature::EveryRestoreOutdates.is_in(self.format).then_some(Epoch(0));
         self.enter_epoch(epoch.or(least));
+        self.awaits_restore = false;
         Outcome::Done { revision }
     }
 

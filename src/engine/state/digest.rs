@@ -49,6 +49,7 @@ impl Digest {
             .word(u64::from(counters.format));
         hash.optional(1, counters.epoch_revision.get())
             .optional(2, counters.members_index.get())
+            .optional(3, u64::from(counters.awaits_restore))
             .end()
     }
 }
@@ -63,6 +64,7 @@ pub(super) struct Counters {
     pub(super) format: u32,
     pub(super) epoch_revision: Revision,
     pub(super) members_index: Index,
+    pub(super) awaits_restore: bool,
 }
 
 /// A hash over typed fields, mixed eight bytes at a time. For a given word each step is a bijection

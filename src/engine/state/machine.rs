@@ -64,6 +64,8 @@ pub struct StateMachine {
     pub(super) idempotency: Idempotency,
     /// The keys of a backup that is being restored.
     pub(super) staged: Option<Staged>,
+    /// Set only by the genesis, and cleared only by a finished restore.
+    pub(super) awaits_restore: bool,
     /// The digest of the leases, queues, holds, requests and idempotency keys.
     pub(super) digest: Digest,
     /// The rows that changed since the last save took them, except for those below.
@@ -129,6 +131,7 @@ impl StateMachine {
             requests: BTreeMap::new(),
             idempotency: Idempotency::default(),
             staged: None,
+            awaits_restore: false,
             digest: Digest::default(),
             unsaved: UnsavedRows::default(),
             unsaved_requests: BTreeSet::new(),
@@ -388,6 +391,7 @@ impl StateMachine {
             format: self.format,
             epoch_revision: self.epoch_revision,
             members_index: self.members_index,
+            awaits_restore: self.awaits_restore,
         })
     }
 
@@ -406,6 +410,7 @@ impl StateMachine {
             members_index: self.members_index,
             digest: self.digest(),
             restore: self.staged.as_ref().map(|staged| staged.restore),
+            awaits_restore: self.awaits_restore,
         }
     }
 }

@@ -199,6 +199,7 @@ impl StateMachine {
         self.epoch_revision = meta.epoch_revision;
         self.members_index = meta.members_index;
         self.staged = meta.restore.map(Staged::new);
+        self.awaits_restore = meta.awaits_restore;
         Ok(())
     }
 

@@ -116,6 +116,8 @@ pub struct Meta {
     /// The restore of a backup that has begun. Versions of keys at its revision belong to the
     /// backup.
     pub restore: Option<PendingRestore>,
+    /// True while a new cluster waits for its backup. Format 7.
+    pub awaits_restore: bool,
 }
 
 /// A row that was added, changed or removed.

@@ -88,6 +88,7 @@ message! {
         4 epoch,
         5 format,
         6 revision,
+        7 awaits_restore,
     }
 }
 
@@ -115,6 +116,9 @@ fn check_genesis(genesis: Genesis) -> Result<Genesis, WireError> {
             || !Feature::InitialRevision.is_in(genesis.format.unwrap_or(1)))
     {
         return Err(WireError::Malformed("a first revision that is too large, or before format 5"));
+    }
+    if genesis.awaits_restore && !Feature::AwaitsRestore.is_in(genesis.format.unwrap_or(1)) {
+        return Err(WireError::Malformed("a wait for a restore before format 7"));
     }
     check_epoch(genesis.epoch).map(|()| genesis)
 }

@@ -75,12 +75,23 @@ pub struct Claim {
     pub absence: Option<Absence>,
     /// True if the node has a list of `voters`. Format 6.
     pub has_voter_list: bool,
+    /// True if the node is blank, and forms only a cluster that waits for a backup. Format 7.
+    pub awaits_restore: bool,
 }
 
 impl Claim {
     /// Returns the claim of a node that has not loaded its state.
     pub fn new(node: NodeId, boot: Boot, format: u32, state: ClaimedState) -> Self {
-        Self { node, boot, format, state, position: None, absence: None, has_voter_list: false }
+        Self {
+            node,
+            boot,
+            format,
+            state,
+            position: None,
+            absence: None,
+            has_voter_list: false,
+            awaits_restore: false,
+        }
     }
 }
 
@@ -154,14 +165,18 @@ pub struct Genesis {
     pub format: Option<u32>,
     /// The revision before the first entry of the log, unless that is 1. Format 5.
     pub revision: Option<Revision>,
+    /// True if the cluster began by waiting for a backup. Only the state says whether it still
+    /// waits. Format 7.
+    pub awaits_restore: bool,
 }
 
 impl Genesis {
     /// Returns the state before the first entry of the log.
     pub fn first_state(&self) -> StateMachine {
-        StateMachine::founded(self.epoch)
+        let state = StateMachine::founded(self.epoch)
             .at_least_in_format(self.format.unwrap_or(1))
-            .at_revision(self.revision.unwrap_or_default())
+            .at_revision(self.revision.unwrap_or_default());
+        if self.awaits_restore { state.awaiting_restore() } else { state }
     }
 }
 
@@ -284,6 +299,7 @@ message! {
         6 position,
         7 absence,
         8 has_voter_list,
+        9 awaits_restore,
     }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }

@@ -226,6 +226,7 @@ message! {
         10 format,
         11 epoch_revision,
         12 members_index,
+        13 awaits_restore,
     }
     PendingRestore { 1 id, 2 revision, 3 wall }
     Remembered { 1 wall, 2 outcome, 3 fingerprint }

@@ -128,6 +128,7 @@ pub(crate) fn genesis(rng: &mut Rng) -> Genesis {
         epoch: None,
         format: None,
         revision: None,
+        awaits_restore: false,
     }
 }
 
@@ -504,6 +505,7 @@ pub(crate) fn meta(rng: &mut Rng) -> Meta {
         digest: number(rng),
         restore: None,
         format: rng.next_u64() as u32,
+        awaits_restore: false,
     }
 }
 

@@ -16,6 +16,7 @@ use super::check::{NodeIdentity, default_listen};
 use super::file::File;
 use super::options::{CERTIFICATE_LIFE, MemberRole, Seed, TlsFiles};
 use super::own_address;
+use crate::enroll::Bootstrap;
 use crate::enroll::{AuthorityOptions, MemberFile};
 use crate::pki::{Authority, Credentials, Identity, JoinToken, PkiError};
 
@@ -37,16 +38,6 @@ pub enum Declared {
         /// Its address. `None` means the IP address from which it reaches the voters.
         advertise: Option<String>,
     },
-}
-
-/// Whether voters that are all empty form a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Bootstrap {
-    /// They do, unless they hear of an existing one.
-    #[default]
-    Auto,
-    /// The cluster exists, so an empty voter only ever joins it.
-    Never,
 }
 
 /// The settings of this form.
@@ -90,7 +81,8 @@ fn bootstrap(text: &str) -> Result<Bootstrap, String> {
     match text {
         "auto" => Ok(Bootstrap::Auto),
         "never" => Ok(Bootstrap::Never),
-        _ => Err("\"auto\" or \"never\"".into()),
+        "restore" => Ok(Bootstrap::Restore),
+        _ => Err("\"auto\" or \"never\", or \"restore\" to wait for a backup".into()),
     }
 }
 

@@ -12,7 +12,7 @@ use quorumd_engine::replica;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run_options::or_generated;
 use super::{daemon_user, sockets, volume};
-use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
+use crate::config::{self, Config, Finding, MemberRole, Seed, has_data};
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
 use crate::node::free_bytes;
 use crate::pki::{
@@ -165,7 +165,7 @@ pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
         listed: config.members.iter().map(seed).collect(),
         member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
         secret_file: config.secret_file().map(Path::to_owned),
-        may_bootstrap: config.bootstrap == Bootstrap::Auto,
+        bootstrap: config.bootstrap,
     }
 }
 

@@ -45,8 +45,9 @@ pub(super) struct Declaration {
     #[arg(long, value_name = "FILE")]
     secret_file: Option<String>,
     /// For a voter: "never" keeps empty voters from forming another cluster; set it after the first
-    /// start (or set QUORUMD_BOOTSTRAP) [default: auto]
-    #[arg(long, value_name = "auto|never")]
+    /// start. With "restore", they form one that serves no applications until a backup is restored
+    /// (or set QUORUMD_BOOTSTRAP) [default: auto]
+    #[arg(long, value_name = "auto|never|restore")]
     bootstrap: Option<String>,
     /// For a learner: the file with a join token (or set QUORUMD_TOKEN_FILE)
     #[arg(long, value_name = "FILE")]

@@ -48,8 +48,8 @@ pub struct EnrollOptions {
     pub member_file: MemberFile,
     /// The cluster secret, if the configuration has a list of `voters`.
     pub secret_file: Option<PathBuf>,
-    /// False with `bootstrap: never`.
-    pub may_bootstrap: bool,
+    /// What this voter does if all voters are empty.
+    pub bootstrap: super::Bootstrap,
 }
 
 /// The options in force, which a reload replaces.

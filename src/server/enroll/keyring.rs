@@ -196,7 +196,7 @@ mod tests {
             renewed: None,
             listed: [].into(),
             secret_file: None,
-            may_bootstrap: true,
+            bootstrap: crate::enroll::Bootstrap::Auto,
             member_file: MemberFile::new("blue", "n1", &path, &path),
         }));
         let load = || Keyring::new(options.clone());

@@ -35,6 +35,8 @@ pub enum Past {
     Declared,
     /// Like `Declared`, but `bootstrap: never` says that its cluster exists.
     DeclaredOnce,
+    /// Like `Declared`, but `bootstrap: restore` says that a new cluster must wait for a backup.
+    DeclaredForRestore,
     /// An operator has said that its cluster is lost, and that it may bootstrap another one.
     Lost,
     /// It has been a member, and takes no part in the bootstrap of another cluster.
@@ -59,7 +61,7 @@ pub enum Past {
 impl Past {
     /// Returns true if the node has a list of `voters`.
     pub(super) fn has_voter_list(&self) -> bool {
-        matches!(self, Self::Declared | Self::DeclaredOnce)
+        matches!(self, Self::Declared | Self::DeclaredOnce | Self::DeclaredForRestore)
     }
 }
 
@@ -106,7 +108,7 @@ pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
             }
         }
         Past::Lost => bootstrap.date_revisions(),
-        Past::Declared | Past::DeclaredOnce | Past::New => {}
+        Past::Declared | Past::DeclaredOnce | Past::DeclaredForRestore | Past::New => {}
     }
 
     let mut pauses = PAUSES;

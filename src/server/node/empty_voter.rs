@@ -64,6 +64,8 @@ pub enum Obstacle {
     NotMember(String),
     /// No member responds, and `bootstrap: never` is set.
     Forbidden,
+    /// A voter has `bootstrap: restore`, which the program of this voter does not know.
+    UnableToWait(String),
 }
 
 impl fmt::Display for Obstacle {
@@ -97,7 +99,13 @@ impl fmt::Display for Obstacle {
                 f,
                 "this node is empty, no member of its cluster responds, and `bootstrap` is \
                  `never`: mount its volume and restart it, or start the other voters; only if all \
-                 data is lost for good, start all voters once with `bootstrap: auto`"
+                 data is lost for good, start all voters with `bootstrap: restore` and restore a \
+                 backup, or without a backup, start all voters once with `bootstrap: auto`"
+            ),
+            Self::UnableToWait(name) => write!(
+                f,
+                "no new cluster is bootstrapped, because a voter has `bootstrap: restore`, and \
+                 {name} is too old to wait for a backup: upgrade {name}"
             ),
             Self::NotMember(voter) => write!(
                 f,
@@ -138,13 +146,14 @@ pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
             node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
         }
-        if node.starting.past == Past::Declared
+        let step = found(&mut bootstrap, &responses);
+        if node.starting.past != Past::DeclaredOnce
             && node.peer_auth.signs().is_quiet()
-            && let BootstrapStep::Adopt(genesis) = found(bootstrap, &responses)
+            && let BootstrapStep::Adopt(genesis) = step
         {
             return genesis;
         }
-        node.starting.waits(phase(node, &responses));
+        node.starting.waits(phase(node, &bootstrap, &responses));
 
         tokio::select! {
             () = tokio::time::sleep(pauses.pause()) => {}
@@ -162,8 +171,8 @@ fn survivor(node: &BlankNode<'_>) -> Option<String> {
     found.map(|(name, _)| name)
 }
 
-/// Bootstraps a cluster if this node is the first voter, and all others are blank.
-fn found(mut bootstrap: Bootstrap, responses: &Responses) -> BootstrapStep {
+/// Proposes a new cluster if this node is the first voter, and all others are blank.
+fn found(bootstrap: &mut Bootstrap, responses: &Responses) -> BootstrapStep {
     for (name, response) in responses {
         if let Ok(HelloAnswer::Blank { claim }) = response {
             bootstrap.seen(name, claim);
@@ -173,7 +182,7 @@ fn found(mut bootstrap: Bootstrap, responses: &Responses) -> BootstrapStep {
 }
 
 /// Returns what the node waits for, the most telling reason first.
-fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
+fn phase(node: &BlankNode<'_>, bootstrap: &Bootstrap, responses: &Responses) -> StartPhase {
     let own = &node.name;
     let sender_of = |wanted| responses.iter().find(|(_, it)| **it == wanted).map(|(name, _)| name);
     let is_refused = |refusal| sender_of(Ok(HelloAnswer::Refused(refusal))).is_some();
@@ -188,7 +197,8 @@ fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
     } else {
         let dialer = signs.survivor.clone().map(Obstacle::Member).or(signs.dialer.clone());
         let forbidden = (node.starting.past == Past::DeclaredOnce).then_some(Obstacle::Forbidden);
-        let obstacle = dialer.filter(|_| !signs.is_quiet()).or(forbidden);
+        let too_old = bootstrap.unable_to_wait().cloned().map(Obstacle::UnableToWait);
+        let obstacle = dialer.filter(|_| !signs.is_quiet()).or(forbidden).or(too_old);
         obstacle.filter(|_| !is_refused(HelloRefusal::Format))
     };
     if let Some(obstacle) = obstacle {

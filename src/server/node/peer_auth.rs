@@ -134,8 +134,10 @@ impl NodePeerAuth {
                 self.signs().dialed(Obstacle::Member(hello.name.clone()));
                 (true, response)
             }
-            Past::Declared if !self.signs().is_quiet() => (false, not_ready),
-            Past::Declared | Past::Lost | Past::New => {
+            Past::Declared | Past::DeclaredForRestore if !self.signs().is_quiet() => {
+                (false, not_ready)
+            }
+            Past::Declared | Past::DeclaredForRestore | Past::Lost | Past::New => {
                 (matches!(response, HelloAnswer::Blank { .. }), response)
             }
             Past::DeclaredOnce | Past::Member { .. } | Past::Unknown => (false, not_ready),

@@ -215,7 +215,10 @@ fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> Know
     let claim = |state| Claim::new(log.identity.node, log.boot, options.replica.format, state);
 
     match &log.genesis {
-        None => KnownPeers::blank(claim(ClaimedState::Blank { members_digest })),
+        None => KnownPeers::blank(Claim {
+            awaits_restore: *past == Past::DeclaredForRestore,
+            ..claim(ClaimedState::Blank { members_digest })
+        }),
         Some(genesis) => {
             let last = log.entries.last();
             let (last_term, last_index) =

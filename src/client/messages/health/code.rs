@@ -72,6 +72,8 @@ codes! {
         "clients may reach the wrong machine";
     AgentRulesDiffer = "agent_rules_differ", Warning, There, "quorumctl reload",
         "an agent's rights depend on its member, and a revoked token may still work";
+    AwaitsRestore = "awaits_restore", Critical, Any, "quorumctl backup restore FILE",
+        "applications get errors, and no service or job runs";
     Behind = "behind", Warning, There, "journalctl -u quorumd -n 50",
         "its watches, files and local reads are out of date, and it is no standby";
     CaExpires = "ca_expires", Warning, Any, "quorumctl ca rotate",

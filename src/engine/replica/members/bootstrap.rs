@@ -13,6 +13,9 @@
 //! A cluster is bootstrapped only once. A node creates no identity if its host has been a member
 //! before, or if a member of a running cluster has dialed it.
 //!
+//! If any member claims to await a restore, the identity says so, and the cluster waits for a
+//! backup from its first entry. No cluster forms then while a member is too old to read that.
+//!
 //! `node/` queries the other nodes. This file decides what their responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +70,8 @@ pub struct Bootstrap {
     began: WallMillis,
     /// True if the first revision is derived from that time too.
     dates_revisions: bool,
+    /// True if a known node has `bootstrap: restore`.
+    awaits_restore: bool,
     /// The members of a running cluster that have dialed this node.
     running: BTreeSet<String>,
     /// Draws the identity of the cluster. `None` if this node must not create one.
@@ -97,6 +102,7 @@ impl Bootstrap {
             formats,
             began,
             dates_revisions: false,
+            awaits_restore: own.awaits_restore,
             running: BTreeSet::new(),
             rng: Some(rng),
         }
@@ -154,6 +160,12 @@ impl Bootstrap {
             .collect()
     }
 
+    /// Returns a member whose program cannot wait for a backup, if the cluster has to.
+    pub fn unable_to_wait(&self) -> Option<&String> {
+        let older = self.formats.iter().find(|(_, format)| !Feature::AwaitsRestore.is_in(**format));
+        older.filter(|_| self.awaits_restore).map(|(name, _)| name)
+    }
+
     /// Returns the step before a round of queries. A cluster of one needs no response.
     pub fn begin(&mut self) -> BootstrapStep {
         self.step()
@@ -195,6 +207,7 @@ impl Bootstrap {
         }
         self.known.insert(peer.to_owned(), claim.node);
         self.formats.insert(peer.to_owned(), claim.format);
+        self.awaits_restore |= claim.awaits_restore;
         self.step()
     }
 
@@ -213,7 +226,7 @@ impl Bootstrap {
 
     fn step(&mut self) -> BootstrapStep {
         let complete = self.seeds.keys().all(|name| self.known.contains_key(name));
-        if self.coordinator() != &self.name || !complete {
+        if self.coordinator() != &self.name || !complete || self.unable_to_wait().is_some() {
             return BootstrapStep::Wait;
         }
 
@@ -250,6 +263,7 @@ impl Bootstrap {
             epoch,
             format,
             revision,
+            awaits_restore: self.awaits_restore,
         })
     }
 }
@@ -365,6 +379,28 @@ mod tests {
                 panic!("b has seen all members")
             };
             assert_eq!(genesis.first_state().revision().get(), revision);
+        }
+    }
+
+    #[test]
+    fn cluster_waits_for_a_backup_if_any_voter_asks_and_never_forms_without_the_wait() {
+        for (asking, format_of_d, waits) in [
+            (0, 7, Some(false)),
+            (2, 7, Some(true)),
+            (3, 7, Some(true)),
+            (2, 6, None),
+            (3, 6, None),
+        ] {
+            let new = |node| Claim { format: 7, awaits_restore: node == asking, ..blank(node) };
+            let mut first =
+                Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
+            first.seen("a", &new(1));
+            first.seen("c", &new(3));
+            let found = match first.seen("d", &Claim { format: format_of_d, ..blank(4) }) {
+                BootstrapStep::Adopt(genesis) => Some(genesis.first_state().awaits_restore()),
+                _ => None,
+            };
+            assert_eq!(found, waits, "node {asking} asks, and d has format {format_of_d}");
         }
     }
 

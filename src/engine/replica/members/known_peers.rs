@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorumd_base::{ClusterId, Epoch, Index, NodeId, Term, WallMillis};
+use quorumd_base::{ClusterId, Epoch, Feature, Index, NodeId, Term, WallMillis};
 
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
@@ -135,6 +135,13 @@ impl KnownPeers {
             return HelloAnswer::Refused(HelloRefusal::Format);
         }
         let response = match (&hello.claim.state, &self.genesis) {
+            // An older program would overlook the wait, and bootstrap a cluster that serves.
+            (ClaimedState::Blank { .. }, None)
+                if self.claim.awaits_restore
+                    && !Feature::AwaitsRestore.is_in(hello.claim.format) =>
+            {
+                Err(HelloRefusal::Format)
+            }
             (ClaimedState::Blank { members_digest }, None) => {
                 return self.respond_to_blank_node(*members_digest);
             }
@@ -620,6 +627,7 @@ mod tests {
             epoch: None,
             format: None,
             revision: None,
+            awaits_restore: false,
         };
         assert_eq!(known_peers.answer_hello(&blank("n3", 3)), HelloAnswer::Genesis(genesis));
     }

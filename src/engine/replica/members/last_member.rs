@@ -277,6 +277,7 @@ mod tests {
                 epoch: None,
                 format: None,
                 revision: None,
+                awaits_restore: false,
             }),
             hard_state: HardState { term: Term(1 << 62), vote: Some(NodeId(2)), commit: Index(6) },
             cut: Cut::default(),

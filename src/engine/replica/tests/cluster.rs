@@ -526,6 +526,7 @@ pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
             epoch: None,
             format: None,
             revision: None,
+            awaits_restore: false,
         }),
         hard_state: Default::default(),
         cut: Cut::default(),
