@@ -101,7 +101,8 @@ impl Replica {
             self.published.events.push(events);
         }
         match applied.compacted {
-            Some(revision) if revision > view.history.newest() => {
+            _ if view.machine.revision() > view.history.newest() => {
+                let revision = view.machine.revision();
                 log::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
                 view.history = History::of(self.options.watch_history(), &view.machine);
                 self.published.installed = Some(revision);

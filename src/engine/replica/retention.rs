@@ -53,16 +53,16 @@ impl Retention {
             return None;
         }
 
-        let kept = revision.get() - machine.compact_revision().get();
+        let kept = machine.kept_revisions();
         let mut target = machine.compact_revision();
         // The history may grow a tenth beyond the limit, so that compactions are rare.
         if kept > options.history_revisions + options.history_revisions / 10 {
-            target = target.max(Revision(revision.get() - options.history_revisions));
+            target = target.max(machine.revision_dropping(kept - options.history_revisions));
         }
         if machine.history_bytes() - machine.live_bytes() > history_budget(machine, options) {
             // The size of a single revision is unknown. Removing the older half reaches the limit
             // quickly.
-            target = target.max(Revision(machine.compact_revision().get() + kept.div_ceil(2)));
+            target = target.max(machine.revision_dropping(kept.div_ceil(2)));
         }
         if let Some(age) = options.history_age_ms {
             let oldest = WallMillis(now.wall.0.saturating_sub(age));

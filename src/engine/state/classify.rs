@@ -4,7 +4,7 @@ use std::slice;
 
 use bytes::Bytes;
 use quorumd_base::Feature::{
-    self, Claims, EndCauses, KeepsOtherLocks, Lapses, Steps, Unmanaged, Withdraw,
+    self, Claims, EndCauses, JumpKeepsHistory, KeepsOtherLocks, Lapses, Steps, Unmanaged, Withdraw,
 };
 use quorumd_base::{LeaseId, Token};
 
@@ -58,6 +58,7 @@ operations! {
     Forgo             Some(Claims),           Releases;
     GrantChosenLease  None,                   Overtakes;
     GrantLease        None,                   Overtakes;
+    Jump              Some(JumpKeepsHistory), Overtakes;
     Lapse             Some(Lapses),           Releases;
     Lead              Some(Steps),            Overtakes;
     Manage            Some(Unmanaged),        Waits;
@@ -129,6 +130,7 @@ impl Operation {
             | Self::ExpireLeases { .. }
             | Self::FinishRestore { .. }
             | Self::Forget { .. }
+            | Self::Jump { .. }
             | Self::Manage(_)
             | Self::NodeBooted
             | Self::Proclaim { .. }

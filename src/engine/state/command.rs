@@ -195,6 +195,14 @@ pub enum Operation {
     },
     /// Create a lease.
     GrantLease(NewLease),
+    /// Start the next epoch and keep the history of the keys, because the voters may have been
+    /// restored from snapshots. Format 7.
+    Jump {
+        /// The numbers with which the store continues.
+        start: EpochStart,
+        /// True if a member has writes that this history lacks.
+        has_lost_writes: bool,
+    },
     /// Report that all grants of a timed lock by the request's daemon are over. This releases the
     /// lock unless it was claimed again: see `replica/leases/timed/`. Format 6.
     Lapse {
@@ -293,7 +301,7 @@ pub enum Operation {
         has_failed: bool,
     },
     /// Start the next epoch, because other nodes may have shown changes that this history lacks.
-    /// Written only offline, when a cluster continues without its quorum.
+    /// This compacts the history. Written by a recovery, and in format 6 instead of `Jump`.
     StartEpoch {
         /// The numbers with which the store continues. `None` in format 1, which keeps them.
         start: Option<EpochStart>,

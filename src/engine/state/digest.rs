@@ -10,7 +10,7 @@ use quorumd_base::{
 
 use super::keys::Content;
 use super::{
-    Author, Bind, Cause, EndReason, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
+    Author, Bind, Cause, EndReason, Gap, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
     QueueKind, QueueName, Record, Remembered, Row, RowKey, TxnResult,
 };
 
@@ -145,6 +145,7 @@ impl Hash {
 /// that its key names.
 pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
     match (key, row) {
+        (RowKey::Gap(_), Row::Gap(gap)) => Some(gap_hash(gap)),
         (RowKey::Hold(_), Row::Hold(hold)) => Some(hold_hash(hold)),
         (RowKey::Idempotency(key), Row::Idempotency(remembered)) => {
             Some(idempotency_hash(key, remembered))
@@ -292,6 +293,13 @@ pub(super) fn since_hash(node: NodeId, since: Index) -> u64 {
 pub(super) fn repeated_acquire_hash(token: Token, request: RequestId) -> u64 {
     let hash = Hash::new(20).word(token.get()).word(request.node.get());
     hash.word(request.boot.get()).word(request.sequence.get()).end()
+}
+
+/// Returns the hash of a gap in the revisions.
+pub(super) fn gap_hash(gap: &Gap) -> u64 {
+    let Gap { epoch, epoch_revision, from, to, has_lost_writes } = *gap;
+    let hash = Hash::new(21).word(epoch.get()).word(epoch_revision.get());
+    hash.word(from.get()).word(to.get()).word(u64::from(has_lost_writes)).end()
 }
 
 /// Returns the hash of a restore that has begun.

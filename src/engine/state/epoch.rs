@@ -133,10 +133,7 @@ impl StateMachine {
         mutant!(RecoveryKeepsRevision, let start = None);
         if let Some(start) = start {
             self.discard_staged();
-            // Few callers wait for this compaction, because the voters have just started.
-            while self.compact_revision < self.revision {
-                self.compact(self.revision, &mut Effects::default());
-            }
+            self.compact_at_once(self.revision);
             self.jump_to(revision_after(start.revision, self.revision), effects);
         }
         self.enter_epoch(start.map(|start| start.epoch));
@@ -147,6 +144,7 @@ impl StateMachine {
     pub(super) fn jump_to(&mut self, revision: Revision, effects: &mut Effects) {
         assert!(revision > self.revision, "a jump from {} back to {revision}", self.revision);
         assert!(self.changed.is_empty(), "the history before {revision} is still there");
+        self.forget_oldest_gaps(self.gaps.len());
         self.revision = revision;
         self.compact_revision = revision;
         self.revision_times.forget_before(revision);

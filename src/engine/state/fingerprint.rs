@@ -55,6 +55,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::ExpireLeases { .. }
         | Operation::Forget { .. }
         | Operation::Forgo { .. }
+        | Operation::Jump { .. }
         | Operation::Lapse { .. }
         | Operation::GrantChosenLease { .. }
         | Operation::Lead(_)

@@ -42,6 +42,7 @@ pub(super) fn check_same(a: &StateMachine, b: &StateMachine) {
     assert_eq!(a.requests, b.requests, "the requests differ");
     assert_eq!(a.idempotency, b.idempotency, "the idempotency keys differ");
     assert_eq!(a.changed, b.changed, "the changed keys differ");
+    assert_eq!(a.gaps, b.gaps, "the gaps differ");
     assert_eq!(a.keys, b.keys, "the keys differ");
     assert_eq!(a.retained, b.retained, "the retained versions differ");
     assert_eq!(a.staged, b.staged, "the keys of a backup differ");
@@ -92,8 +93,10 @@ fn check_history(state: &StateMachine) {
     };
     let kept = state.changed.iter().map(|events| (events.revision, keys(events)));
     assert_eq!(kept.collect::<BTreeMap<_, _>>(), changed, "changed keys by revision");
+    let gaps = state.gaps.iter().filter(|gap| gap.from >= first);
+    let skipped: u64 = gaps.map(|gap| gap.to.get() - gap.from.get()).sum();
     assert_eq!(
-        first.get() + state.changed.len() as u64,
+        first.get() + state.changed.len() as u64 + skipped,
         newest.max(compacted).next().get(),
         "a revision after {compacted} is missing"
     );

@@ -23,8 +23,8 @@ use super::queue::Queue;
 use super::queue::history::{EndCause, EndReason, Holds};
 use super::usage::QueueUsage;
 use super::{
-    Applied, Author, Command, Event, LeaseChange, Meta, Operation, Outcome, QueueName, Refusal,
-    RevisionEvents, Stamp, UnsavedRows,
+    Applied, Author, Command, Event, Gap, LeaseChange, Meta, Operation, Outcome, QueueName,
+    Refusal, RevisionEvents, Stamp, UnsavedRows,
 };
 
 /// The replicated state of a cluster at one applied index.
@@ -32,9 +32,9 @@ use super::{
 /// - `revision` grows by one for each entry that changes a key. A new epoch makes it
 ///   grow by more. It is stored and never derived from the keys, which a compaction may remove
 ///   (etcd#17780).
-/// - `changed` has exactly the revisions in `(compact_revision, revision]`. All versions of these
-///   revisions are retained. An older version is retained only if a reader at `compact_revision`
-///   sees it.
+/// - `changed` has exactly the revisions in `(compact_revision, revision]`, except those that a
+///   jump has skipped or reached. All versions of these revisions are retained. An older version
+///   is retained only if a reader at `compact_revision` sees it.
 /// - The key set of a lease, the entries of a queue and the digest always agree with the keys.
 /// - All fields but `unsaved`, `unsaved_requests` and `revision_times` depend on the log alone.
 #[derive(Clone, Debug)]
@@ -45,14 +45,15 @@ pub struct StateMachine {
     pub(super) compact_revision: Revision,
     pub(super) epoch: Epoch,
     pub(super) epoch_revision: Revision,
+    /// In order. `compact_revision` is within none of them.
+    pub(super) gaps: Vec<Gap>,
     pub(super) format: u32,
     pub(super) members_index: Index,
     pub(super) leases_created: u64,
     pub(super) wall: WallMillis,
     pub(super) keys: Keys,
     pub(super) retained: RetainedVersions,
-    /// The changes of each retained revision, shared with the watchers' history. The first element
-    /// belongs to the revision after `max(compact_revision, 1)`.
+    /// The changes of each retained revision, shared with the watchers' history.
     pub(super) changed: VecDeque<Arc<RevisionEvents>>,
     pub(super) leases: Leases,
     pub(super) queues: BTreeMap<QueueName, Queue>,
@@ -116,6 +117,7 @@ impl StateMachine {
             compact_revision: Revision(0),
             epoch,
             epoch_revision: Revision(0),
+            gaps: Vec::new(),
             format: 1,
             members_index: Index(0),
             leases_created: 0,
@@ -255,6 +257,7 @@ impl StateMachine {
                 self.grant_chosen(request, *id, lease, effects)
             }
             Operation::GrantLease(lease) => self.grant(command.owner(), lease, effects),
+            Operation::Jump { start, has_lost_writes } => self.jump(*start, *has_lost_writes),
             Operation::Lapse { queue, token, generation, .. } => {
                 effects.stated_end = Some((EndReason::Expired, "ended on time".to_owned()));
                 self.lapse(queue, *token, *generation, effects)
@@ -325,7 +328,7 @@ impl StateMachine {
 
     /// Returns the revision to which the first element of `changed` belongs.
     pub(super) fn first_retained(&self) -> Revision {
-        self.compact_revision.max(Revision(1)).next()
+        self.change_after(self.compact_revision.max(Revision(1)))
     }
 
     /// Returns the last applied index.

@@ -14,7 +14,7 @@
 //! transactions and the events of retained revisions all use these versions. Each version names its
 //! author, and the last few outlive their compaction (`retained.rs`).
 //!
-//! Only two functions in `keys/mod.rs` change a single key. They also update everything that
+//! Only three functions in `keys/mod.rs` change a single key. They also update everything that
 //! depends on the key: the key set of its lease, its queue entry, the digest and the event. The
 //! event is for watchers, for the next save, and for the compaction that removes the version
 //! before.
@@ -64,6 +64,7 @@ mod epoch;
 mod fingerprint;
 mod idempotency;
 mod invariants;
+mod jump;
 mod keys;
 mod lease;
 mod machine;
@@ -91,6 +92,7 @@ pub use command::{
 pub use epoch::EpochStart;
 pub use idempotency::Remembered;
 pub use invariants::check;
+pub use jump::Gap;
 pub use keys::author::{Author, Cause};
 pub use keys::coordination::is_coordination;
 pub use keys::prefix_log::{ChangePage, ChangedKey, DiffReader, FormerState, LogReader};

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd_base::{Epoch, LeaseId, NodeId, Revision, mutant};
+use quorumd_base::{Epoch, Feature, LeaseId, NodeId, Revision, mutant};
 
 use super::backup::Staged;
 use super::dedupe::AppliedRequests;
@@ -18,8 +18,8 @@ use super::keys::retained::retains_versions;
 use super::keys::{Content, Version};
 use super::queue::{Queue, place_of};
 use super::{
-    Author, Bind, Event, EventKind, Lease, Meta, Outcome, QueueName, RevisionEvents, Row, RowKey,
-    StateMachine,
+    Author, Bind, Event, EventKind, Gap, Lease, Meta, Outcome, QueueKind, QueueName,
+    RevisionEvents, Row, RowKey, StateMachine, kind_prefix,
 };
 
 /// The reason why rows are not a valid state.
@@ -223,6 +223,9 @@ impl StateMachine {
             {
                 self.idempotency.insert(key, remembered);
             }
+            (RowKey::Gap(to), Row::Gap(gap)) if gap.to == to && self.is_next_gap(&gap) => {
+                self.gaps.push(gap);
+            }
             (RowKey::Hold(token), Row::Hold(hold)) if hold.token == token => {
                 self.holds.insert(hold);
             }
@@ -257,6 +260,13 @@ impl StateMachine {
             (name, _) => return Err(RestoreError::Kind(name)),
         }
         Ok(())
+    }
+
+    fn is_next_gap(&self, gap: &Gap) -> bool {
+        let is_in_order = self.gaps.last().is_none_or(|last| last.to <= gap.from);
+        let contains_compaction =
+            gap.from < self.compact_revision && self.compact_revision < gap.to;
+        is_in_order && gap.from < gap.to && gap.to <= self.revision && !contains_compaction
     }
 
     fn add_lease(&mut self, id: LeaseId, lease: Lease) -> Result<(), RestoreError> {
@@ -294,8 +304,13 @@ impl StateMachine {
         }
         let compacted = self.compact_revision;
         let may_retain = retains_versions(self.format, &key);
+        let is_new_token = Feature::RenewedTokens.is_in(self.format)
+            && key.starts_with(kind_prefix(QueueKind::Election))
+            && content.as_ref().is_some_and(|it| it.version == 1);
         let event = self.keys.add(key.clone(), revision, author, |previous| {
             let is_retained = revision <= compacted && (previous.is_some() || content.is_none());
+            // A renewed token creates its key again, without a deletion.
+            let previous = previous.filter(|_| !is_new_token);
             if (may_retain || !is_retained)
                 && is_valid_successor(previous, revision, content.as_ref(), compacted)
             {
@@ -364,7 +379,7 @@ impl StateMachine {
                 return Err(RestoreError::Revision(revision.min(next)));
             }
             self.changed.push_back(Arc::new(RevisionEvents { revision, events }));
-            next = next.next();
+            next = self.change_after(next);
         }
         if next.previous() == self.revision.max(Revision(1)) {
             Ok(())

@@ -135,6 +135,7 @@ fn changed(row: &Row) -> Vec<Row> {
             holds[8].end = Some(HoldEnd { reason: EndReason::Expired, ..end });
             holds.into_iter().map(Row::Hold).collect()
         }
+        Row::Gap(it) => vec![Row::Gap(super::Gap { has_lost_writes: !it.has_lost_writes, ..it })],
         Row::RepeatedAcquire(it) => {
             vec![Row::RepeatedAcquire(quorumd_base::RequestId { node: NodeId(9), ..it })]
         }

@@ -13,7 +13,7 @@ use quorumd_base::{
 use super::dedupe::AppliedRequests;
 use super::keys::Version;
 use super::{
-    Author, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
+    Author, Gap, Hold, IdempotencyKey, Lease, PendingRestore, QueueName, Remembered, StateMachine,
     UnsavedRows,
 };
 
@@ -36,11 +36,15 @@ pub enum RowKey {
     Hold(Token),
     /// The last request that found the queue entry with this token, instead of creating it.
     RepeatedAcquire(Token),
+    /// The gap that ends at this revision.
+    Gap(Revision),
 }
 
 /// The content of a row. It is always of the kind that its [`RowKey`] names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
+    /// The revisions that a jump has skipped. Format 7.
+    Gap(Gap),
     /// The period during which a queue entry held a lock or led an election.
     Hold(Hold),
     /// The outcome of a request with an idempotency key.
@@ -180,6 +184,7 @@ impl StateMachine {
 
         let small = outcomes.chain(leases).chain([meta]).chain(queues).chain(requests);
         let mut rows: Vec<_> = small.chain(versions).chain(holds).chain(repeated).collect();
+        rows.extend(self.gaps.iter().map(|gap| (RowKey::Gap(gap.to), Row::Gap(*gap))));
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));
         rows
     }

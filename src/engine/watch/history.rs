@@ -67,7 +67,7 @@ impl History {
     pub fn of(options: HistoryOptions, machine: &StateMachine) -> Self {
         let kept = u64::try_from(options.revisions_max).unwrap_or(u64::MAX);
         let oldest = Revision(machine.revision().get().saturating_sub(kept));
-        let floor = machine.compact_revision().max(oldest).max(Revision(1));
+        let floor = machine.watch_floor().max(oldest).max(Revision(1));
 
         let mut history = Self::new(options, floor);
         for events in machine.events_from(floor.next()) {

@@ -140,6 +140,7 @@ one_of! {
         47 RevokeIdle { 1 leases: 0..=limits::LEASES_MAX, 2 by },
         48 Lapse { 1 queue, 2 token, 3 generation, 4 has_exited },
         55 Audit { 1 action: 0..=limits::INFO_BYTES_MAX },
+        60 Jump { 1 start, 2 has_lost_writes },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -180,7 +181,11 @@ fn check_operation(operation: Operation) -> Result<Operation, WireError> {
         Operation::GrantChosenLease { id, lease } if id.get() == 0 || lease.bind != Bind::None => {
             Err(WireError::Malformed("a chosen id that is zero, or of a bound lease"))
         }
-        Operation::StartEpoch { start: Some(start) } if !start.is_exact() => Err(INEXACT),
+        Operation::Jump { start, .. } | Operation::StartEpoch { start: Some(start) }
+            if !start.is_exact() =>
+        {
+            Err(INEXACT)
+        }
         _ => Ok(operation),
     }
 }

@@ -12,7 +12,7 @@ use super::command::check_process;
 use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
 use crate::state::{
-    Author, Cause, EndReason, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease, Meta,
+    Author, Cause, EndReason, Gap, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease, Meta,
     PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey,
 };
 
@@ -27,6 +27,7 @@ const KEY_REQUESTS: u8 = 5;
 const KEY_VERSION: u8 = 6;
 const KEY_HOLD: u8 = 7;
 const KEY_REPEATED: u8 = 8;
+const KEY_GAP: u8 = 9;
 
 /// Encodes the key of a row: its kind, then its parts, so that encoded keys sort like [`RowKey`].
 ///
@@ -74,6 +75,10 @@ pub fn encode_row_key(key: &RowKey) -> Vec<u8> {
             bytes.push(KEY_REPEATED);
             bytes.extend_from_slice(&token.0.to_be_bytes());
         }
+        RowKey::Gap(to) => {
+            bytes.push(KEY_GAP);
+            bytes.extend_from_slice(&to.0.to_be_bytes());
+        }
     }
     bytes
 }
@@ -100,6 +105,7 @@ pub fn decode_row_key(bytes: &[u8]) -> Result<RowKey, WireError> {
         KEY_VERSION => version_key(rest),
         KEY_HOLD => Ok(RowKey::Hold(Token(number(rest)?))),
         KEY_REPEATED => Ok(RowKey::RepeatedAcquire(Token(number(rest)?))),
+        KEY_GAP => Ok(RowKey::Gap(Revision(number(rest)?))),
         _ => Err(WireError::UnknownKind("row")),
     }
 }
@@ -126,6 +132,7 @@ pub fn decode_row(key: &[u8], value: &[u8]) -> Result<(RowKey, Row), WireError> 
     }
     let key = decode_row_key(key)?;
     match (&key, &mut row) {
+        (RowKey::Gap(to), Row::Gap(gap)) => gap.to = *to,
         (RowKey::Hold(token), Row::Hold(hold)) => hold.token = *token,
         (RowKey::Lease(id), Row::Lease(lease)) => lease.id = *id,
         _ => {}
@@ -136,6 +143,7 @@ pub fn decode_row(key: &[u8], value: &[u8]) -> Result<(RowKey, Row), WireError> 
 /// Returns the first byte of the keys under which such rows are stored.
 fn key_kind(row: &Row) -> u8 {
     match row {
+        Row::Gap(_) => KEY_GAP,
         Row::Hold(_) => KEY_HOLD,
         Row::Idempotency(_) => KEY_IDEMPOTENCY,
         Row::Lease(_) => KEY_LEASE,
@@ -164,6 +172,7 @@ one_of! {
         },
         8 Hold(0),
         9 RepeatedAcquire(0),
+        10 Gap(0),
     }
     EndReason {
         1 Released {},
@@ -182,6 +191,7 @@ codes! {
 
 message! {
     Author { 1 node, 2 uid, 3 at, 4 cause, 5 order }
+    Gap { _ to, 1 epoch, 2 epoch_revision, 3 from, 4 has_lost_writes }
     Hold {
         _ token,
         1 queue,

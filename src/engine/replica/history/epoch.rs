@@ -10,7 +10,7 @@
 //! - **A member with lost entries** (`lost.rs`). The numbers then exceed that member's, whatever
 //!   the clocks say.
 //!
-//! A needless jump ends no lock and loses no key (`state/epoch.rs`).
+//! A needless jump ends no lock, and loses neither keys nor their history (`state/jump.rs`).
 
 use quorumd_base::{Feature, Index, NodeId, Rng, Span, WallMillis, log};
 
@@ -71,7 +71,9 @@ impl Replica {
     /// request that reached another one hours later would outdate all tokens for nothing.
     pub(crate) fn abandon_new_epoch(&mut self) {
         if std::mem::take(&mut self.new_epoch) != NewEpoch::Settled {
-            self.requests.cancel_own(|it| matches!(it, Operation::StartEpoch { .. }));
+            self.requests.cancel_own(|it| {
+                matches!(it, Operation::Jump { .. } | Operation::StartEpoch { .. })
+            });
         }
     }
 
@@ -93,13 +95,13 @@ impl Replica {
         }
 
         self.new_epoch = NewEpoch::Settled;
-        if let Some(start) = self.needed_epoch(now.wall) {
+        if let Some(jump) = self.needed_jump(now.wall) {
             log::warn!(
                 "the voters may have been restored from snapshots, so revisions and fencing \
                  tokens jump ahead"
             );
             self.new_epoch = NewEpoch::Submitted;
-            self.requests.submit_own(Operation::StartEpoch { start: Some(start) }, now.instant);
+            self.requests.submit_own(jump, now.instant);
         }
     }
 
@@ -109,7 +111,7 @@ impl Replica {
         self.new_epoch != NewEpoch::Settled
     }
 
-    fn needed_epoch(&self, wall: WallMillis) -> Option<EpochStart> {
+    fn needed_jump(&self, wall: WallMillis) -> Option<Operation> {
         let view = self.view();
         let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
         drop(view);
@@ -127,7 +129,12 @@ impl Replica {
         let random = Rng::new(wall.0 ^ self.node.get()).next_u64();
         let start = EpochStart::draw(outage_end.unwrap_or_default(), random);
         let start = lost.map_or(start, |(epoch, revision)| start.after(epoch, revision));
-        start.is_exact().then_some(start)
+        let jump = if Feature::JumpKeepsHistory.is_in(self.format.current) {
+            Operation::Jump { start, has_lost_writes: lost.is_some() }
+        } else {
+            Operation::StartEpoch { start: Some(start) }
+        };
+        start.is_exact().then_some(jump)
     }
 
     /// Returns the time on the slowest clock, if all voters that have connected were long absent.

@@ -232,6 +232,9 @@ impl Steps {
         }
 
         let Candidate { ref queue, token, lease, value: published } = candidate;
+        if machine.may_renew_token(queue, token) {
+            return record.claim(&candidate, lease.ttl);
+        }
         if machine.is_outdated(token) {
             return match record.end {
                 Some(end) if now < end => StepAction::Outdated(end),
@@ -351,9 +354,13 @@ impl Steps {
             return Handover::Now(record.release(candidate, Departure::Exited));
         }
 
+        // A leader whose next request renews its token has the usual time between two steps.
+        let is_outdated = machine.is_outdated(candidate.token);
+        let keeps_turn =
+            record.end <= Some(now) && machine.may_renew_token(&candidate.queue, candidate.token);
         let departure = match obstacle {
             Some(obstacle) => Departure::Obstacle(obstacle),
-            None if machine.is_outdated(candidate.token) => Departure::Outdated,
+            None if is_outdated && !keeps_turn => Departure::Outdated,
             None if record.is_silent(candidate.lease, now) => Departure::Silent,
             None => return Handover::Stay,
         };
@@ -377,7 +384,7 @@ impl Steps {
 
     fn record(&mut self, candidate: &Candidate<'_>, now: Instant) -> &mut StepRecord {
         let lease = candidate.lease;
-        self.records.entry(lease.id).or_insert_with(|| {
+        let record = self.records.entry(lease.id).or_insert_with(|| {
             // An earlier boot may just have granted the longest step that the lease covers.
             let is_inherited = lease.boot != self.boot && !lease.awaits_first_step();
             mutant!(RestartForgetsStep, let is_inherited = false);
@@ -395,6 +402,12 @@ impl Steps {
                 release: None,
                 binding: None,
             }
-        })
+        });
+
+        // The renewal of the token may have overtaken the release.
+        if let Some(Operation::Release { token, .. }) = &mut record.release {
+            *token = candidate.token;
+        }
+        record
     }
 }

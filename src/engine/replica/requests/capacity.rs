@@ -78,6 +78,7 @@ impl Demand {
             | Operation::FinishRestore { .. }
             | Operation::Forget { .. }
             | Operation::Forgo { .. }
+            | Operation::Jump { .. }
             | Operation::Lapse { .. }
             | Operation::Manage(_)
             | Operation::NodeBooted

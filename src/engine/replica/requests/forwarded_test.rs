@@ -104,6 +104,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::FinishRestore { .. }
         | Operation::Forget { .. }
         | Operation::GrantLease(_)
+        | Operation::Jump { .. }
         | Operation::Lead(_)
         | Operation::Manage(_)
         | Operation::NodeBooted

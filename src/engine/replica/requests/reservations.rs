@@ -203,6 +203,7 @@ fn needed_permissions(
         Operation::Claim(claim) => vec![queue(&claim.queue)],
         // A leader does this on its own.
         Operation::Compact { .. }
+        | Operation::Jump { .. }
         | Operation::RaiseFormat { .. }
         | Operation::StartEpoch { .. }
             if origin.leads =>
@@ -216,6 +217,7 @@ fn needed_permissions(
         | Operation::Compact { .. }
         | Operation::FinishRestore { .. }
         | Operation::Forget { .. }
+        | Operation::Jump { .. }
         | Operation::RestoreKeys { .. }
         | Operation::StartEpoch { .. } => vec![Permission::Admin],
         // The request of an earlier leader is outdated, because other nodes may have joined since.

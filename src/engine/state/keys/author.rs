@@ -68,6 +68,7 @@ impl Author {
             | Operation::Forget { .. }
             | Operation::GrantChosenLease { .. }
             | Operation::GrantLease(_)
+            | Operation::Jump { .. }
             | Operation::Lead(_)
             | Operation::Proclaim { .. }
             | Operation::Put { .. }

@@ -17,7 +17,9 @@ use quorumd_base::{Revision, limits};
 
 use super::retained::retains_versions;
 use crate::state::machine::Effects;
-use crate::state::{EventKind, Operation, Outcome, Refusal, RevisionEvents, StateMachine};
+use crate::state::{
+    EventKind, Operation, Outcome, QueryError, Refusal, RevisionEvents, StateMachine,
+};
 
 impl StateMachine {
     /// Applies `Operation::Compact`.
@@ -28,15 +30,11 @@ impl StateMachine {
         if revision > self.revision {
             return Refusal::FutureRevision { revision: self.revision }.into();
         }
+        if let Err(QueryError::Skipped { to, .. }) = self.check_not_skipped(revision) {
+            return Refusal::Compacted { compact_revision: to }.into();
+        }
 
-        let first = self.first_retained();
-        let wanted = (revision.get() + 1).saturating_sub(first.get());
-        let wanted = usize::try_from(wanted).expect("all revisions to compact are in memory");
-        assert!(
-            wanted <= self.changed.len(),
-            "{wanted} revisions to compact, {} are retained",
-            self.changed.len()
-        );
+        let wanted = self.changed.partition_point(|events| events.revision <= revision);
 
         // Larger steps if many revisions wait, so that compaction always keeps up with the writes.
         let limit = (wanted / 16).clamp(limits::COMPACTED_CHANGES_MAX, limits::ENTRY_CHANGES_MAX);
@@ -47,8 +45,7 @@ impl StateMachine {
         };
         let count = self.changed.iter().take(wanted).take_while(fits).count();
         let requested = revision;
-        let revision =
-            if count == wanted { requested } else { Revision(first.get() + count as u64 - 1) };
+        let revision = if count == wanted { requested } else { self.changed[count - 1].revision };
         effects.rest = (revision < requested).then_some(Operation::Compact { revision: requested });
 
         for reached in self.changed.drain(..count) {

@@ -423,6 +423,16 @@ impl StateMachine {
         Ok(set)
     }
 
+    /// Makes this entry's revision the create revision of a key, which keeps its value and lease.
+    pub(super) fn recreate_key(&mut self, key: &Bytes, effects: &mut Effects) {
+        let revision = self.revision.next();
+        let (_, content) = self.keys.content(key).expect("callers pass a key that exists");
+        let content = Some(Content { create_revision: revision, version: 1, ..content.clone() });
+        let Ok(event) =
+            self.keys.add::<Infallible>(key.clone(), revision, effects.author, |_| Ok(content));
+        self.key_changed(event, effects);
+    }
+
     /// Deletes a key in the revision that this entry makes. Returns false if the key does not
     /// exist.
     pub(super) fn delete_key(&mut self, key: &Bytes, effects: &mut Effects) -> bool {

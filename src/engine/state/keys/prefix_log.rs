@@ -32,7 +32,9 @@ impl<'a> KeyLog<'a> {
             Some(Version { content: None, .. }) => FormerState::Absent,
             Some(version) => FormerState::Set(version.change(self.key)),
             None if revision >= machine.compact_revision => FormerState::Absent,
-            None if self.begins_with_creation_at(revision.next()) => FormerState::Absent,
+            None if self.begins_with_creation_at(machine.change_after(revision)) => {
+                FormerState::Absent
+            }
             None => FormerState::Lost,
         }
     }
@@ -108,10 +110,12 @@ impl LogReader {
     /// Finds recent changes by their events, so that the number of keys does not matter.
     fn read_events(&mut self, machine: &StateMachine) -> bool {
         let mut work = 0;
-        while work < limits::LIST_STEP_KEYS && self.unread >= machine.first_retained() {
-            let revision = self.unread;
-            let events = machine.events_from(revision).next();
-            let events = events.map(|it| it.events.as_slice()).unwrap_or_default();
+        let unread = machine.changed.partition_point(|it| it.revision <= self.unread);
+        for changes in machine.changed.range(..unread).rev() {
+            if work >= limits::LIST_STEP_KEYS {
+                break;
+            }
+            let (revision, events) = (changes.revision, &changes.events);
             let first = events.partition_point(|it| it.record.key < self.selection.start());
             let keys = events[first..].iter().map(|event| &event.record.key);
             for key in keys.take_while(|key| self.selection.reaches(key)) {

@@ -67,6 +67,13 @@ pub enum QueryError {
         /// The newest revision.
         revision: Revision,
     },
+    /// A jump has skipped the revision.
+    Skipped {
+        /// The last revision before the gap.
+        from: Revision,
+        /// The first revision after the gap.
+        to: Revision,
+    },
 }
 
 impl fmt::Display for QueryError {
@@ -78,6 +85,9 @@ impl fmt::Display for QueryError {
             ),
             QueryError::Future { revision } => {
                 write!(f, "the revision has not happened yet; the newest is {revision}")
+            }
+            QueryError::Skipped { from, to } => {
+                write!(f, "the revision is not in this history, which jumped from {from} to {to}")
             }
         }
     }
@@ -190,6 +200,7 @@ impl StateMachine {
         if revision < self.compact_revision {
             return Err(QueryError::Compacted { compact_revision: self.compact_revision });
         }
+        self.check_not_skipped(revision)?;
         Ok(revision)
     }
 
@@ -227,8 +238,8 @@ impl StateMachine {
     /// with them after a restart. Revisions above `compact_revision` are retained; every event
     /// there has its previous record.
     pub fn events_from(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionEvents>> {
-        let skipped = from.get().saturating_sub(self.first_retained().get());
-        self.changed.iter().skip(usize::try_from(skipped).unwrap_or(usize::MAX))
+        let skipped = self.changed.partition_point(|events| events.revision < from);
+        self.changed.range(skipped..)
     }
 
     /// Returns the newest revision that is known to have been made at or before this stamp, for

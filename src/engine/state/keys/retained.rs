@@ -189,7 +189,7 @@ impl StateMachine {
         };
         let Pools { deleted, large, changed: _ } = &self.retained.pools;
         let may_retain_nothing =
-            revision < self.epoch_revision || !Feature::RetainedVersions.is_in(self.format);
+            revision < self.origin_revision() || !Feature::RetainedVersions.is_in(self.format);
         revision < self.compact_revision
             && (may_retain_nothing || has_evicted(deleted) || has_evicted(large))
     }

@@ -41,7 +41,7 @@ impl StateMachine {
         claim: &Claim,
         effects: &mut Effects,
     ) -> Outcome {
-        let &Claim { ref queue, token, generation, ttl } = claim;
+        let &Claim { ref queue, mut token, generation, ttl } = claim;
         let is_claimable =
             |lease: &&Lease| lease.generation == generation && lease.kind().is_claimed();
         let Some(lease) = self.entry_lease(queue, token).filter(is_claimable).map(|it| it.id)
@@ -54,6 +54,8 @@ impl StateMachine {
         if self.may_skip_waiters(queue, token) {
             let skipped = self.entries_before(queue, token).map(|entry| entry.lease);
             self.end_leases(&BTreeSet::from_iter(skipped), effects);
+        } else if self.may_renew_token(queue, token) {
+            token = self.renew_token(queue, token, effects);
         }
 
         if !self.is_waiting(queue, token) {

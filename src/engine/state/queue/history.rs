@@ -239,6 +239,14 @@ impl StateMachine {
         self.store_hold(hold);
     }
 
+    /// Lets the record of a holder continue under its new token.
+    pub(super) fn renumber_hold(&mut self, old: Token, token: Token) {
+        let Some(hold) = self.holds.all.remove(&old) else { return };
+        self.digest.subtract(hold_hash(&hold));
+        self.unsaved.remove(RowKey::Hold(old));
+        self.store_hold(Hold { token, ..hold });
+    }
+
     /// Notes that an entry has left its queue, if it was a holder.
     pub(crate) fn hold_ended(&mut self, token: Token, lease: LeaseId, effects: &Effects) {
         if self.hold(token).is_none() {

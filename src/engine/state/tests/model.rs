@@ -216,6 +216,7 @@ impl Model {
             | Operation::Audit { .. }
             | Operation::Claim(_)
             | Operation::Forgo { .. }
+            | Operation::Jump { .. }
             | Operation::Lapse { .. }
             | Operation::Lead(_)
             | Operation::Manage(_)

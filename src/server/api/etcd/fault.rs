@@ -190,7 +190,7 @@ impl From<ApiError> for Fault {
 impl From<QueryError> for Fault {
     fn from(error: QueryError) -> Self {
         match error {
-            QueryError::Compacted { .. } => COMPACTED,
+            QueryError::Compacted { .. } | QueryError::Skipped { .. } => COMPACTED,
             QueryError::Future { .. } => FUTURE_REVISION,
         }
     }

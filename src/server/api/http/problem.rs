@@ -513,6 +513,11 @@ impl From<QueryError> for ApiError {
         match error {
             QueryError::Compacted { compact_revision } => Self::compacted(compact_revision),
             QueryError::Future { revision } => Self::future(revision),
+            QueryError::Skipped { to, .. } => {
+                let mut failure = Self::compacted(to);
+                failure.0.problem.detail = error.to_string();
+                failure
+            }
         }
     }
 }

@@ -46,14 +46,6 @@ impl AgentStep {
         let Some(Candidate { queue, token, lease, value: published }) = found else {
             return lead(candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL));
         };
-        if machine.is_outdated(token) {
-            // Only the agent knows when the steps end.
-            return StepAction::Outdated(now);
-        }
-        if let Some(value) = request.value.take().filter(|value| value != published) {
-            return StepAction::Submit(Operation::Proclaim { name: queue.name, token, value });
-        }
-
         let generation = lease.generation;
         let claim = |ttl| {
             StepAction::Submit(Operation::Claim(Claim {
@@ -63,6 +55,18 @@ impl AgentStep {
                 ttl,
             }))
         };
+
+        if machine.may_renew_token(&queue, token) {
+            return claim(lease.ttl);
+        }
+        if machine.is_outdated(token) {
+            // Only the agent knows when the steps end.
+            return StepAction::Outdated(now);
+        }
+        if let Some(value) = request.value.take().filter(|value| value != published) {
+            return StepAction::Submit(Operation::Proclaim { name: queue.name, token, value });
+        }
+
         if machine.may_skip_waiters(&queue, token) {
             return claim(candidacy.ttl);
         }

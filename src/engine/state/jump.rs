@@ -1,0 +1,134 @@
+//! Lets the numbers jump without a compaction, and remembers the gaps that this leaves. Format 7.
+//!
+//! After a jump from revision 40 to 9,000, both revisions show the same keys, and the next change
+//! makes 9,001. If the volumes were restored, a lost history has used 41 and more. So the revisions
+//! between 40 and 9,000 are refused, and no watch crosses them.
+
+use quorumd_base::{Epoch, Revision};
+
+use super::digest::gap_hash;
+use super::epoch::revision_after;
+use super::machine::Effects;
+use super::{EpochStart, Outcome, QueryError, Row, RowKey, StateMachine};
+
+/// A further jump compacts the history before the oldest gap. Must be equal on all replicas.
+pub(super) const GAPS_MAX: usize = 1_000;
+
+/// The revisions that one jump has skipped: those between `from` and `to`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Gap {
+    /// The epoch that the jump has ended.
+    pub epoch: Epoch,
+    /// The revision at which that epoch began.
+    pub epoch_revision: Revision,
+    /// The last revision of that epoch.
+    pub from: Revision,
+    /// The revision at which the next epoch began. It has no changes.
+    pub to: Revision,
+    /// True if a member had writes that this history lacks. Their revisions may have been issued
+    /// again before the jump.
+    pub has_lost_writes: bool,
+}
+
+impl StateMachine {
+    /// Applies `Operation::Jump`.
+    pub(super) fn jump(&mut self, start: EpochStart, has_lost_writes: bool) -> Outcome {
+        self.discard_staged();
+        if self.gaps.len() >= GAPS_MAX {
+            self.compact_at_once(self.gaps[0].to);
+            self.forget_oldest_gaps(1);
+        }
+
+        let gap = Gap {
+            epoch: self.epoch,
+            epoch_revision: self.epoch_revision,
+            from: self.revision,
+            to: revision_after(start.revision, self.revision),
+            has_lost_writes,
+        };
+        self.gaps.push(gap);
+        self.digest.add(gap_hash(&gap));
+        self.unsaved.create(RowKey::Gap(gap.to), Row::Gap(gap));
+
+        self.revision = gap.to;
+        self.enter_epoch(Some(start.epoch));
+        Outcome::Done { revision: self.revision }
+    }
+
+    /// Compacts in one entry. Few callers wait for that, because the voters have just started.
+    pub(super) fn compact_at_once(&mut self, revision: Revision) {
+        while self.compact_revision < revision {
+            self.compact(revision, &mut Effects::default());
+        }
+    }
+
+    pub(super) fn forget_oldest_gaps(&mut self, count: usize) {
+        for gap in self.gaps.drain(..count) {
+            self.digest.subtract(gap_hash(&gap));
+            self.unsaved.remove(RowKey::Gap(gap.to));
+        }
+    }
+
+    /// Returns the gaps since the last restore or recovery, the oldest first. They outlast their
+    /// compaction, because they tell programs which of their writes this history contains.
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
+    }
+
+    /// Returns true if a jump has begun this epoch, and not a bootstrap, restore or recovery.
+    pub fn has_jumped(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+
+    /// Returns the revision of the last bootstrap, restore or recovery.
+    pub fn origin_revision(&self) -> Revision {
+        self.gaps.first().map_or(self.epoch_revision, |gap| gap.epoch_revision)
+    }
+
+    /// Returns the oldest revision after which a watch can continue.
+    pub fn watch_floor(&self) -> Revision {
+        self.compact_revision.max(self.gaps.last().map(|gap| gap.to).unwrap_or_default())
+    }
+
+    /// Refuses a revision that a jump has skipped.
+    pub fn check_not_skipped(&self, revision: Revision) -> Result<(), QueryError> {
+        match self.gaps_after(revision).first() {
+            Some(&Gap { from, to, .. }) if from < revision => Err(QueryError::Skipped { from, to }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the revision that the first change after `revision` has, or would have now.
+    pub(super) fn change_after(&self, mut revision: Revision) -> Revision {
+        for gap in self.gaps_after(revision) {
+            if gap.from > revision {
+                break;
+            }
+            revision = gap.to;
+        }
+        revision.next()
+    }
+
+    /// Returns the number of revisions after the last compaction, without the gaps.
+    pub(crate) fn kept_revisions(&self) -> u64 {
+        let gaps = self.gaps_after(self.compact_revision).iter();
+        let skipped: u64 = gaps.map(|gap| gap.to.get() - gap.from.get()).sum();
+        self.revision.get() - self.compact_revision.get() - skipped
+    }
+
+    /// Returns the revision of the compaction that drops `count` of the kept revisions.
+    pub(crate) fn revision_dropping(&self, count: u64) -> Revision {
+        let mut target = self.compact_revision.get() + count;
+        for gap in self.gaps_after(self.compact_revision) {
+            if gap.from.get() < target {
+                target += gap.to.get() - gap.from.get();
+            }
+        }
+        Revision(target)
+    }
+
+    /// Returns the gaps that end after `revision`.
+    fn gaps_after(&self, revision: Revision) -> &[Gap] {
+        &self.gaps[self.gaps.partition_point(|gap| gap.to <= revision)..]
+    }
+}
