@@ -51,7 +51,7 @@ const ANSWERS: &[Root] = roots! {
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
-    DiffAnswer PrefixLogAnswer
+    DiffAnswer JumpsAnswer PrefixLogAnswer
     ForgetAnswer RevokeLeasesAnswer FullReportAnswer ServicesAnswer
 };
 

@@ -7,8 +7,8 @@ use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
 use super::messages::{
-    CompactAnswer, DiffAnswer, ForgetAnswer, KeyChange, KeyChangeKind, LogAnswer, PrefixLogAnswer,
-    Target,
+    CompactAnswer, DiffAnswer, ForgetAnswer, JumpsAnswer, KeyChange, KeyChangeKind, LogAnswer,
+    PrefixLogAnswer, Target,
 };
 
 /// The options for reading the log of a key.
@@ -99,6 +99,11 @@ impl Client {
                 return Ok(all);
             }
         }
+    }
+
+    /// Returns the jumps that lead from earlier epochs to the current one.
+    pub async fn jumps(&self) -> Result<JumpsAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/jumps")).await
     }
 
     /// Makes a key what it was before, by a new change. Returns `None` and changes nothing if that

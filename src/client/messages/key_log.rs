@@ -53,6 +53,33 @@ impl PrefixChange {
     }
 }
 
+/// The response to `GET /v1/jumps`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct JumpsAnswer {
+    /// The current epoch.
+    pub epoch: u64,
+    /// The jumps since the last restore or recovery, the oldest first. At most the last 1,000.
+    pub jumps: Vec<Jump>,
+}
+
+/// A jump of the revisions that has kept the history of the keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Jump {
+    /// The epoch that the jump has ended.
+    pub epoch: u64,
+    /// The last revision of that epoch in this history. Any later write of that epoch is lost.
+    pub from: u64,
+    /// The revision at which the next epoch began.
+    pub to: u64,
+    /// True if a member had writes that the cluster has lost. Revisions up to `from` may then have
+    /// been issued twice.
+    pub lost_writes: bool,
+}
+
 /// The response to `GET /v1/diff`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

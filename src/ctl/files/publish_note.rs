@@ -1,12 +1,14 @@
 //! The note in which a publisher remembers its keys over restarts, recoveries and restores.
 //!
-//! Within one epoch, the revision of a key shows who wrote it. A new epoch changes revisions, and
-//! can bring back keys and values from the past, which only their content identifies.
+//! Within one epoch, the revision of a key shows who wrote it. A new epoch can change revisions,
+//! and bring back keys and values from the past, which only their content identifies. A jump keeps
+//! the revisions, so it affects only the writes that fall into its gap.
 
 use std::collections::BTreeMap;
 
 use quorumd_base::limits;
 use quorumd_client::HexId;
+use quorumd_client::messages::{Jump, JumpsAnswer};
 use serde::{Deserialize, Serialize};
 
 use super::publish_rule::{Hash, KeyNow, Written};
@@ -51,7 +53,35 @@ impl Note {
         self.files.contains_key(name) || self.earlier.contains_key(name)
     }
 
-    /// Finds the own keys among the `keys` of another epoch.
+    /// Returns true if the store continues the noted history, apart from the gaps of its jumps.
+    pub(super) fn is_continued_by(&self, cluster: HexId, history: &JumpsAnswer) -> bool {
+        self.is_of(cluster, history.epoch)
+            || history.jumps.iter().any(|jump| self.is_of(cluster, jump.epoch) && !jump.lost_writes)
+    }
+
+    /// Stops trusting the writes that a restore of the volumes has lost.
+    pub(super) fn forget_lost_writes(&mut self, jumps: &[Jump]) {
+        let is_lost = |revision| jumps.iter().any(|it| it.from < revision && revision <= it.to);
+        let lost = self.files.iter().filter(|(_, written)| is_lost(written.revision));
+        for name in lost.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.set(name, Written::default());
+        }
+    }
+
+    /// Finds the own keys that are back after a jump, because their change or deletion was lost.
+    pub(super) fn follow_jump(&mut self, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
+        self.epoch = Some(epoch);
+        for (name, key) in keys {
+            let is_noted = self.files.get(name).is_some_and(|written| written.revision != 0);
+            // A newer key with an earlier content is the `undo` of another client.
+            let is_old = self.earlier.get(name).is_some_and(|it| key.revision <= it.revision);
+            if is_old && !is_noted {
+                self.adopt(name, key);
+            }
+        }
+    }
+
+    /// Finds the own keys among the `keys` of another history.
     pub(super) fn enter(&mut self, cluster: HexId, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
         let only_lacks_epoch = self.cluster == cluster && self.epoch.is_none();
         self.cluster = cluster;
@@ -63,11 +93,16 @@ impl Note {
                 self.set(name, Written::default());
             }
         }
-        for (name, KeyNow { hash, revision }) in keys {
-            if self.earlier.get(name).is_some_and(|earlier| earlier.hashes.contains(hash)) {
-                let written = Written { hash: hash.clone(), revision: *revision, next: None };
-                self.files.insert(name.clone(), written);
-            }
+        for (name, key) in keys {
+            self.adopt(name, key);
+        }
+    }
+
+    /// Takes a key for an own one if it has an earlier content of its file.
+    fn adopt(&mut self, name: &str, KeyNow { hash, revision }: &KeyNow) {
+        if self.earlier.get(name).is_some_and(|earlier| earlier.hashes.contains(hash)) {
+            let written = Written { hash: hash.clone(), revision: *revision, next: None };
+            self.files.insert(name.to_owned(), written);
         }
     }
 

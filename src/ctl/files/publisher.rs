@@ -14,7 +14,8 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumd_base::{limits, log};
+use quorumd_base::{Feature, limits, log};
+use quorumd_client::messages::StatusAnswer;
 use quorumd_client::{
     AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
     ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
@@ -136,11 +137,7 @@ impl Publisher {
             let known = self.known_keys();
             self.read_keys(&directory, known).await?;
         } else {
-            // The probed revisions belong to another epoch or prefix.
-            self.probe = None;
-            self.read_keys(&directory, BTreeMap::new()).await?;
-            self.note.enter(status.cluster_id, status.epoch, &self.keys);
-            self.save()?;
+            self.enter_epoch(&directory, &status).await?;
         }
 
         self.note_obstacles(&directory, &mut skipped);
@@ -169,6 +166,35 @@ impl Publisher {
 
         self.log_skipped(skipped);
         Ok(if disputed { Next::Dispute } else { next })
+    }
+
+    /// Reads the keys of an epoch that is new to the note, and finds the own ones among them.
+    async fn enter_epoch(
+        &mut self,
+        directory: &PublishedDirectory,
+        status: &StatusAnswer,
+    ) -> Result<(), String> {
+        // What was read or probed belongs to another epoch or prefix.
+        self.probe = None;
+        self.keys.clear();
+
+        let mut epoch = status.epoch;
+        if Feature::JumpKeepsHistory.is_in(status.format) {
+            let history = self.client.jumps().await.map_err(|error| error.to_string())?;
+            // The status of a daemon that has just started can be older than the note.
+            epoch = history.epoch;
+            if self.note.is_continued_by(status.cluster_id, &history) {
+                self.note.forget_lost_writes(&history.jumps);
+                let known = self.known_keys();
+                self.read_keys(directory, known).await?;
+                self.note.follow_jump(epoch, &self.keys);
+                return self.save();
+            }
+        }
+
+        self.read_keys(directory, BTreeMap::new()).await?;
+        self.note.enter(status.cluster_id, epoch, &self.keys);
+        self.save()
     }
 
     fn save(&mut self) -> Result<(), String> {

@@ -1,11 +1,11 @@
-//! Handles `/v1/log` and `/v1/diff`: shows who changed a key, and forgets former values.
+//! Handles `/v1/log`, `/v1/diff` and `/v1/jumps`: shows the history, and forgets former values.
 
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Feature, Revision, Span, limits, log};
 use quorumd_client::messages::{
-    ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, KeyChange as ChangeView,
-    KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
+    ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, Jump, JumpsAnswer,
+    KeyChange as ChangeView, KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
 };
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
@@ -39,6 +39,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 
     context.permit(&request.subject, vec![read_key(&key)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    context.node.view().machine.check_not_skipped(last.unwrap_or_default())?;
 
     let encode = || {
         context.render(|view, status| {
@@ -72,6 +73,7 @@ pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiRes
     }
     let prefix = readable_prefix(context, &request, &params)?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    context.node.view().machine.check_not_skipped(last.unwrap_or_default())?;
     account.reserve_records(limit).await?;
 
     let version = StoreVersion::of(&context.node.view());
@@ -85,8 +87,8 @@ pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiRes
     {
         let status = context.node.status();
         let machine = &context.node.view().machine;
-        // An epoch begins with a compaction, even in a new cluster.
-        let reached = oldest.unwrap_or(machine.epoch_revision().next());
+        // A history begins with a compaction, even in a new cluster.
+        let reached = oldest.unwrap_or(machine.origin_revision().next());
         response.compacted = reached <= machine.compact_revision();
         for (key, change) in page.items {
             response.changes.push(PrefixChange::new(key, change_view(machine, &status, change)));
@@ -107,6 +109,7 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
     let since = since.ok_or_else(|| ApiError::invalid("\"since\" is missing"))?;
     let prefix = readable_prefix(context, &request, &params)?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    context.node.view().machine.check_not_skipped(since)?;
     account.reserve_records(2 * limit).await?;
 
     let version = StoreVersion::of(&context.node.view());
@@ -121,7 +124,7 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
         let machine = &context.node.view().machine;
         response.compacted = since < machine.compact_revision();
         response.evicted = machine.has_evicted_after(since);
-        response.epoch_revision = machine.epoch_revision().get();
+        response.epoch_revision = machine.origin_revision().get();
         for ChangedKey { key, former, current } in page.items {
             let mut changed = ChangedView::new(key, change_view(machine, &status, current));
             match former {
@@ -138,6 +141,26 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
     response.more = page.more;
     response.revision = version.revision.get();
     Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
+}
+
+/// `GET /v1/jumps`
+pub(super) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
+    let timeout = request.params(&[])?.timeout()?;
+    context.node.barrier(Consistency::Linearizable, timeout).await?;
+
+    Ok(context.render(|view, _| {
+        let mut response = JumpsAnswer::default();
+        response.epoch = view.machine.epoch().get();
+        for gap in view.machine.gaps() {
+            let mut jump = Jump::default();
+            jump.epoch = gap.epoch.get();
+            jump.from = gap.from.get();
+            jump.to = gap.to.get();
+            jump.lost_writes = gap.has_lost_writes;
+            response.jumps.push(jump);
+        }
+        response
+    }))
 }
 
 fn readable_prefix(

@@ -283,6 +283,7 @@ pub(super) async fn compact(context: &Context, request: ApiRequest) -> ApiResult
     let idempotency = request.idempotency()?;
     let payload: CompactRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
+    context.node.view().machine.check_not_skipped(Revision(payload.revision))?;
     let operation = Operation::Compact { revision: Revision(payload.revision) };
     let outcome =
         context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;

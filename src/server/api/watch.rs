@@ -98,7 +98,7 @@ pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     };
 
     let resync = must_resync.then(|| Delivery::Resync {
-        compact_revision: context.node.view().machine.compact_revision(),
+        compact_revision: context.node.view().machine.watch_floor(),
         revision: store_version.revision,
     });
 
@@ -201,7 +201,7 @@ async fn until_id_is_unknown(context: Arc<Context>, last: Option<Revision>) -> A
     while is_ahead() {
         let newest = node.barrier(Consistency::Linearizable, limits::TIMEOUT_DEFAULT).await;
         if newest.is_ok() && is_ahead() {
-            return ApiError::watch_compacted(node.view().machine.compact_revision());
+            return ApiError::watch_compacted(node.view().machine.watch_floor());
         }
         tokio::time::sleep(CONFIRM_AGAIN_AFTER).await;
     }

@@ -63,7 +63,9 @@ fn every_route_refuses_a_token_that_lacks_the_right() {
                     ("?start_after=own", "", 200)
                 }
                 ("POST", "/v1/leases") => ("", r#"{"bind":"connection"}"#, 400),
-                (_, "/v1/leases" | "/v1/status" | "/v1/reports/other") => ("", "", 200),
+                (_, "/v1/jumps" | "/v1/leases" | "/v1/status" | "/v1/reports/other") => {
+                    ("", "", 200)
+                }
                 _ if path.starts_with("/problems/") => ("", "", 404),
                 _ => ("", "", 403),
             };

@@ -139,7 +139,8 @@ impl StateMachine {
         self.leases.candidates_from(node, "").filter_map(|lease| self.candidate_of(lease))
     }
 
-    pub(super) fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
+    /// Returns the oldest queue entry of a candidate's lease.
+    pub fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
         let entries = lease.keys.iter().filter_map(|key| {
             let (queue, ..) = parse_queue_key(key)?;
             let (_, content) = self.keys.content(key)?;

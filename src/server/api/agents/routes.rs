@@ -61,7 +61,7 @@ impl Offer {
             | ("DELETE", "/v1/kv/{*rest}" | "/v1/kv")
             | ("POST", "/v1/txn" | "/v1/leases") => Self::Write,
             ("GET", "/v1/kv/{*rest}" | "/v1/kv" | "/v1/watch")
-            | ("GET", "/v1/log/{*rest}" | "/v1/log" | "/v1/diff")
+            | ("GET", "/v1/log/{*rest}" | "/v1/log" | "/v1/diff" | "/v1/jumps")
             | ("GET", "/v1/leases" | "/v1/leases/{rest}" | "/v1/leases/{rest}/events")
             | ("GET", "/v1/locks" | "/v1/locks/{*rest}" | "/v1/lead/{*rest}")
             | ("GET", "/v1/elections" | "/v1/elections/{*rest}")

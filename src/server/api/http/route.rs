@@ -72,6 +72,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/log"                       Rules         key_log::get_prefix;
     GET    "/v1/diff"                      Rules         key_log::diff;
     DELETE "/v1/log"                       Administrator key_log::forget_prefix;
+    GET    "/v1/jumps"                     Anyone        key_log::jumps;
     POST   "/v1/txn"                       Rules         txn::txn;
     GET    "/v1/watch"                     Rules         watch::watch;
     GET    "/v1/leases"                    Rules         lease_list::list;

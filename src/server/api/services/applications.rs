@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use quorumd_base::Span;
 use quorumd_client::messages::{CandidateState, DurationText, Exclusion, ServiceId, ServiceReport};
 use quorumd_engine::replica::RequestError;
-use quorumd_engine::state::{Condition, Lease, Operation, StateMachine};
+use quorumd_engine::state::{Candidate, Condition, Lease, Operation, StateMachine};
 use quorumd_support::os::{millis_since_1970, time_text};
 
 use super::facts::{self, report_key, report_of};
@@ -120,7 +120,12 @@ pub(crate) fn report_step_end(
 }
 
 /// Completes the report of the host whose candidate is first in the queue, with this lease.
-pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacle: Option<&str>) {
+pub(super) fn describe_leader(
+    report: &mut ServiceReport,
+    lease: &Lease,
+    obstacle: Option<&str>,
+    machine: &StateMachine,
+) {
     // The lease limits how long either transition can take, so neither counts as stuck.
     let now_ms = millis_since_1970(SystemTime::now());
     report.since_ms = now_ms;
@@ -129,7 +134,10 @@ pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacl
         report.state = CandidateState::Starting;
         return;
     }
-    if obstacle.is_none() || lease.candidate().is_none() {
+    let inherited = machine
+        .candidate_of(lease)
+        .filter(|it| machine.has_jumped() && machine.is_outdated(it.token));
+    if (obstacle.is_none() && inherited.is_none()) || lease.candidate().is_none() {
         report.state = CandidateState::Running;
         return;
     }
@@ -143,6 +151,12 @@ pub(super) fn describe_leader(report: &mut ServiceReport, lease: &Lease, obstacl
     };
     report.state = CandidateState::Stopping;
     report.detail = format!("{} whose last step ends {end}", ServiceReport::APPLICATION);
+    if let (Some(Candidate { queue, token, .. }), None) = (inherited, obstacle) {
+        report.detail += ": it led before the outage";
+        if machine.may_renew_token(&queue, token) {
+            report.detail += ", and continues if it calls again";
+        }
+    }
 }
 
 /// Returns the report of a host whose candidates wait.

@@ -196,20 +196,20 @@ impl Entry {
             let Some(own) = self.reports.iter_mut().find(|own| own.host == host) else { return };
             if is_candidate || own.report.is_of_application() {
                 let obstacle = applications::obstacle(machine, &host, &self.id);
-                applications::describe_leader(&mut own.report, lease, obstacle.as_deref());
+                applications::describe_leader(&mut own.report, lease, obstacle.as_deref(), machine);
             }
         } else if let Some(host) = agent_name(machine, lease.node) {
             if is_candidate && self.is_led_by_agent {
                 let obstacle = applications::obstacle(machine, &host, &self.id);
                 let mut report = applications::standby_report();
-                applications::describe_leader(&mut report, lease, obstacle.as_deref());
+                applications::describe_leader(&mut report, lease, obstacle.as_deref(), machine);
                 self.reports.push(HostReport { host, revision: 0, report, file: None });
             }
         } else if is_candidate {
             // The step outlasts the membership, and the standbys must wait for it.
             let host = "a removed member".to_owned();
             let mut report = applications::standby_report();
-            applications::describe_leader(&mut report, lease, Some(&host));
+            applications::describe_leader(&mut report, lease, Some(&host), machine);
             self.holders.push((host.clone(), None));
             self.reports.push(HostReport { host, revision: 0, report, file: None });
         }
