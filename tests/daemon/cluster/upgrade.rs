@@ -4,13 +4,16 @@
 //! versions.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use quorumd::engine::wire::FORMAT;
 use quorumd::server::pki::Authority;
 use serde_json::Value;
 
+use crate::support::agents::Agent;
 use crate::support::harness::{Cluster, Node, Options, Process, is_root, quorumctl, wait_until};
 use crate::support::harness::{certify, has, in_namespaces, quorumd, test_directory};
 use crate::support::http::{ask, get, post};
@@ -58,6 +61,11 @@ fn rolling_upgrade_from_format_4_fails_no_write_and_loses_no_lease() {
 #[test]
 fn rolling_upgrade_from_format_5_fails_no_write_and_loses_no_lease() {
     upgrade_from(5);
+}
+
+#[test]
+fn rolling_upgrade_from_format_6_fails_no_write_and_loses_no_lease() {
+    upgrade_from(6);
 }
 
 fn upgrade_from(old: u32) {
@@ -158,6 +166,11 @@ fn a_cluster_of_format_5_opens_whole() {
     open_released_cluster(include_bytes!("format_5_cluster.tar.gz"));
 }
 
+#[test]
+fn a_cluster_of_format_6_opens_whole() {
+    open_released_cluster(include_bytes!("format_6_cluster.tar.gz"));
+}
+
 /// The archive has the volumes of three voters and an ephemeral learner, their secret and join
 /// token, which protect nothing, and the last fencing token. Its certificates may have expired.
 #[test]
@@ -195,6 +208,67 @@ fn a_declared_cluster_of_format_5_opens_and_its_token_admits_a_new_learner() {
     let last = fs::read_to_string(directory.path().join("fencing-token")).unwrap();
     let lock = post(&nodes[4].socket, "/v1/locks/x?for=1s", "").expect(200).json();
     assert!(lock["token"].as_u64().unwrap() > last.parse().unwrap());
+}
+
+/// The archive has three voters and an agent of release 0.5.0, with a secret and a token that
+/// protect nothing. The agent had granted a lock and two steps for 12 hours. One candidate left
+/// while the voters were down, and the agent was killed before it could send the release.
+#[test]
+fn an_agent_of_format_6_keeps_its_rights_and_its_candidates() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let directory = test_directory();
+    let file = |name: &str| directory.path().join(name);
+    unpack(include_bytes!("format_6_agent.tar.gz"), directory.path());
+    adopt_step_files(&file("web/s.candidates"), &file("boot_id"));
+
+    let mut voters = ["q1", "q2", "q3"].map(|name| Node::new(name, &file(name)));
+    for voter in &mut voters {
+        // The age of the archive would count as an outage, after which the leader's token changes.
+        let now = UNIX_EPOCH.elapsed().unwrap().as_millis();
+        fs::write(voter.data.join("last_contact"), format!("{now:020}")).unwrap();
+        voter.run();
+    }
+    for voter in &mut voters {
+        voter.until_ready();
+        wait_until("the format rises", || (voter.status()?["format"] == FORMAT).then_some(()));
+    }
+    post(&voters[0].socket, "/v1/lead/shop/left?for=1s&id=b", "").expect(409);
+    ask(&voters[0].socket, "DELETE /v1/lead/shop/left?id=b", &[], b"").expect(200);
+
+    let (socket, arguments) = (&file("web/s"), vec!["--name=web".to_owned()]);
+    let mut agent =
+        Agent { socket: socket.clone(), token: file("shop.token"), arguments, process: None };
+    agent.restart();
+    let change = get(socket, "/v1/log/shop/kept").expect(200).json()["changes"][0].take();
+    assert_eq!([&change["value"], &change["node"]], ["v", "web@shop"]);
+    post(socket, "/v1/locks/other?for=1s", "").expect(403);
+
+    let token = |target: &str| post(socket, target, "").expect(200).json()["token"].to_string();
+    let [step, lock] = ["step-token", "lock-token"].map(|it| fs::read_to_string(file(it)).unwrap());
+    post(socket, "/v1/lead/shop/kept?for=1s&id=b", "").expect(409);
+    assert_eq!(token("/v1/lead/shop/kept?for=1h&id=a"), step);
+    post(socket, "/v1/locks/shop/lock?for=1s", "").expect(409);
+    assert_eq!(token(&format!("/v1/locks/shop/lock?for=1h&token={lock}")), lock);
+    post(socket, "/v1/lead/shop/left?for=1h&id=b&wait=30s", "").expect(200);
+}
+
+/// An agent ignores the step files of another boot or directory. This gives the mount namespace
+/// their boot id, and gives the files the device and inode of the unpacked directory.
+fn adopt_step_files(directory: &Path, boot_id: &Path) {
+    let mut mount = Command::new("mount");
+    mount.arg("--bind").arg(boot_id).arg("/proc/sys/kernel/random/boot_id");
+    assert!(mount.status().unwrap().success());
+
+    let metadata = directory.metadata().unwrap();
+    for file in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut content: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        let (kernel, _) = content["place"].as_str().unwrap().split_once(' ').unwrap();
+        content["place"] = format!("{kernel} {} {}", metadata.dev(), metadata.ino()).into();
+        fs::write(file, content.to_string()).unwrap();
+    }
 }
 
 /// The archive has the configurations and data directories of three nodes of a released version, a
