@@ -2,6 +2,7 @@
 //!
 //! `quorumd join` (`join.rs`) creates all other nodes.
 
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -12,6 +13,13 @@ use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::node_files::{NodeFiles, NodeOptions};
 use crate::node::Member;
 use crate::pki::{Authority, Validity, replace_file};
+
+/// A rebuilt host cannot know that its cluster exists, and at a new IP address no member dials it.
+const SECOND_CLUSTER: &str = "--if-missing found no node on this host, and has created a new \
+    cluster. If this host was rebuilt and its cluster still exists, this is a second cluster, \
+    which would grant the same locks (split brain). In that case, do not start the daemon, and see \
+    docs/troubleshooting.md#a-host-has-started-a-second-cluster. In scripts, prefer a declared \
+    cluster (`quorumd run --voters`), to which a rebuilt voter returns by itself";
 
 /// The command line options of `quorumd init`.
 #[derive(Args, Debug)]
@@ -88,6 +96,10 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
         ca = files.authority.display(),
         config = files.config.display(),
     ));
+    if options.place.if_missing {
+        // Scripts often discard the standard output.
+        let _ = writeln!(std::io::stderr(), "quorumd: {SECOND_CLUSTER} (warning)");
+    }
     Ok(())
 }
 

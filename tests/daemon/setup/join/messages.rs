@@ -240,3 +240,22 @@ fn a_replacement_that_joined_with_a_wrong_address_asks_for_the_right_one() {
     let output = quorumctl(&hosts.nodes[0].socket).args(command.split(' ')).output().unwrap();
     assert!(output.status.success(), "{command}: {}", said(&output));
 }
+
+#[test]
+fn init_if_missing_warns_whenever_it_creates_a_cluster() {
+    let mut hosts = Hosts::init(&[]);
+    let [scripted, typed] = ["web2", "web3"].map(|name| hosts.host(name));
+    let errors = |host, more: &[&str]| {
+        let mut init = quorumd();
+        let output = init.arg("init").args(hosts.host_options(host)).args(more).output().unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    let warning = errors(scripted, &["--if-missing"]);
+    for part in ["second cluster", "--voters", "(warning)"] {
+        assert!(warning.contains(part), "{warning}");
+    }
+    assert_eq!(errors(scripted, &["--if-missing"]), "");
+    assert_eq!(errors(typed, &[]), "");
+}
