@@ -228,8 +228,11 @@ unusual_containers() {
     inside web2 rm /run/refuse
     shown "a sandboxed init script that stops cleanly and refuses to start again has stopped"
 
+    until_so 30 "the journal has the warning" prints 'box.service may leave' warnings quorumd-service@box
+    shown "the supervisor warns that no ExecStop= follows a failed start"
+
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
-        'ExecStart=/usr/bin/docker start box' 'ExecStop=/usr/bin/docker stop box'
+        'ExecStart=sh -c "docker start box"' 'ExecStop=sh -c "docker stop box"'
     inside web2 systemctl daemon-reload
     prints 'box.service may leave.*warning' inside web2 quorumctl service box --check
     inside web2 sed -i 's/ExecStart=/&-/' /etc/systemd/system/box.service

@@ -54,7 +54,7 @@ impl Address {
         };
         let path = self.config.unwrap_or_else(|| Path::new(DIRECTORY).join(format!("{name}.yaml")));
         if self.check {
-            return check_file(session, ServiceKind::Address, &path);
+            return check_file(session, ServiceKind::Address, &path).await;
         }
         run_file(session, ServiceId { kind: ServiceKind::Address, name }, &path, self.notes).await
     }

@@ -72,7 +72,7 @@ pub(crate) struct JobPolicy {
     pub(crate) own_unit: Option<String>,
     pub(super) clean_end: CleanEnd,
     busy_mounts: BusyMounts,
-    fence: Fence,
+    pub(super) fence: Fence,
     ttl_setting: &'static str,
 }
 

@@ -7,6 +7,7 @@
 
 pub(super) mod changes;
 pub mod end_record;
+mod failed_start;
 mod footprint;
 pub mod group;
 mod killer;
@@ -36,13 +37,13 @@ use quorumd_client::{BootInstant, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
 use rustix::process::{Pid, Signal};
 
+pub use self::failed_start::failed_start_warnings;
 use self::group::{Job, UnitGroup};
 use self::notes::RuntimeDir;
 use self::task::UnitTask;
 use super::address::work::{AddressTask, remove_leftovers};
 use super::candidate::Candidate;
 use super::exit::{Failure, SUCCESS, UNAVAILABLE};
-use super::fence::Fence;
 use super::kernel::process::Process;
 use super::machine::{Event, Supervisor};
 use super::policy::Restart;
@@ -114,11 +115,15 @@ pub(super) async fn run_units(
     units.id.clone_from(&candidate.id);
 
     // Each start checks this too, but the operator should know before the next failover.
-    units.read_states().await;
+    let states = units.read_states().await.unwrap_or_default();
     candidate.requirements.insert(0, units.requirement());
     if let Some(requirement) = stale_mounts::requirement(units.mount_sources()).await {
         // Only the first unmet requirement is reported, and a pause must not hide this one.
         candidate.requirements.insert(0, requirement);
+    }
+
+    for warning in failed_start::warnings(&states, units.policy.fence).await {
+        runner.reporter.print_warning(&warning);
     }
 
     let mut task = UnitTask::new(&units, notes, runner, restart);
@@ -150,18 +155,6 @@ pub(super) async fn refuse_stale_mounts(units: &UnitGroup) -> Result<(), Failure
     units.read_states().await;
     let mount = stale_mounts::find(&units.mount_sources()).await;
     mount.map_or(Ok(()), |mount| Err(Failure::new(UNAVAILABLE, mount)))
-}
-
-/// Describes the fenced units whose failed start could leave a container running.
-pub fn container_warnings(units: &[String], fence: Fence) -> Vec<String> {
-    let may_leave_container = |unit: &&String| {
-        fence != Fence::None
-            && systemctl::show_blocking(unit).is_some_and(|state| state.needs_no_process())
-            && systemctl::commands_blocking(unit, "ExecStart")
-                .is_some_and(|start| stop_command::may_leave_container(&start))
-    };
-    let advice = "may leave its container running after a failed start: use `ExecStart=-`";
-    units.iter().filter(may_leave_container).map(|unit| format!("{unit} {advice}")).collect()
 }
 
 /// Runs `unit-stop`, the guard of a unit.

@@ -13,8 +13,6 @@ const DAY_SECONDS: u64 = 86_400;
 /// They fail whenever their daemon hangs, which is just when it must fail over.
 const SIGNAL_SENDERS: [&str; 6] =
     ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
-/// These programs may exit with an error while their container goes on to start.
-const CONTAINER_CLIENTS: [&str; 4] = ["docker", "docker-compose", "nerdctl", "podman"];
 /// The `$0` of the generated commands (`end_record.rs`).
 pub(super) const RECORDER: &str = "quorumd-end-record";
 
@@ -26,10 +24,10 @@ pub(super) fn is_needed(shown: &str) -> bool {
     programs(shown).any(|program| !SIGNAL_SENDERS.contains(&program))
 }
 
-/// Returns true if an error of the property `ExecStart` would fail over although a container runs.
-pub(super) fn may_leave_container(start: &str) -> bool {
-    programs(start).next().is_some_and(|program| CONTAINER_CLIENTS.contains(&program))
-        && results(start).next().is_some_and(|fields| fields.starts_with("no"))
+/// Returns true if the first command of the property `ExecStart` has no `-`, so that its error
+/// fails over without `ExecStop=`.
+pub(super) fn can_refuse_start(start: &str) -> bool {
+    results(start).next().is_some_and(|fields| fields.starts_with("no"))
 }
 
 /// Returns the file name of each command that is the unit's own.

@@ -77,17 +77,10 @@ pub(super) async fn commands(unit: &str, property: &str) -> Option<String> {
 
 /// Returns the state of a unit, for a command that may block. Returns `None` without systemd.
 pub(crate) fn show_blocking(unit: &str) -> Option<UnitState> {
-    UnitState::read(&blocking_output_of(systemctl(&["show", PROPERTIES, "--", unit]))?).pop()
-}
-
-/// Like [`commands`], for a command that may block.
-pub(super) fn commands_blocking(unit: &str, property: &str) -> Option<String> {
-    blocking_output_of(systemctl(&["show", "--value", "--property", property, "--", unit]))
-}
-
-fn blocking_output_of(mut command: Command) -> Option<String> {
+    let mut command = systemctl(&["show", PROPERTIES, "--", unit]);
     let output = command.as_std_mut().stdout(Stdio::piped()).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    let shown = output.status.success().then(|| String::from_utf8_lossy(&output.stdout))?;
+    UnitState::read(&shown).pop()
 }
 
 /// Returns true if this host runs without systemd. A systemd that is only slow does not count.

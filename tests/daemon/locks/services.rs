@@ -2,6 +2,7 @@
 //! has its own `systemctl`, which represents running units by files. `.ci/systemd` tests the same
 //! with a real systemd.
 
+mod failed_start;
 mod health;
 mod taken_names;
 mod unmanaged;

@@ -15,7 +15,7 @@ use quorumd_supervisor::service::check::{Check, unusable_units};
 use quorumd_supervisor::service::claimed::{Claims, FILES};
 use quorumd_supervisor::service::file::{Followed, ServiceOptions, load};
 use quorumd_supervisor::service::run_service;
-use quorumd_supervisor::unit::container_warnings;
+use quorumd_supervisor::unit::failed_start_warnings;
 use quorumd_support::terminal::print_note;
 
 use crate::commands::work::NotesOption;
@@ -64,7 +64,7 @@ impl Service {
             let units = load(&path, id.kind).map(|(options, _)| options.units).unwrap_or_default();
             match units.iter().find_map(|unit| Claims::new(&id.name).conflict(unit)) {
                 Some(conflict) => Err(Failure::new(USAGE, conflict)),
-                None => check_file(session, id.kind, &path),
+                None => check_file(session, id.kind, &path).await,
             }
         } else {
             run_file(session, id, &path, self.notes.notes).await
@@ -89,7 +89,11 @@ pub(crate) async fn run_file(
 }
 
 /// Checks the file of a service or an address, and prints what it says.
-pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> Result<u8, Failure> {
+pub(crate) async fn check_file(
+    session: &Session,
+    kind: ServiceKind,
+    path: &Path,
+) -> Result<u8, Failure> {
     let options = read_file(kind, path)?;
     let interface = options.interface.as_deref().and_then(|it| Interface::working(it).err());
     let check = options.check.as_ref().and_then(|check| match Check::new(check) {
@@ -99,7 +103,7 @@ pub(crate) fn check_file(session: &Session, kind: ServiceKind, path: &Path) -> R
     let is_empty = !options.has_work();
     let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
     let mut units = unusable_units(&options.units);
-    units.extend(container_warnings(&options.units, options.fence));
+    units.extend(failed_start_warnings(&options.units, options.fence).await);
 
     for warning in [interface, check, empty].into_iter().flatten().chain(units) {
         print_note(&format!("{warning} (warning)"));
