@@ -86,6 +86,9 @@ pub(super) async fn reserve(context: &Context, account: &Account) -> Result<Room
 pub(super) async fn collect(
     context: &Context,
 ) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
+    // An empty backup would push a good one out of its directory.
+    super::shared::restore_wait::check(&context.node).await?;
+
     let mut query = RangeQuery {
         selection: Selection::Prefix(Bytes::new()),
         start_after: None,

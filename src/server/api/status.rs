@@ -53,6 +53,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
     let mut view = status_view(host.node(), &status);
     view.bound_processes = host.bindings().processes() as u64;
     view.ready &= split_block(host.node()).is_none();
+    view.ready &= !host.node().awaits_restore();
     view.health = symptoms::of_host(services, &status, observations);
 
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };

@@ -424,7 +424,11 @@ fn status_line(status: &NodeStatus) -> String {
         (_, None) => "no leader: reads of the last known state only".to_owned(),
     };
     let connected = status.links.iter().filter(|link| link.connected.is_some()).count();
-    let ready = if replica.ready { "ready" } else { "not ready" };
+    let ready = match replica.ready {
+        true if status.awaits_restore => "waits for a backup",
+        true => "ready",
+        false => "not ready",
+    };
     let disk = if replica.disk_full { "; disk nearly full" } else { "" };
     format!("{role}; {ready}; {connected} of {} peers connected{disk}", status.links.len())
 }

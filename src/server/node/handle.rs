@@ -186,6 +186,14 @@ impl Node {
         Arc::clone(&self.shared.status.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Returns true if the state still waits for a backup. The caller must not hold the view.
+    pub(crate) fn awaits_restore(&self) -> bool {
+        // The wait never returns, so requests contend for the view only while it lasts.
+        let did_wait =
+            self.shared.status.read().unwrap_or_else(PoisonError::into_inner).awaits_restore;
+        did_wait && self.view().machine.awaits_restore()
+    }
+
     /// Returns the latest status, with the store as it is now: it includes every write that this
     /// node has acknowledged. The caller must not hold the [`view`](Self::view).
     pub fn current_status(&self) -> NodeStatus {

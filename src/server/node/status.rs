@@ -24,6 +24,8 @@ pub struct NodeStatus {
     pub compact_revision: Revision,
     /// The epoch of the revisions. It changes when `quorumd recover` starts a new history.
     pub epoch: Epoch,
+    /// True if the state on this node still waits for a backup.
+    pub awaits_restore: bool,
     /// Memory used by the current keys and values, in bytes.
     pub live_bytes: u64,
     /// Memory used by all retained versions, in bytes.

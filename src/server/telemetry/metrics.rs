@@ -271,6 +271,7 @@ mod tests {
             version: "1.2.3",
             foreign_dialer: None,
             has_foreign_ip: false,
+            awaits_restore: false,
             replica: ReplicaStatus {
                 cannot_write: Vec::new(),
                 node: NodeId(1),

@@ -22,6 +22,7 @@ use crate::api::http::request::ApiRequest;
 use crate::api::http::stream::Body;
 use crate::api::shared::agent::AgentHost;
 use crate::api::shared::context::Context;
+use crate::api::shared::restore_wait;
 use crate::host::{AgentRuleOptions, Caller, Subject};
 
 /// Largest number of refusals that the agents of a rule may leave unread.
@@ -135,6 +136,10 @@ impl Client {
 
         // The agents of a rule that is at its limits must still be able to change their member.
         if request.parts.method == Method::GET && request.parts.uri.path() == SESSION_PATH {
+            // Unlike a beat, a refusal has a reason, which the agent passes on to its callers.
+            if restore_wait::is_certain(&context.node) {
+                return Err(ApiError::unavailable(restore_wait::REASON));
+            }
             let slot = self.sessions.take(1).ok_or_else(|| exceeded("sessions of one agent"))?;
             let beats = session::stream(&context, self.shared.news.clone());
             return Ok((Ok(beats), Charge::Slot { _slot: Some(Arc::new(slot)) }));

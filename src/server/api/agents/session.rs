@@ -32,6 +32,7 @@ pub(super) fn is_ready(context: &Context) -> bool {
     let status = context.node.status();
     check_ready(&status).is_ok()
         && !status.is_isolated()
+        && !context.node.awaits_restore()
         && Feature::Agents.is_in(status.replica.format)
         && split_block(&context.node).is_none()
 }

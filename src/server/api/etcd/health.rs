@@ -1,5 +1,7 @@
 //! Responds to probes and load balancers: `/health` and its relatives, and `grpc.health.v1`.
 
+use std::time::Duration;
+
 use http::{Response, StatusCode};
 use quorumd_engine::replica::RequestError;
 use serde_json::json;
@@ -11,11 +13,14 @@ use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::fault::{Fault, STOPPED};
 use super::json::json_response;
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
+use crate::api::shared::restore_wait;
 use crate::node::Topic;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 const SERVICE_UNKNOWN: i32 = 3;
+/// The restore that a cluster has waited for wakes no follower of the status.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Serves the paths that clients and probes read with `GET`.
 pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
@@ -42,6 +47,9 @@ pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
 }
 
 fn why_outdated(call: &Call) -> Option<String> {
+    if restore_wait::is_certain(&call.context.node) {
+        return Some(restore_wait::REASON.to_owned());
+    }
     match call.context.node.status().replica.why_outdated()? {
         RequestError::Unavailable(reason) => Some(reason.to_string()),
         _ => Some("no leader".to_owned()),
@@ -85,6 +93,7 @@ pub(super) async fn watch(
         }
         tokio::select! {
             () = changes.changed() => {}
+            () = tokio::time::sleep(RECHECK_EVERY), if status == NOT_SERVING => {}
             () = call.context.stopped() => return Err(STOPPED),
         }
     }

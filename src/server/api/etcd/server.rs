@@ -28,6 +28,7 @@ use crate::api::http::connection::Phase;
 use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::shared::context::Context;
 use crate::api::shared::memory::Account;
+use crate::api::shared::restore_wait;
 use crate::host::Denied;
 
 /// Maximum number of requests and streams at the same time on one connection.
@@ -222,7 +223,7 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
     call.context.services.enrolment.until_split_is_decided().await;
     let metrics = Arc::clone(&call.context.metrics);
     let start = Instant::now();
-    let response = match call.check_leader().await {
+    let response = match check_available(&call, method).await {
         Ok(()) => (method.run)(call, request).await,
         Err(fault) => refuse(&call, request, fault),
     };
@@ -233,6 +234,16 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
     };
     metrics.count_etcd_response(method.name, status, start.elapsed());
     response
+}
+
+/// Refuses a whole stream too. Clients would not retry a single watch that was canceled.
+async fn check_available(call: &Call, method: &Method) -> Result<(), Fault> {
+    call.check_leader().await?;
+    let service = method.path.split('/').next();
+    if !matches!(service, Some("auth" | "cluster" | "health" | "maintenance")) {
+        restore_wait::check(&call.context.node).await?;
+    }
+    Ok(())
 }
 
 /// Returns false for requests of web pages. A browser on this host runs as a local user too, so the

@@ -37,6 +37,7 @@ pub(super) fn alive() -> Response<Body> {
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     check_ready(&context.node.status())?;
     super::shared::split::check_not_split(context).await?;
+    super::shared::restore_wait::check(&context.node).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }
 

@@ -12,6 +12,7 @@ use crate::api::etcd::alarm_note;
 use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
 use crate::api::shared::reboots::RebootReport;
+use crate::api::shared::restore_wait;
 use crate::api::shared::services::Services;
 use crate::api::shared::views::node_name;
 use crate::api::status::links;
@@ -62,6 +63,7 @@ pub(in crate::api) fn of_host(
     notes.extend(unknown.map(|detail| HealthCode::AccessUnknown.note(detail)));
 
     notes.extend(split_block(host.node()).map(|detail| HealthCode::SplitCluster.note(detail)));
+    notes.extend(restore_wait::note(host.node()));
     if let Some(reasons) = &*reload_refused.borrow() {
         let reasons = reasons.replace('\n', "; ");
         let detail = format!("configuration not reloaded, still using the previous one: {reasons}");

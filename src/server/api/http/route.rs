@@ -16,6 +16,7 @@ use super::stream::Body;
 use super::trace::Trace;
 use super::{foreign, priority};
 use crate::api::shared::context::Context;
+use crate::api::shared::restore_wait;
 use crate::api::shared::views::with_timed;
 use crate::api::{
     access, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list, lead,
@@ -250,7 +251,11 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
             drop(context.permit(&request.subject, vec![RequiredRight::Admin])?)
         }
         Access::Anyone => {}
-        Access::Rules => context.services.enrolment.until_split_is_decided().await,
+        Access::Rules => {
+            context.services.enrolment.until_split_is_decided().await;
+            let method = route.method.as_str();
+            restore_wait::check_route(context, &request.subject, method, route.pattern).await?;
+        }
     }
 
     let trace = Trace::begin(&context.node, &request, route);

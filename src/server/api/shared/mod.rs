@@ -28,6 +28,7 @@ pub(super) mod queue;
 pub(super) mod quota;
 pub(super) mod reboots;
 pub(super) mod reservation;
+pub(super) mod restore_wait;
 pub(super) mod services;
 pub(super) mod split;
 pub(super) mod taken_names;

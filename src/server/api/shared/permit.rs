@@ -114,6 +114,7 @@ impl Context {
         let permit = AccessPermit { subject: subject.clone(), wanted };
         self.check(&permit)?;
         super::split::check_keys(self, &permit.wanted)?;
+        super::restore_wait::check_keys(&self.node, &permit.wanted)?;
         Ok(permit)
     }
 
