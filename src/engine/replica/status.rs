@@ -184,6 +184,12 @@ pub enum UnavailableReason {
     /// This node has not applied for seconds what the cluster has committed.
     #[error("this host has stopped applying changes: check its log, or use another host")]
     Behind,
+    /// The cluster has blocked itself, because it has taken the place of another one.
+    #[error(
+        "this cluster has taken the place of another one, so it grants and renews nothing: run \
+         `quorumctl doctor`"
+    )]
+    Blocked,
     /// The leader's disk has less free space than its reserve.
     #[error("the leader's disk is full: free space on it")]
     DiskFull,

@@ -180,8 +180,11 @@ impl Replica {
             view.machine.lease(lease).is_some_and(|lease| lease.bind != Bind::None)
                 && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
         };
+        let unblocked = self.view().check_not_blocked();
         if is_refused {
             self.respond(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
+        } else if let Err(error) = unblocked {
+            self.respond(ticket, Err(error));
         } else {
             self.keepalives.queue(ticket, lease);
         }
@@ -259,8 +262,13 @@ impl Replica {
         let applied = self.view().machine.applied_index();
         let ready = self.leases.confirmed.extract_if(.., |&mut (_, index)| index <= applied);
         let ready = ready.flat_map(|(context, _)| self.admission.take_keepalives(context));
+        let ready: Vec<_> = ready.collect();
 
-        for received in ready.collect::<Vec<_>>() {
+        // Without a response, each holder stops as it would in a partition, whatever its version.
+        if self.view().check_not_blocked().is_err() {
+            return;
+        }
+        for received in ready {
             let Some(expiry) = &self.expiry else { return };
             let LeaseRecords { times, entries, .. } = &mut self.leases;
             let request = &received.request;

@@ -403,6 +403,7 @@ impl Waiting {
         let mut changes: Option<Changes> = None;
         let released = loop {
             let seen = self.observe();
+            self.context.node.view().check_not_blocked()?;
             match seen.standing {
                 Standing::Held(_) | Standing::NeedsRenewal => break None,
                 Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),

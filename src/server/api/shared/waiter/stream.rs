@@ -95,6 +95,7 @@ impl Waiting {
         loop {
             let now = Instant::now();
             let seen = self.observe();
+            self.context.node.view().check_not_blocked()?;
             let ahead = match seen.standing {
                 Standing::Waiting(ahead) => ahead,
                 Standing::TimedOut => {
