@@ -153,6 +153,8 @@ features! {
     AgePages = 6,
     /// The leader tells all members which of them have a fault.
     Concerns = 6,
+    /// A member that has stopped for lost entries returns if a leader proves that it has them.
+    HistoryProofs = 7,
 }
 
 impl Feature {

@@ -88,6 +88,8 @@ pub fn brief(message: &PeerMessage) -> String {
         PeerMessage::AgesRequest(request) => format!("wants the ages after {:?}", request.after),
         PeerMessage::Concerns { concerns, .. } => format!("reports {concerns:?}"),
         PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
+        PeerMessage::HistoryQuery { index, .. } => format!("asks for entry {index}"),
+        PeerMessage::HistoryKept { index } => format!("has entry {index}"),
         PeerMessage::Digest(report) => format!("digest {report:?}"),
         PeerMessage::Unfit { reason } => format!("unfit to lead: {reason:?}"),
         PeerMessage::UnfitToLead => "unfit to lead".to_owned(),

@@ -39,7 +39,8 @@ const LAYERS: &[(&str, &str)] = &[
         server::node::Clock server::host server::api::for_agent"),
     // A file that is the same on all hosts leaves names and addresses to the node's other files.
     ("server/config", "support::secrets support::yaml engine::*::*Options server::*::*Options \
-        server::telemetry::Log* server::pki server::enroll::MemberFile server::node::saved_ips"),
+        server::telemetry::Log* server::pki server::enroll::MemberFile server::node::saved_ips \
+        server::peer::own_ips"),
     // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads.
     ("ctl", "support client supervisor engine::wire::Backup*"),
     ("server/daemon", "support engine client server"),

@@ -148,8 +148,8 @@ impl Raft {
 
     /// Returns the index of a committed entry in place of which a leader had another one. That
     /// happens only if a majority of the voters has lost entries.
-    pub(crate) fn contradicted(&self) -> Option<Index> {
-        self.contradicted
+    pub(crate) fn take_contradicted(&mut self) -> Option<Index> {
+        self.contradicted.take()
     }
 
     /// Acknowledges `matched` as soon as both `matched` and the current term are durable, which may

@@ -493,6 +493,9 @@ impl Replica {
     }
 
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
+        if self.lost_history.own.is_some() {
+            return self.seek_kept_history(now, from, &message);
+        }
         if self.lost_history.separates_from(from) {
             return;
         }
@@ -501,6 +504,11 @@ impl Replica {
             PeerMessage::AgesRequest(request) => self.send_age_page(from, request),
             PeerMessage::Digest(report) => self.receive_digest(from, report),
             PeerMessage::HistoryLost { index } => self.receive_history_lost(from, index),
+            PeerMessage::HistoryQuery { index, fingerprint } => {
+                self.receive_history_query(now, from, index, fingerprint);
+            }
+            // This node has returned already.
+            PeerMessage::HistoryKept { .. } => {}
             PeerMessage::Unfit { reason } => self.receive_unfit_report(now, from, reason),
             PeerMessage::UnfitToLead => {
                 self.receive_unfit_report(now, from, Unfitness::CannotWrite)

@@ -100,6 +100,7 @@ impl Replica {
                 self.leave_history(applied);
             }
             self.leadership_confirmed(read.context);
+            self.confirm_kept_history(read.context);
             self.probe_confirmed(read.context, read.index, now);
             self.keepalives_confirmed(read.context, read.index);
         }
@@ -155,13 +156,17 @@ impl Replica {
         durable
     }
 
-    /// Writes a cut at once, so that an idle node frees its disk too. No message waits for a cut,
-    /// so the write repeats the token of the write before it.
+    /// Writes a cut at once, so that an idle node frees its disk too.
     pub(super) fn write_cut(&mut self, cut: Cut) {
+        self.write_at_once(LogBatch { cut: Some(cut), ..LogBatch::default() });
+    }
+
+    /// Writes a batch for which no message waits, so it repeats the token of the write before it.
+    pub(super) fn write_at_once(&mut self, batch: LogBatch) {
         let token =
             self.writes.unwritten.back().map(|unwritten| unwritten.token).unwrap_or_default();
         let hard_state = self.writes.lazy_hard_state.take();
-        let batch = LogBatch { hard_state, cut: Some(cut), must_sync: true, ..LogBatch::default() };
+        let batch = LogBatch { hard_state, must_sync: true, ..batch };
         self.actions.push(Action::Write { token, batch });
     }
 

@@ -62,6 +62,18 @@ pub enum PeerMessage {
         /// The index of that entry.
         index: Index,
     },
+    /// A member that has stopped asks whether the leader has its last committed entry. Format 7.
+    HistoryQuery {
+        /// The index of that entry.
+        index: Index,
+        /// Tells it from the entries of other histories (`replica/history/kept.rs`).
+        fingerprint: u32,
+    },
+    /// The response to `HistoryQuery`, if the leader has the entry. Format 7.
+    HistoryKept {
+        /// The index of that entry.
+        index: Index,
+    },
     /// Asks the leader to keep leases alive.
     Keepalive(KeepaliveRequest),
     /// The response to a keepalive. After the keepalive arrived, a quorum has confirmed that the

@@ -73,6 +73,8 @@ frames! {
     0x23 AgesRequest(message),
     0x24 AgesPage(message),
     0x25 Concerns { 1 term, 2 concerns: 0..=Concern::PER_MESSAGE_MAX },
+    0x26 HistoryQuery { 1 index, 2 fingerprint },
+    0x27 HistoryKept { 1 index },
     0x30 Members(message),
     0x31 MembersAnswer(message),
 }

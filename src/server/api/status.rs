@@ -14,6 +14,7 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
+use super::health::identity::copied_volume;
 use super::health::symptoms::{self, Observations};
 use super::health::{check_ready, relay};
 use super::holder_notes;
@@ -58,6 +59,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
 
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
     view.notes.extend(enrolment.notes().map(note));
+    view.notes.extend(copied_volume(host.node()).map(|detail| note(("copied_volume", detail))));
     view.notes.extend(holder_notes::notes(host));
     observations.reboots.add_to(&mut view);
     view

@@ -36,5 +36,4 @@ pub(crate) use declared::has_data;
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 pub(crate) use options::{SOCKET_MODE, SOCKET_PATH};
-pub(crate) use own_address::is_local;
 pub use quorumd_support::yaml::{ConfigError, Finding};

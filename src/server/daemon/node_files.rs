@@ -23,8 +23,9 @@ use rustix::process::umask;
 
 use super::check;
 use super::exit::{ExitCode, Failure, print_line};
-use crate::config::{self, Config, is_local};
+use crate::config::{self, Config};
 use crate::node::Member;
+use crate::peer::own_ips::is_local;
 use crate::pki::Issued;
 
 /// The user that runs the daemon in the packaged units.

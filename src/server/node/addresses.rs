@@ -13,7 +13,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use quorumd_base::{Feature, NodeId, limits, log};
@@ -25,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::runner::Runner;
-use super::{IntroductionError, Member, Node, Topic, saved_ips};
+use super::{IntroductionError, Member, Node, Topic};
 use crate::peer::with_ip;
 
 /// Shortest time between two checks, so that hosts that start together share one log entry.
@@ -185,15 +184,13 @@ impl Node {
         self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
     }
 
-    /// Remembers the IP addresses of peers, and records the new addresses of members whenever this
-    /// node leads. Never returns.
-    pub(super) async fn record_addresses(self) {
-        let saved = saved_ips(Path::new(&self.status().storage.data_dir));
-        self.shared.introducer.hints.ips.restore(&saved);
-        tokio::join!(self.clone().save_ips(saved), self.record_moves());
+    /// Returns the IP address of the last link with the member `name`, even if that has ended.
+    pub(crate) fn last_linked_ip(&self, name: &str) -> Option<IpAddr> {
+        self.shared.introducer.hints.ips.linked(name)
     }
 
-    async fn record_moves(&self) {
+    /// Records the new addresses of members whenever this node leads. Never returns.
+    pub(super) async fn record_addresses(self) {
         let mut status = self.follow(Topic::Status);
         let mut pauses = PAUSES;
         // Without this, a short outage would sooner or later replace an address that works.

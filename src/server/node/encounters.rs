@@ -23,6 +23,8 @@ pub(crate) struct Encounters {
     pub(crate) overlap: Recent<Overlap>,
     /// The name of a member that has dialed this node as a later incarnation of its name.
     pub(crate) expecting_successor: Recent<String>,
+    /// The name of a voter that calls this node rolled back, although it cannot be.
+    pub(crate) misled: Recent<String>,
     /// The voters that this node has refused as rolled back, and not accepted since. They exit, so
     /// the observation is not repeated.
     pub(crate) rolled_back: BTreeSet<String>,

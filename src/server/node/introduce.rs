@@ -184,7 +184,9 @@ impl Node {
     ) -> Result<(Claim, Option<Pin>), IntroductionError> {
         let introducer = &self.shared.introducer;
         let hello = introducer.hello(name);
-        let identified = identify(&introducer.tls.current(), address, origin, &hello).await;
+        let socket = introducer.hints.originals.connect(name, address).await;
+        let socket = socket.map_err(IntroductionError::Peer)?;
+        let identified = identify(&introducer.tls.current(), socket, origin, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }

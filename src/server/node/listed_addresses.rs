@@ -68,7 +68,8 @@ impl Node {
     ) -> bool {
         let introducer = &self.shared.introducer;
         let mut dials = JoinSet::new();
-        for ip in ips {
+        let originals = &introducer.hints.originals;
+        for ip in ips.into_iter().filter(|it| originals.check(name, it.ip()).is_ok()) {
             let tls = introducer.tls.current();
             let mut hello = introducer.hello(name);
             hello.overlap.clone_from(&overlap);

@@ -34,6 +34,7 @@ mod bootstrap;
 mod clock;
 mod concerns;
 mod consensus_thread;
+mod continuity;
 mod courier;
 mod defragment;
 mod disk;

@@ -1,82 +1,200 @@
 //! Finds out whether this daemon runs on a copy of a member's disk, beside the original.
 //!
-//! Peers refuse a copy (`peer/incumbent.rs`), but cannot tell it from a member that has just
-//! rebooted. So a refused daemon dials its own member address, and looks at who responds.
+//! Peers cannot tell a copy from a member that has rebooted or moved. So the daemon itself looks
+//! for a second daemon with the same incarnation, and only a response counts as evidence:
+//!
+//! - **At its member address**, after a peer has refused it (`peer/incumbent.rs`). If the original
+//!   is there, the copy shares its network and its names, and ends.
+//! - **At its former IP address**, if it has started at a new one. If the original is there, the
+//!   copy may be part of a restore drill. It goes on, but leaves the real members alone
+//!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
+//!   twice: at its former IP address, and where its name leads now.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorumd_base::Boot;
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, LinkClass};
+use quorumd_base::{Boot, NodeId, log};
+use quorumd_engine::wire::{Hello, HelloAnswer};
 use quorumd_support::os::random_u64;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
 
-use super::Node;
 use super::error::Ended;
-use super::introduce::Introducer;
-use crate::peer::{PeerAuth, introduce};
+use super::{Member, Node};
+use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, connect, identify, with_ip};
 
-/// The hello that a daemon sends to its own member address.
+/// Recognizes the hellos that this daemon has sent to itself.
 pub(super) struct SelfProbe {
-    /// A random boot marks the hello, because a copy can have the same real boot as the original.
+    /// A random boot marks each hello, because a copy can have the same real boot as the original.
     /// Nobody remembers the claim of an introduction.
-    boot: Boot,
-    has_returned: AtomicBool,
+    under_way: Mutex<BTreeSet<Boot>>,
     /// Holds a permit if a peer has refused this daemon in the way in which it refuses a copy.
     pub(super) due: Notify,
 }
 
 impl SelfProbe {
     pub(super) fn new() -> Self {
-        Self { boot: Boot(random_u64() >> 1), has_returned: false.into(), due: Notify::new() }
+        Self { under_way: Mutex::default(), due: Notify::new() }
     }
 
     /// Must see each hello before this daemon responds to it.
     pub(super) fn observe(&self, hello: &Hello) {
-        if hello.claim.boot == self.boot {
-            self.has_returned.store(true, Ordering::SeqCst);
-        }
+        self.under_way().remove(&hello.claim.boot);
     }
+
+    fn under_way(&self) -> MutexGuard<'_, BTreeSet<Boot>> {
+        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The daemon that has responded with the wanted incarnation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Daemon {
+    This,
+    Other { boot: Boot, ip: IpAddr },
+}
+
+/// Looks for the daemons of one member.
+struct Probe {
+    node: Node,
+    incarnation: NodeId,
+    member: Member,
+    /// The search waits until this is dropped.
+    awaited: Option<mpsc::Sender<()>>,
 }
 
 impl Node {
     /// Ends the process if another daemon with the same incarnation has this member's address.
     pub(super) async fn end_if_copy(self) {
-        let probe = &self.shared.introducer.peer_auth.self_probe;
+        let introducer = &self.shared.introducer;
         loop {
-            probe.due.notified().await;
+            tokio::select! {
+                () = introducer.peer_auth.self_probe.due.notified() => {}
+                () = introducer.hints.originals.avoided.notified() => {}
+            }
             // A daemon that the leader has accepted is the member, wherever its address leads.
-            if self.status().replica.ready {
+            let replica = &self.status().replica;
+            if replica.ready {
                 return;
             }
 
-            let found = self.find_own_incarnation().await;
-            if probe.has_returned.load(Ordering::SeqCst) {
-                return;
-            }
-            if let Some(address) = found {
-                let name = self.shared.introducer.name.clone();
-                self.shared.ended.send_replace(Some(Arc::new(Ended::Copy { name, address })));
-                return;
+            let incarnation = replica.node;
+            let Some(member) = replica.membership.members().get(&incarnation) else { continue };
+            let Member { name, address } = member.clone();
+            let mut probe =
+                Probe { node: self.clone(), incarnation, member: member.clone(), awaited: None };
+            match probe.daemon_at(&address, Origin::Stated).await {
+                Some(Daemon::This) => return,
+                Some(Daemon::Other { .. }) => {
+                    self.shared.ended.send_replace(Some(Arc::new(Ended::Copy { name, address })));
+                    return;
+                }
+                None => {}
             }
         }
     }
 
-    /// Returns this member's address if a daemon with this incarnation responds there.
-    async fn find_own_incarnation(&self) -> Option<String> {
-        let Introducer { tls, cluster_name, name, peer_auth, .. } = &self.shared.introducer;
-        let claim = Claim { boot: peer_auth.self_probe.boot, ..peer_auth.claim() };
-        let address = self.status().replica.membership.members().get(&claim.node)?.address.clone();
-        let hello = Hello {
-            class: LinkClass::Bootstrap,
-            cluster_name: cluster_name.clone(),
-            name: name.clone(),
-            to_name: name.clone(),
-            to_node: Some(claim.node),
-            claim,
-            overlap: None,
+    /// Searches at the start, and again whenever a suspected address responds. Never returns.
+    pub(super) async fn search_for_originals(self) {
+        let originals = &self.shared.introducer.hints.originals;
+        loop {
+            let replica = &self.status().replica;
+            let suspected = originals.suspected();
+            let (awaited, mut all_ended) = mpsc::channel(1);
+            for (&incarnation, member) in replica.membership.members() {
+                if incarnation != replica.node && !replica.membership.is_voter(incarnation) {
+                    continue;
+                }
+                for (_, ip) in suspected.iter().filter(|(name, _)| *name == member.name) {
+                    let (node, member, awaited) =
+                        (self.clone(), member.clone(), Some(awaited.clone()));
+                    tokio::spawn(Probe { node, incarnation, member, awaited }.search(*ip));
+                }
+            }
+
+            drop(awaited);
+            all_ended.recv().await;
+            originals.search_ended();
+            originals.search_due.notified().await;
+        }
+    }
+
+    /// Returns the members that this node avoids, because it runs on a copy of a volume.
+    pub(crate) fn originals(&self) -> Locations {
+        self.shared.introducer.hints.originals.known().borrow().clone()
+    }
+}
+
+impl Probe {
+    async fn search(mut self, former: IpAddr) {
+        if self.finds_original(former).await
+            && self.node.shared.introducer.hints.originals.confirm()
+        {
+            log::warn!(
+                "this data directory is a copy, because the original {} is running at {former}; \
+                 this node does not dial that cluster",
+                self.member.name
+            );
+        }
+    }
+
+    async fn finds_original(&mut self, former_ip: IpAddr) -> bool {
+        let recorded = self.member.address.clone();
+        let Some(former) = with_ip(&recorded, former_ip) else { return false };
+        if self.incarnation == self.node.status().replica.node {
+            return matches!(
+                self.daemon_at(&former, Origin::Seen).await,
+                Some(Daemon::Other { .. })
+            );
+        }
+
+        let listed = self.node.shared.introducer.hints.configured(&self.member.name);
+        let current = listed.unwrap_or(recorded);
+        if current == former {
+            return false;
+        }
+        let copy = self.daemon_at(&current, Origin::Stated).await;
+        let Some(Daemon::Other { boot: boot_of_copy, ip }) = copy else { return false };
+        if ip == former_ip {
+            return false;
+        }
+
+        // One host may have both addresses, and its daemon may restart between two probes.
+        let original = self.daemon_at(&former, Origin::Seen).await;
+        matches!(original, Some(Daemon::Other { boot, .. }) if boot != boot_of_copy)
+            && self.daemon_at(&current, Origin::Stated).await == copy
+    }
+
+    async fn daemon_at(&mut self, address: &str, origin: Origin) -> Option<Daemon> {
+        // The former address of a host that has really moved is often silent. Remembered addresses
+        // wait this long anyway, so the search does not delay such a host.
+        let mut connecting = pin!(connect(address));
+        let socket = if let Ok(connected) = timeout(NEXT_ADDRESS_AFTER, &mut connecting).await {
+            connected.ok()?
+        } else {
+            self.awaited.take();
+            connecting.await.ok()?
         };
-        let response = introduce(&tls.current(), &address, &hello).await;
-        matches!(response, Ok(HelloAnswer::Accepted { .. })).then_some(address)
+        let ip = socket.peer_addr().ok()?.ip().to_canonical();
+
+        let introducer = &self.node.shared.introducer;
+        let self_probe = &introducer.peer_auth.self_probe;
+        let mut hello = introducer.hello(&self.member.name);
+        hello.to_node = Some(self.incarnation);
+        hello.claim.boot = Boot(random_u64() >> 1);
+
+        self_probe.under_way().insert(hello.claim.boot);
+        let response = identify(&introducer.tls.current(), socket, origin, &hello).await;
+        if !self_probe.under_way().remove(&hello.claim.boot) {
+            return Some(Daemon::This);
+        }
+        match response {
+            Ok((HelloAnswer::Accepted { claim }, _)) => {
+                Some(Daemon::Other { boot: claim.boot, ip })
+            }
+            _ => None,
+        }
     }
 }

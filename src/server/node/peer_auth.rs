@@ -4,18 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::time::Instant;
 
 use quorumd_base::{Epoch, JOIN_PREFIX, NodeId, limits};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
+use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use super::encounters::Encounters;
 use super::error::Ended;
 use super::original::SelfProbe;
 use super::{Clock, Past};
-use crate::peer::PeerAuth;
+use crate::peer::{PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
@@ -39,6 +41,7 @@ pub(super) struct NodePeerAuth {
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
     /// that must be repeated before they count.
     refusals: Mutex<BTreeMap<String, HelloRefusal>>,
+    continuity: Mutex<Continuity>,
     /// The voters in the log at the start, which received the last votes and acknowledgements of
     /// this data directory.
     voters_before: BTreeSet<String>,
@@ -77,6 +80,7 @@ impl NodePeerAuth {
             overlap_reported: Notify::new(),
             was_accepted: AtomicBool::new(false),
             refusals: Mutex::default(),
+            continuity: Mutex::default(),
             voters_before,
             reports,
         };
@@ -165,7 +169,8 @@ impl NodePeerAuth {
     /// enough: only the leader that received an acknowledgement remembers it. The second response
     /// refers to a new claim of this node, so an outdated claim does not end the process. After a
     /// false alarm, the supervisor restarts the process and the node continues. A node whose disk
-    /// was rolled back is rejected again.
+    /// was rolled back is rejected again. A process that can disprove the refusal goes on
+    /// (`continuity.rs`).
     ///
     /// `Removed` and `ClusterIdentity` count when so many voters send them that the others are not
     /// a quorum. A single voter may lag or belong to another cluster.
@@ -197,11 +202,25 @@ impl NodePeerAuth {
         }
 
         let reports = match refusal {
+            HelloRefusal::RolledBack => {
+                lock(&self.continuity).refused(by, Instant::now());
+                self.encounters().misled.set(by.to_owned());
+                return self.end_if_rolled_back(known_peers);
+            }
             HelloRefusal::Removed => PeerReport::Removed(true),
             _ => PeerReport::Ended(Ended::Refused { by: by.to_owned(), refusal }),
         };
         // The receiver lives as long as the process.
         let _ = self.reports.send(reports);
+    }
+
+    fn end_if_rolled_back(&self, known_peers: &KnownPeers) {
+        let (others, needed) = known_peers.rest_of_majority();
+        if let Some(by) = lock(&self.continuity).credible_refusal(&others, needed, Instant::now()) {
+            let ended = Ended::Refused { by: by.clone(), refusal: HelloRefusal::RolledBack };
+            // The receiver lives as long as the process.
+            let _ = self.reports.send(PeerReport::Ended(ended));
+        }
     }
 
     /// Returns true if this node has had a link, or belongs to a declared cluster. Then a stranger
@@ -214,6 +233,7 @@ impl NodePeerAuth {
     fn forget_refusal(&self, by: &str) {
         self.was_accepted.store(true, Ordering::Relaxed);
         self.encounters().rolled_back.remove(by);
+        lock(&self.continuity).accepted(by);
         let refusal = lock(&self.refusals).remove(by);
         if refusal.is_some() {
             // The receiver lives as long as the process.
@@ -239,6 +259,15 @@ impl PeerAuth for NodePeerAuth {
         let mut known_peers = lock(&known_peers);
         known_peers.set_time(Clock.now().wall);
         let response = known_peers.answer_hello(hello);
+        if is_probe(hello) {
+            // A probe gets no link, so the age of its sender's data does not matter.
+            return match response {
+                HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
+                    HelloAnswer::Accepted { claim: known_peers.claim() }
+                }
+                response => response,
+            };
+        }
         if known_peers.cluster().is_none() {
             return self.respond_as_blank(hello, response);
         }
@@ -298,6 +327,19 @@ impl PeerAuth for NodePeerAuth {
             _ => {}
         }
         accepted
+    }
+
+    fn connection_began(&self, peer_name: &str) {
+        lock(&self.continuity).began(peer_name, Instant::now());
+    }
+
+    fn connection_ended(&self, peer_name: &str, last_worked: Option<Instant>) {
+        let known_peers = self.known_peers();
+        let known_peers = lock(&known_peers);
+        // Learners come and go without limit, and their refusals do not count.
+        let last_worked = last_worked.filter(|_| known_peers.voters().contains(peer_name));
+        lock(&self.continuity).ended(peer_name, last_worked);
+        self.end_if_rolled_back(&known_peers);
     }
 
     fn is_joining(&self, name: &str) -> bool {

@@ -23,6 +23,7 @@ use super::error::StartError;
 use super::former_members::SeenMembers;
 use super::handle::NodeInner;
 use super::introduce::Introducer;
+use super::ip_file::IpFiles;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
 use super::{Clock, Node, Past, StartPhase, Starting, addresses, empty_voter, last_contact};
@@ -121,6 +122,8 @@ impl Node {
         let seed = Rng::new(random_u64());
         let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
         peer_auth.set_known_peers(replica.shared_known_peers());
+        let members = replica.raft().membership();
+        let ip_files = IpFiles::load(&options.data_dir, &options.name, members, &hints);
 
         let stores = Stores { raft: raft_store, state: state_store, saved_bytes, identity };
         let introducer = Introducer {
@@ -135,6 +138,7 @@ impl Node {
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
         tokio::spawn(node.clone().record_former_members(seen_members));
+        tokio::spawn(node.clone().save_ips(ip_files));
         spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }
@@ -155,6 +159,7 @@ fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerRepo
         }
     });
     tokio::spawn(node.clone().end_if_copy());
+    tokio::spawn(node.clone().search_for_originals());
     tokio::spawn(node.clone().record_addresses());
     if past.has_voter_list() {
         tokio::spawn(node.clone().dial_listed_addresses());

@@ -9,6 +9,7 @@ use quorumd_base::{NodeId, limits};
 
 use super::ips::PeerIps;
 use super::links::{PEERS_MAX, lock};
+use super::originals::Originals;
 
 /// The addresses that this node knows besides those in the membership.
 #[derive(Debug, Default)]
@@ -16,6 +17,8 @@ pub struct AddressHints {
     stated: Mutex<Hints>,
     /// Where members were seen, whatever their addresses say.
     pub(crate) ips: PeerIps,
+    /// Where this node must not dial, if it runs on a copy of a volume.
+    pub(crate) originals: Originals,
 }
 
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use tokio_rustls::TlsStream;
 use super::framer::Framer;
 use super::links::{LinkContext, lock};
 use super::outbox::Outbox;
-use super::{Inbound, PeerError, PeerFault};
+use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 
 /// A write buffer that has grown beyond this size is freed after use. A leader has one for each of
 /// hundreds of learners, and each of them needs a large one only while it catches up.
@@ -51,6 +51,8 @@ struct Receiving {
     received: BytesMut,
     /// The size of the next read buffer. It doubles whenever a read fills the buffer.
     read_bytes: usize,
+    /// When bytes last arrived after the hello.
+    last_read: Option<Instant>,
 }
 
 /// What the two halves of a connection share.
@@ -73,7 +75,9 @@ impl Connection {
     ) -> Self {
         let (reader, writer) = split(stream);
         let decoder = LinkDecoder::default();
-        let receiving = Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST };
+        let last_read = (!received.is_empty()).then(Instant::now);
+        let receiving =
+            Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST, last_read };
         let framer = Mutex::new(Framer::new(format, Instant::now()));
         Self { receiving, writer, unsent, flow: Flow { framer, changed: Notify::new() } }
     }
@@ -93,6 +97,13 @@ impl Connection {
             ended = reading => ended.and(Err(PeerError::Closed)),
             written = writing => Ok(written?),
         }
+    }
+
+    /// Returns when this connection last worked for certain. `None` if the peer has sent nothing
+    /// after the hello, and so may have refused this node.
+    pub(super) fn last_worked(&self) -> Option<Instant> {
+        let last_read = self.receiving.last_read?;
+        Some(last_read).max(Instant::now().checked_sub(DEAD_WITHIN))
     }
 
     /// Leaves the message of which only some fragments were sent to the next connection.
@@ -200,6 +211,10 @@ impl Receiving {
         }
 
         let count = self.reader.read_buf(&mut self.received).await?;
+        // Only the peer can close TLS properly, so that counts too once it has spoken.
+        if count > 0 || self.last_read.is_some() {
+            self.last_read = Some(Instant::now());
+        }
         if self.free_bytes() == 0 {
             self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);
         }

@@ -103,6 +103,12 @@ pub enum PeerFault {
         "the peer does not use TLS: another program uses the peer port; find it by its address"
     )]
     NotTls,
+    /// This node runs on a copy of a volume, and the address is that of a real member.
+    #[error(
+        "this data directory is a copy, and does not dial the cluster that it came from; if that \
+         cluster is gone for good, delete the file `originals` in it, and restart the daemon"
+    )]
+    Original,
     /// Another daemon with the peer's identity still has a link with this node.
     #[error(
         "another daemon is still connected as this member: unless the member has just restarted, \

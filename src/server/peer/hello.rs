@@ -96,17 +96,16 @@ pub async fn introduce(
     address: &str,
     hello: &Hello,
 ) -> Result<HelloAnswer, PeerError> {
-    Ok(identify(tls, address, Origin::Stated, hello).await?.0)
+    Ok(identify(tls, socket::connect(address).await?, Origin::Stated, hello).await?.0)
 }
 
-/// Like [`introduce`], but also returns the first key of the node's certificate.
+/// Like [`introduce`] on an open socket, but also returns the first key of the node's certificate.
 pub(crate) async fn identify(
     tls: &TlsConfigs,
-    address: &str,
+    socket: TcpStream,
     origin: Origin,
     hello: &Hello,
 ) -> Result<(HelloAnswer, Option<Pin>), PeerError> {
-    let socket = socket::connect(address).await?;
     let handshake = async {
         let Hello { cluster_name, to_name, .. } = hello;
         let mut stream = tls_handshake(tls, socket, origin, cluster_name, to_name).await?;
@@ -152,8 +151,9 @@ pub(super) fn open_at(
 ) -> impl Future<Output = Result<OpenedConnection, PeerError>> + use<> {
     let mut tls = shared.tls.follow();
     let (cluster_name, name) = (shared.options.cluster_name.clone(), peer.name.clone());
+    let hints = Arc::clone(&shared.options.hints);
     async move {
-        let socket = socket::connect(&route.address).await?;
+        let socket = hints.originals.connect(&name, &route.address).await?;
         let current = tls.current();
         let securing = tls_handshake(&current, socket, route.origin, &cluster_name, &name);
         let stream =
@@ -373,7 +373,8 @@ async fn receive_hello(
         }));
     }
 
-    if names.is_ok() && conflict.is_none() && may_be_member(&response) {
+    if names.is_ok() && conflict.is_none() && may_be_member(&response) && !is_probe(&hello) {
+        shared.options.hints.originals.met(&hello.name, from);
         shared.options.hints.ips.set_caller(&hello.name, from);
     }
     stream.write_all(&encoded).await?;
@@ -389,6 +390,12 @@ async fn receive_hello(
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
+}
+
+/// Returns true if the dialer only wants to know whether a certain incarnation runs here. It may be
+/// a copy, so nothing about it must be remembered.
+pub(crate) fn is_probe(hello: &Hello) -> bool {
+    hello.class == LinkClass::Bootstrap && hello.to_node.is_some()
 }
 
 /// Returns true if a dialer that got no link is worth dialing back: it may be a member that knows

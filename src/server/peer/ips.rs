@@ -95,6 +95,11 @@ impl PeerIps {
         self.get(name).linked
     }
 
+    /// Returns where a voter has seen the member, which may be this node.
+    pub(crate) fn relayed(&self, name: &str) -> Option<IpAddr> {
+        self.get(name).relayed.map(|address| address.ip())
+    }
+
     /// Returns from where a node of this name has dialed since the last link began.
     pub(crate) fn caller(&self, name: &str) -> Option<IpAddr> {
         self.get(name).caller

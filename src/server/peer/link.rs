@@ -110,6 +110,8 @@ async fn connect(
 fn set_remote(shared: &LinkContext, peer: &Peer, remote: Remote) {
     peer.set_incumbent(remote);
     shared.options.hints.ips.set_linked(&peer.name, remote.ip);
+    shared.options.hints.originals.met(&peer.name, remote.ip);
+    shared.peer_auth.connection_began(&peer.name);
 }
 
 /// Exchanges the hello on a connection that this node has dialed.
@@ -156,28 +158,34 @@ async fn carry_frames(
         let Accepted { mut connection, verified, remote } = newest;
         let mut renewal = Renewal::new(shared, peer, verified, rng);
 
-        newest = loop {
+        let next = loop {
             tokio::select! {
                 biased;
                 ended = connection.carry(&peer.outbox, shared) => {
-                    ended?;
+                    if let Err(error) = ended {
+                        break Err(error);
+                    }
                     // The outbox is closed. Nobody needs to know whether the peer received the
                     // last messages.
                     let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
+                    shared.peer_auth.connection_ended(&peer.name, None);
                     return Ok(());
                 }
                 Some(newer) = when_woken(accepted.recv()) => {
                     // Two daemons may both have been accepted while there was no link.
                     if newer.remote.boot == remote.boot {
-                        break newer;
+                        break Ok(newer);
                     }
                 }
                 opened = when_woken(renewal.open_connection()) => {
-                    let newer = exchange_hello(shared, peer, opened?, accepted);
+                    let newer = match opened {
+                        Ok(opened) => exchange_hello(shared, peer, opened, accepted),
+                        Err(error) => break Err(error),
+                    };
                     match timeout(RENEWAL_TIMEOUT, newer).await {
-                        Ok(Ok(newer)) => break newer,
+                        Ok(Ok(newer)) => break Ok(newer),
                         Ok(Err(error @ PeerError::Refused(HelloRefusal::Removed))) => {
-                            return Err(error);
+                            break Err(error);
                         }
                         // The peer has processed the hello, or never will. So this connection can
                         // be used again.
@@ -187,13 +195,15 @@ async fn carry_frames(
                             | PeerError::Fault(_)
                             | PeerError::Refused(_)),
                         )) => renewal.failed(error),
-                        Ok(Err(error)) => return Err(error),
-                        Err(_) => return Err(PeerError::TimedOut),
+                        Ok(Err(error)) => break Err(error),
+                        Err(_) => break Err(PeerError::TimedOut),
                     }
                 }
                 never = &mut sending_bulk => match never {},
             }
         };
+        shared.peer_auth.connection_ended(&peer.name, connection.last_worked());
+        newest = next?;
 
         log::debug!(peer = %peer.name, "a new connection replaces the old one");
         set_remote(shared, peer, newest.remote);

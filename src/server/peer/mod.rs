@@ -11,6 +11,7 @@
 //!   connected at once, and it is enough if one of the two nodes can reach the other.
 //! - If the peer is not at its recorded address, the node also dials hints (`addresses.rs`), and
 //!   the IP addresses at which the peer was seen (`ips.rs`). None delays another (`dialer.rs`).
+//! - A daemon on a copy of a volume does not dial the real members (`originals.rs`).
 //! - If both nodes dial at the same time, the connection of the node with the smaller id is used.
 //! - A node also accepts links with members that it does not know yet: they may have been added
 //!   while it was away.
@@ -126,7 +127,9 @@ mod join_queue;
 mod link;
 mod links;
 mod listener;
+mod originals;
 mod outbox;
+pub(crate) mod own_ips;
 mod peer_auth;
 mod refusals;
 mod renewal;
@@ -149,14 +152,15 @@ pub use addresses::AddressHints;
 pub(crate) use addresses::{Search, is_member_address};
 pub(crate) use dialer::Origin;
 pub use error::{PeerError, PeerFault};
-pub(crate) use hello::identify;
 pub use hello::introduce;
+pub(crate) use hello::{identify, is_probe};
 pub(crate) use ips::with_ip;
 pub use join::JoinCall;
 pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
+pub(crate) use originals::Locations;
 pub use peer_auth::PeerAuth;
 pub use refusals::Refusal;
 pub(crate) use resolver::resolve;
 pub use socket::listen;
-pub(crate) use socket::{dial_member, first_success};
+pub(crate) use socket::{DEAD_WITHIN, NEXT_ADDRESS_AFTER, connect, dial_member, first_success};

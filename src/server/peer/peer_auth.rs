@@ -2,6 +2,8 @@
 //!
 //! The implementation is `replica/`'s `KnownPeers`, connected through `node/`.
 
+use std::time::Instant;
+
 use quorumd_base::NodeId;
 use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
 
@@ -28,6 +30,12 @@ pub trait PeerAuth: Send + Sync {
         peer_name: &str,
         response: &HelloAnswer,
     ) -> Result<NodeId, HelloRefusal>;
+
+    /// Notes that the link with a peer uses a new connection.
+    fn connection_began(&self, _peer_name: &str) {}
+
+    /// Notes that this connection was lost or replaced, and when the peer last used it.
+    fn connection_ended(&self, _peer_name: &str, _last_worked: Option<Instant>) {}
 
     /// Returns true if the host of this name has used a join token, and waits to be added.
     fn is_joining(&self, _name: &str) -> bool {

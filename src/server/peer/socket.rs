@@ -21,9 +21,11 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_COUNT: u32 = 3;
 /// How long sent data may stay unacknowledged, in milliseconds (tcp(7), TCP_USER_TIMEOUT).
 const USER_TIMEOUT_MILLIS: u32 = 5_000;
+/// A connection whose other end is gone ends within this time: twice the two timeouts above.
+pub(crate) const DEAD_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
-pub(super) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+pub(crate) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 /// Timeout for opening a connection to one address.
@@ -68,7 +70,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Resolves `address` ("host:port") and connects to the first IP address that responds.
-pub(super) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
+pub(crate) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
     let socket = connect_to_any(resolve(address).await?).await?;
     prepare(&socket)?;
     Ok(socket)

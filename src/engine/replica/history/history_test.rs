@@ -371,3 +371,58 @@ fn a_deposed_leader_takes_no_entry_of_its_successor_for_lost() {
     cluster.write(old, "k", "newer");
     assert!(cluster.replicas.values().all(|replica| replica.status().ready));
 }
+
+/// Lets copies of the first two voters stop the third one. Then the originals are back.
+fn after_copies(in_between: impl FnOnce(&mut Cluster)) -> Cluster {
+    let (mut cluster, disks) = after_snapshots();
+    let originals = [1, 2].map(|node| cluster.replicas.remove_entry(&NodeId(node)).unwrap());
+    cluster.restore_majority(&disks);
+    cluster.paused.clear();
+    cluster.connect_all();
+    cluster.assert_third_voter_has_left();
+
+    cluster.replicas.extend(originals);
+    in_between(&mut cluster);
+    cluster.connect_all();
+    cluster.advance(Span::from_secs(9));
+    cluster
+}
+
+#[test]
+fn a_member_that_copies_have_stopped_accepts_the_originals_and_returns() {
+    let mut cluster = after_copies(|cluster| {
+        let original = hello("n1", cluster.replicas[&NodeId(1)].known_peers().claim());
+        let response = cluster.replicas[&NodeId(3)].known_peers().answer_hello(&original);
+        assert!(matches!(response, HelloAnswer::Accepted { .. }), "{response:?}");
+    });
+    assert!(cluster.replicas[&NodeId(3)].status().ready);
+    cluster.write(NodeId(3), "k", "back");
+    assert_eq!(cluster.value(NodeId(3), "others"), None);
+}
+
+#[test]
+fn a_stopped_member_still_refuses_a_voter_that_went_back() {
+    after_copies(|cluster| {
+        let mut older = hello("n1", cluster.replicas[&NodeId(1)].known_peers().claim());
+        older.claim.boot = Boot(0);
+        let mut known_peers = cluster.replicas[&NodeId(3)].known_peers();
+        known_peers.mark_claim(&older.claim);
+        let refused = HelloAnswer::Refused(crate::wire::HelloRefusal::RolledBack);
+        assert_eq!(known_peers.answer_hello(&older), refused);
+    });
+}
+
+#[test]
+fn a_compacted_log_brings_no_stopped_member_back() {
+    let mut cluster = after_copies(|cluster| {
+        cluster.paused.insert(NodeId(3));
+        cluster.advance(Span::from_secs(5));
+        cluster.write(NodeId(1), "k", "new");
+        for node in [NodeId(1), NodeId(2)] {
+            let raft = &mut cluster.replicas.get_mut(&node).unwrap().raft;
+            raft.compact(raft.commit());
+        }
+        cluster.paused.clear();
+    });
+    cluster.assert_third_voter_has_left();
+}

@@ -11,8 +11,9 @@
 //! The first needs format 6, and works even if both histories have used the same terms. The others
 //! also cover a link that is older than the lost entries.
 //!
-//! Such a member refuses all requests and ignores its peers until its process ends. The others go
-//! on, because the operator may have restored the voters on purpose.
+//! Such a member refuses all requests and ignores its peers, unless a leader turns up that has its
+//! entries (`kept.rs`). The others go on, because the operator may have restored the voters on
+//! purpose.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use quorumd_base::{Feature, Index, Instant, NodeId, ReadContext, log};
 use crate::raft::{Entry, Payload};
 use crate::replica::core::NEVER;
 use crate::replica::{Action, Replica, RequestError, UnavailableReason};
+use crate::storage::LogBatch;
 use crate::wire::{PeerMessage, Position};
 
 /// The first bytes of a command have its time and its request's id, which no history repeats.
@@ -35,6 +37,8 @@ pub(crate) struct LostHistory {
     peers: BTreeMap<NodeId, LostPeer>,
     /// The index in this node's claim.
     claimed: Index,
+    /// On a leader: the stopped members whose entry it has, while a quorum confirms that it leads.
+    pub(super) returning: BTreeMap<NodeId, (ReadContext, Index)>,
 }
 
 #[derive(Debug)]
@@ -75,7 +79,7 @@ impl LostHistory {
     }
 }
 
-fn checksum(entry: &Entry) -> u32 {
+pub(super) fn checksum(entry: &Entry) -> u32 {
     match &entry.payload {
         Payload::Command(bytes) => crc32fast::hash(&bytes[..bytes.len().min(IDENTIFYING_BYTES)]),
         Payload::Empty | Payload::Membership(_) => 0,
@@ -107,6 +111,7 @@ impl Replica {
     /// Compares the hellos of all peers with the log, after the leadership has changed.
     pub(crate) fn compare_histories(&mut self) {
         self.lost_history.peers.clear();
+        self.lost_history.returning.clear();
         if self.leadership.leads {
             let peers: Vec<NodeId> = self.known_peers().claims().keys().copied().collect();
             peers.into_iter().for_each(|peer| self.compare_history(peer));
@@ -133,7 +138,7 @@ impl Replica {
 
     /// Acts on a loss that Raft has found, and seeks proofs for those that this leader suspects.
     pub(crate) fn notice_lost_history(&mut self, now: Instant) {
-        if let Some(index) = self.raft.contradicted() {
+        if let Some(index) = self.raft.take_contradicted() {
             self.leave_history(index);
         }
 
@@ -177,12 +182,16 @@ impl Replica {
 
     /// Handles a leader's report that its log lacks the entry `index`.
     pub(crate) fn receive_history_lost(&mut self, from: NodeId, index: Index) {
-        // No learner may stop another node. An unknown sender may be a voter of the other history.
-        let membership = self.raft.membership();
-        let may_lead = membership.is_voter(from) || !membership.contains(from);
-        if may_lead && index <= self.raft.commit() {
+        if self.may_lead(from) && index <= self.raft.commit() {
             self.leave_history(index);
         }
+    }
+
+    /// No learner may stop or revive another node. An unknown peer may be a voter of the other
+    /// history.
+    pub(super) fn may_lead(&self, peer: NodeId) -> bool {
+        let membership = self.raft.membership();
+        membership.is_voter(peer) || !membership.contains(peer)
     }
 
     /// Stops serving, because the cluster has lost the applied entry `index`.
@@ -197,6 +206,12 @@ impl Replica {
         );
         self.lost_history.own = Some(index);
         self.published.status = true;
+
+        // The marks may be on disk already, and this node has nothing else to write.
+        self.known_peers().discard_recent_claims();
+        let marks = self.known_peers().take_changed_marks();
+        self.write_at_once(LogBatch { marks, ..LogBatch::default() });
+
         let error = RequestError::Unavailable(UnavailableReason::HistoryLost);
         for ticket in self.callers.overdue(NEVER) {
             self.give_up(ticket, Some(error));

@@ -4,9 +4,11 @@
 //! continues a second history under the same identity, and would use its numbers a second time.
 //!
 //! - `lost.rs` stops the members that still have the first history.
+//! - `kept.rs` lets them return if the first history goes on after all.
 //! - `epoch.rs` makes the numbers of the second history exceed those of the first.
 
 pub(super) mod epoch;
 #[cfg(test)]
 mod history_test;
+mod kept;
 pub(super) mod lost;

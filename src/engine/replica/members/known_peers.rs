@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorumd_base::{ClusterId, Epoch, Feature, Index, NodeId, Term, WallMillis};
+use quorumd_base::{Boot, ClusterId, Epoch, Feature, Index, NodeId, Term, WallMillis};
 
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
@@ -24,7 +24,8 @@ const REMOVED_MARKS_MAX: usize = 32;
 ///
 /// Invariants:
 /// - The term of a mark never decreases, and within a term its last entry does not either. Its boot
-///   decreases only for a peer with a newer log.
+///   decreases only for a peer with a newer log. The one exception is
+///   [`discard_recent_claims`](Self::discard_recent_claims).
 /// - Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`.
 /// - The claim contains only what is durable on this node.
 #[derive(Debug)]
@@ -39,6 +40,9 @@ pub struct KnownPeers {
     known: BTreeMap<NodeId, Member>,
     marks: BTreeMap<NodeId, PeerMark>,
     marks_changed: bool,
+    /// What the marks were before hellos raised them, since this node last applied an entry. `None`
+    /// while hellos raise no marks, because this node has left its peers' history.
+    marks_before_claims: Option<BTreeMap<NodeId, PeerMark>>,
     /// The latest accepted claim of each peer since this node started.
     claims: BTreeMap<NodeId, Claim>,
     /// The removed nodes that still have a mark, in the order of their removal.
@@ -65,6 +69,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_changed: false,
+            marks_before_claims: Some(BTreeMap::new()),
             claims: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
@@ -96,6 +101,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
+            marks_before_claims: Some(BTreeMap::new()),
             claims: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
@@ -126,6 +132,15 @@ impl KnownPeers {
     /// here.
     pub fn voters(&self) -> BTreeSet<String> {
         self.committed.voter_names()
+    }
+
+    /// Returns the names of the other voters, and how many of them this node needs for a majority.
+    pub fn rest_of_majority(&self) -> (BTreeSet<String>, usize) {
+        let mut others = self.voters();
+        let majority = others.len() / 2 + 1;
+        let own = self.committed.members().get(&self.claim.node);
+        let votes = own.is_some_and(|own| others.remove(&own.name));
+        (others, majority - usize::from(votes))
     }
 
     /// Returns the response to a hello. The caller has compared it with the certificate, and
@@ -307,6 +322,22 @@ impl KnownPeers {
     /// Sets the last entry that this node has applied.
     pub(crate) fn set_position(&mut self, position: Position) {
         self.claim.position = Some(position);
+        if let Some(marks) = &mut self.marks_before_claims {
+            marks.clear();
+        }
+    }
+
+    /// Takes back what hellos have done to the marks since the last applied entry, and ignores
+    /// further ones. Their senders have another history, and may be copies, whose boots and terms
+    /// must not count against the originals. What a peer has acknowledged stays.
+    pub(crate) fn discard_recent_claims(&mut self) {
+        self.marks.extend(self.marks_before_claims.take().into_iter().flatten());
+        self.marks_changed = true;
+    }
+
+    /// Lets hellos raise the marks again.
+    pub(crate) fn heed_claims(&mut self) {
+        self.marks_before_claims.get_or_insert_default();
     }
 
     /// Makes this node claim a list of `voters`.
@@ -372,6 +403,11 @@ impl KnownPeers {
     pub fn mark_claim(&mut self, claim: &Claim) {
         self.claims.insert(claim.node, claim.clone());
         let ClaimedState::Member { term, membership, .. } = claim.state else { return };
+        let Some(before) = &mut self.marks_before_claims else { return };
+        let (node, last_term, last_index) = (claim.node, Term(0), Index(0));
+        let unmarked = PeerMark { node, boot: Boot(0), term: Term(0), last_term, last_index };
+        before.entry(node).or_insert(self.marks.get(&node).copied().unwrap_or(unmarked));
+
         // The original is back after an outdated copy: see `check_member`.
         if let Some(mark) = self.marks.get_mut(&claim.node)
             && claim.boot < mark.boot
@@ -380,9 +416,6 @@ impl KnownPeers {
             self.marks_changed = true;
         }
         self.claimed_index = self.claimed_index.max(membership);
-        let last_term = Term(0);
-        let last_index = Index(0);
-        let node = claim.node;
         let boot = claim.boot;
         self.raise_mark(PeerMark { node, boot, term, last_term, last_index });
     }
@@ -390,6 +423,9 @@ impl KnownPeers {
     /// Raises the mark of a peer that has acknowledged all entries up to `last` as durable in
     /// `term`.
     pub(crate) fn mark_promise(&mut self, node: NodeId, term: Term, last: (Term, Index)) {
+        if let Some(before) = &mut self.marks_before_claims {
+            before.remove(&node);
+        }
         let boot = self.marks.get(&node).map_or(Default::default(), |mark| mark.boot);
         self.raise_mark(PeerMark { node, boot, term, last_term: last.0, last_index: last.1 });
     }

@@ -551,6 +551,8 @@ fn describe_message(message: &PeerMessage, names: &BTreeMap<LeaseId, String>) ->
         PeerMessage::AgesRequest(request) => format!("wants the ages after {:?}", request.after),
         PeerMessage::Concerns { concerns, .. } => format!("reports {concerns:?}"),
         PeerMessage::HistoryLost { index } => format!("lacks entry {index}"),
+        PeerMessage::HistoryQuery { index, .. } => format!("asks for entry {index}"),
+        PeerMessage::HistoryKept { index } => format!("has entry {index}"),
         PeerMessage::LeaseTime { .. } | PeerMessage::LeaseTimeAnswer { .. } => {
             format!("{message:?}")
         }

@@ -11,16 +11,45 @@ const GUIDE: &str = "see \"Volumes went back in time\" in docs/operations/recove
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let encounters = node.encounters();
-    let lost = lost_history(status).or_else(|| rolled_back(status, &encounters.rolled_back));
+    let lost =
+        lost_history(node, status).or_else(|| rolled_back(node, status, &encounters.rolled_back));
     let notes = [
         (HealthCode::HistoryLost, lost),
         (HealthCode::SecondCluster, encounters.stranger.get().map(|name| second_cluster(name))),
+        (HealthCode::SecondCluster, misled(node, status, encounters.misled.get())),
         (HealthCode::VoterReplaced, replaced(status, encounters.expecting_successor.get())),
     ];
     notes.into_iter().filter_map(|(code, detail)| Some(code.note(detail?))).collect()
 }
 
-fn lost_history(status: &NodeStatus) -> Option<String> {
+/// Says which members this node avoids, if it runs on a copy of a volume.
+pub(in crate::api) fn copied_volume(node: &Node) -> Option<String> {
+    let originals = node.originals();
+    let voters = node.status().replica.membership.voter_names();
+    let of_voters = originals.iter().filter(|(name, _)| voters.contains(name));
+    let list = Vec::from_iter(of_voters.map(|(name, ip)| format!("{name} at {ip}"))).join(", ");
+    (!list.is_empty()).then(|| {
+        format!(
+            "this data directory is a copy, and does not dial the cluster that it came from \
+             ({list}); if that cluster is gone for good, delete the file `originals` in it, and \
+             restart the daemon"
+        )
+    })
+}
+
+/// Lists members with the IP addresses of their last links, which tell copies from originals.
+fn with_addresses<'a>(node: &Node, names: impl IntoIterator<Item = &'a str>) -> String {
+    let status = node.status();
+    let describe = |name: &str| {
+        let recorded = status.replica.members.iter().find(|it| it.name == name);
+        let linked = node.last_linked_ip(name).map(|ip| ip.to_string());
+        let address = linked.or_else(|| recorded.map(|it| it.address.clone()));
+        address.map_or_else(|| name.to_owned(), |address| format!("{name} at {address}"))
+    };
+    Vec::from_iter(names.into_iter().map(describe)).join(", ")
+}
+
+fn lost_history(node: &Node, status: &NodeStatus) -> Option<String> {
     let replica = &status.replica;
     // A node that is not a member of this history may have been stopped or emptied since.
     let has_lost = |link: &&PeerStatus| {
@@ -29,23 +58,43 @@ fn lost_history(status: &NodeStatus) -> Option<String> {
     let own = replica.lost_entry.map(|_| &status.name);
     let peers: Vec<&String> = status.links.iter().filter(has_lost).map(|it| &it.name).collect();
     let name = own.or(peers.first().copied())?;
-    Some(two_histories(name, peers.len().saturating_sub(1)))
+    Some(two_histories(node, name, peers.len().saturating_sub(1)))
 }
 
 /// Describes the lost writes of the member `name`, and of so many `others`.
-pub(super) fn two_histories(name: &str, others: usize) -> String {
+pub(super) fn two_histories(node: &Node, name: &str, others: usize) -> String {
+    let status = node.status();
+    let other_side = if name == status.name {
+        let voters = status.replica.membership.voter_names();
+        with_addresses(node, voters.iter().map(String::as_str).filter(|voter| *voter != name))
+    } else {
+        with_addresses(node, [name])
+    };
     let others = if others == 0 { String::new() } else { format!(" (like {others} more)") };
     format!(
-        "the cluster has two histories, as after volumes were restored from snapshots: \
-         {name}{others} has writes that a leader lacks, and serves nothing; to keep the writes \
-         from before the restore, stop all daemons and run `quorumd recover --force-new-cluster` \
-         on a host that was not restored; or, if the other hosts have a leader, empty the data \
-         directory of {name} and replace that member; {GUIDE}"
+        "the cluster has two histories: {name}{others} has writes that a leader lacks, and serves \
+         nothing; the other side is {other_side}. If that is a copy, as in a restore drill, stop \
+         the copy. If volumes were restored from snapshots, first save the keys of {name} with \
+         `quorumctl list --local -o json` there. Then either drop its writes: empty the data \
+         directory of {name} and replace that member; or keep them: stop all daemons and run \
+         `quorumd recover --force-new-cluster` on {name}; {GUIDE}"
     )
 }
 
+/// Says so if a voter refuses this node, because it has taken a copy for it.
+fn misled(node: &Node, status: &NodeStatus, voter: Option<&String>) -> Option<String> {
+    let voter = voter?;
+    Some(format!(
+        "{} refuses {own}, because it has met a copy of {own}'s volume: stop the daemon of {voter} \
+         and all copies before you restart any other daemon; see \"A copy has reached a member\" in \
+         docs/operations/recovery.md",
+        with_addresses(node, [voter.as_str()]),
+        own = status.name
+    ))
+}
+
 /// Says so if this node has no leader, because it refuses most voters for their old data.
-fn rolled_back(status: &NodeStatus, refused: &BTreeSet<String>) -> Option<String> {
+fn rolled_back(node: &Node, status: &NodeStatus, refused: &BTreeSet<String>) -> Option<String> {
     let membership = &status.replica.membership;
     let is_accepted =
         |node| membership.members().get(&node).is_some_and(|it| !refused.contains(&it.name));
@@ -54,9 +103,11 @@ fn rolled_back(status: &NodeStatus, refused: &BTreeSet<String>) -> Option<String
     }
     let names = Vec::from_iter(refused.iter().map(String::as_str)).join(" and ");
     Some(format!(
-        "the volumes of {names} went back to older data, which {own} refuses; start them on their \
-         newest volumes, or stop all daemons and run `quorumd recover --force-new-cluster` on \
-         {own}; {GUIDE}",
+        "the volumes of {names} went back to older data, which {own} refuses; it has seen newer \
+         data on {newer}. If that was a copy, as in a restore drill, stop the copy and {own}. \
+         Otherwise start them on their newest volumes, or stop all daemons and run `quorumd \
+         recover --force-new-cluster` on {own}; {GUIDE}",
+        newer = with_addresses(node, refused.iter().map(String::as_str)),
         own = status.name
     ))
 }

@@ -3,7 +3,7 @@
 //! `symptoms.rs` observes this host, `relay.rs` adds the faults of other members, and
 //! `client/messages/health/` makes the list of problems.
 
-mod identity;
+pub(super) mod identity;
 pub(super) mod journal;
 pub(super) mod relay;
 mod supervisors;

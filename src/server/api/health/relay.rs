@@ -131,7 +131,7 @@ pub(in crate::api) fn add_to(view: &mut StatusAnswer, node: &Node) {
             named.active = Some(false);
         }
 
-        let note = describe(kind, &member);
+        let note = describe(node, kind, &member);
         let is_shown = match kind {
             ConcernKind::Silent => view.links.iter().any(|it| it.name == member && !it.connected),
             ConcernKind::HistoryLost | ConcernKind::SecondCluster | ConcernKind::ChangeWaits => {
@@ -145,10 +145,10 @@ pub(in crate::api) fn add_to(view: &mut StatusAnswer, node: &Node) {
     }
 }
 
-fn describe(kind: ConcernKind, member: &str) -> HealthNote {
+fn describe(node: &Node, kind: ConcernKind, member: &str) -> HealthNote {
     match kind {
         ConcernKind::HistoryLost => {
-            HealthCode::HistoryLost.note(identity::two_histories(member, 0))
+            HealthCode::HistoryLost.note(identity::two_histories(node, member, 0))
         }
         ConcernKind::SecondCluster => HealthCode::SecondCluster.note(format!(
             "{member} has met another cluster with the same CA: run `quorumctl status` there"
