@@ -1983,7 +1983,7 @@ paths:
       summary: Check if the node is ready
       description: >-
         The node is ready if there is a leader and the node has caught up with it. Otherwise the
-        status is 503.
+        status is 503, as it is while a rebuilt cluster waits for its backup.
       x-access: anyone
       responses:
         "200":

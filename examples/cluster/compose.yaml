@@ -3,8 +3,9 @@ name: quorumd
 
 x-voter: &voter
   image: quorumd:${QUORUMD_VERSION:?set QUORUMD_VERSION to the tag of the image}
-  # Add `--bootstrap, never` after the first start, so that empty volumes form no new cluster.
   command: [run, --voters, "q1,q2,q3", --secret-file, /run/secrets/cluster]
+  # Set this to `never` after the first start, so that empty volumes form no new cluster.
+  environment: {QUORUMD_BOOTSTRAP: "${QUORUMD_BOOTSTRAP:-auto}"}
   secrets: [cluster]
   # Any user will do. Its group may use the socket.
   user: "4700:4700"

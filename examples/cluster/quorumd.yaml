@@ -8,7 +8,8 @@ voters: [q1, q2, q3]
 secret_file: cluster.secret
 
 # Switch this on after the first start. Voters that start without their data then wait for the
-# cluster, instead of forming an empty one. Default: auto.
+# cluster, instead of forming an empty one. With `restore`, they form a cluster that waits for a
+# backup. Default: auto.
 ##bootstrap: never
 
 # A learner has this instead of the settings above: the output of `quorumctl token create`.
