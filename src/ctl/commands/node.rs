@@ -48,8 +48,8 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let addresses = addresses.ok().filter(|_| node.leader.is_some());
     let addresses_page = addresses.as_deref().and_then(locations_table);
     let has_tables = services_page.is_some() || addresses_page.is_some();
-    let warning =
-        (has_tables && (!node.ready || node.leader.is_none())).then(|| OUT_OF_DATE.to_owned());
+    let warning = (has_tables && (is_outdated(&node) || node.leader.is_none()))
+        .then(|| OUT_OF_DATE.to_owned());
     let mut problems = problems(&node, all.as_ref().map_or(&[], |all| &all.services));
     let platform = Platform::detect();
     problems.iter_mut().for_each(|problem| problem.remedy = platform.adapt(&problem.remedy));
@@ -60,6 +60,16 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     parts.extend(status.paused.iter().flatten().map(Paused::line));
     session.output.print(&status, parts.join("\n\n"))?;
     Ok(SUCCESS)
+}
+
+/// Returns true if the node has caught up with a cluster that waits for its backup.
+pub(crate) fn awaits_restore(status: &StatusAnswer) -> bool {
+    status.health.iter().any(|note| HealthCode::of(note) == HealthCode::AwaitsRestore)
+}
+
+/// Returns true if what the node knows about services may be out of date.
+pub(crate) fn is_outdated(status: &StatusAnswer) -> bool {
+    !status.ready && !awaits_restore(status)
 }
 
 /// Prints what an agent may know, which includes no members and no services.

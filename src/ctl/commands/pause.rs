@@ -61,7 +61,13 @@ impl Pause {
         let service = Queue::Election([b"service/", &name[..]].concat().into());
         queues.extend(service.places(client).await.is_ok().then_some(service));
         queues.extend(is_job.then_some(Queue::Lock(job)));
-        let was_held = holder(client, &queues).await?.is_some();
+        let was_held = match holder(client, &queues).await {
+            // Such a cluster shows no queue, and has never granted a lock.
+            Err(_) if client.status().await.is_ok_and(|it| super::node::awaits_restore(&it)) => {
+                false
+            }
+            holder => holder?.is_some(),
+        };
         let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
         if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
         {

@@ -348,7 +348,7 @@ pub(crate) fn status_overview(status: &StatusAnswer, services: &[ServiceView]) -
         leader: status.leader.clone(),
         term: status.term,
         revision: status.revision,
-        outdated: (!status.ready).then_some(OUT_OF_DATE),
+        outdated: crate::commands::node::is_outdated(status).then_some(OUT_OF_DATE),
         members,
         problems: lines(faults),
         notes: lines(notices),

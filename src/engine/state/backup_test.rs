@@ -21,14 +21,17 @@ struct Run {
     rng: Rng,
     sequence: u64,
     lease: LeaseId,
+    awaits_restore: bool,
 }
 
 type Keys = BTreeMap<Bytes, (Bytes, Option<LeaseId>)>;
 
 impl Run {
     fn new(seed: u64) -> Self {
+        let machine = StateMachine::new(Epoch(1));
         let mut run = Self {
-            machine: StateMachine::new(Epoch(1)),
+            machine: if seed.is_multiple_of(2) { machine.awaiting_restore() } else { machine },
+            awaits_restore: seed.is_multiple_of(2),
             saved: BTreeMap::new(),
             rng: Rng::new(seed),
             sequence: 0,
@@ -141,6 +144,8 @@ impl Run {
         let keys = backup.len() as u64 + missing;
         let applied = self.apply(Operation::FinishRestore { id, keys, epoch: None });
         let after = (self.machine.revision(), self.machine.epoch(), self.keys());
+        self.awaits_restore &= missing > 0;
+        assert_eq!(self.machine.awaits_restore(), self.awaits_restore);
         if missing > 0 {
             assert!(matches!(applied.outcome, Outcome::Refused(_)), "{applied:?}");
             assert_eq!(after, before, "a refused restore changed something");

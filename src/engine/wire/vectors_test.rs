@@ -119,6 +119,7 @@ fn generated() -> String {
     format_4(&mut line);
     format_5(&mut line);
     format_6(&mut line);
+    wait_for_restore(&mut line);
     lines
 }
 
@@ -352,6 +353,28 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Audit { action: "a".to_owned() };
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+}
+
+/// Format 7.
+fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::state::{Row, RowKey};
+
+    let rng = &mut Rng::new(1);
+    let mut hello = samples::hello(rng);
+    hello.claim.awaits_restore = true;
+    line("hello", &encode_hello(&hello));
+
+    let genesis = Genesis {
+        epoch: Some(Epoch(5)),
+        format: Some(7),
+        awaits_restore: true,
+        ..samples::genesis(rng)
+    };
+    line("genesis-v1", &encode_genesis(&genesis));
+
+    let key = encode_row_key(&RowKey::Meta);
+    let meta = Row::Meta(Meta { awaits_restore: true, ..samples::meta(rng) });
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {

@@ -4,6 +4,7 @@ mod clocks;
 mod health;
 mod inputs;
 mod learners;
+mod rebuild;
 mod strangers;
 mod volumes;
 mod voters;

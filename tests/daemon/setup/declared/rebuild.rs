@@ -1,0 +1,252 @@
+//! Tests clusters that are rebuilt with `bootstrap: restore`.
+
+use std::fs;
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+
+use super::{Fleet, command_for, ctl, expect, lose_volume, until_doctor_says};
+use crate::setup::join::hosts::{problem, until_problem};
+use crate::support::agents::{ALL, Agent};
+use crate::support::harness::{Node, Port, Process, expect_ctl, quorumctl, quorumd, wait_until};
+use crate::support::http::{Answer, ask, get, read_answer};
+
+const REASON: &str = "waits for its backup";
+
+impl Fleet {
+    fn run_in_format(&mut self, voter: usize, bootstrap: &str, format: u32) {
+        self.voters[voter].format = format;
+        self.run_to(voter, bootstrap);
+    }
+
+    fn run_to(&mut self, voter: usize, bootstrap: &str) {
+        let mut command = command_for(&self.voters[voter]);
+        command.args(["--voters", &self.list(), "--bootstrap", bootstrap]);
+        command.arg("--secret-file").arg(self.file("secret"));
+        self.voters[voter].spawn(command);
+    }
+
+    /// Starts the only voter from a file with these further settings.
+    fn run_from_file(&mut self, settings: &str) {
+        let (list, secret) = (self.list(), self.file("secret"));
+        let node = &mut self.voters[0];
+        let text = format!(
+            "name: q1\nvoters: ['{list}']\nlisten: '{}'\nsecret_file: {}\ndata_dir: {}\n\
+             socket: {{path: {}}}\n{settings}\n",
+            node.port.address,
+            secret.display(),
+            node.data.display(),
+            node.socket.display(),
+        );
+        node.config = node.home.join("quorumd.yaml");
+        fs::write(&node.config, text).unwrap();
+        node.run_as(quorumd());
+    }
+
+    /// Returns a backup with the key `k`, and loses all volumes.
+    fn save_and_lose_all(&mut self) -> Vec<u8> {
+        self.voters[0].put("k", "v").expect(201);
+        let backup = self.voters[0].get("/v1/backup").expect(200).body;
+        self.voters.iter_mut().for_each(lose_volume);
+        backup
+    }
+}
+
+fn restore(node: &Node, backup: &[u8]) -> Answer {
+    ask(&node.socket, "PUT /v1/backup", &[], backup)
+}
+
+/// Waits until the member knows of the wait, and checks that it refuses even an administrator.
+#[track_caller]
+fn expect_wait(node: &Node) {
+    until_problem(node, "awaits_restore", REASON);
+    assert_eq!(node.status().unwrap()["ready"], false);
+    for (line, body) in [
+        ("GET /readyz", ""),
+        ("GET /v1/kv/k", ""),
+        ("GET /v1/kv/k?consistency=local", ""),
+        ("GET /v1/kv/quorumd-once/job", ""),
+        ("GET /v1/kv?prefix=&wait_after=0&epoch=0", ""),
+        ("PUT /v1/kv/k", "early"),
+        ("DELETE /v1/kv?prefix=k", ""),
+        ("POST /v1/txn", r#"{"then": [{"get": {"key": "k"}}]}"#),
+        ("GET /v1/log/k", ""),
+        ("GET /v1/watch?prefix=", ""),
+        ("POST /v1/leases", r#"{"ttl": "10s"}"#),
+        ("POST /v1/locks/l", "{}"),
+        ("POST /v1/locks/l?for=1s", ""),
+        ("POST /v1/lead/e?for=1s", ""),
+        ("POST /v1/elections/e", "{}"),
+        ("GET /v1/elections/e", ""),
+        ("GET /v1/barriers/b", ""),
+        ("GET /v1/backup", ""),
+        ("GET /v1/backup?consistency=local", ""),
+    ] {
+        let response = ask(&node.socket, line, &[], body.as_bytes());
+        assert_eq!(response.status, 503, "{line} on {}: {}", node.name, response.text());
+    }
+}
+
+#[test]
+fn one_voter_makes_all_members_wait_for_the_backup_across_restarts() {
+    let mut fleet = Fleet::start(3);
+    let backup = fleet.save_and_lose_all();
+
+    // q1 creates the cluster.
+    for (voter, bootstrap) in ["auto", "auto", "restore"].into_iter().enumerate() {
+        fleet.run_to(voter, bootstrap);
+    }
+    fleet.voters.iter().for_each(expect_wait);
+    until_doctor_says(&fleet.voters[0], "run: quorumctl backup restore FILE");
+    for line in [
+        "status --cluster",
+        "services",
+        "drain q2",
+        "undrain q2",
+        "pause web",
+        "members transfer-leader q2",
+    ] {
+        ctl(&fleet.voters[0], line);
+    }
+    let mut learner = fleet.host("early");
+    fleet.run_learner(&mut learner, "--ephemeral=1h");
+    expect_wait(&learner);
+
+    // Neither half a restore, nor restarts without the setting, nor a new voter end the wait.
+    restore(&fleet.voters[0], &backup[..backup.len() - 1]).expect(400);
+    fleet.voters[0].stop();
+    fleet.voters[1].kill();
+    lose_volume(&mut fleet.voters[2]);
+    (0..3).for_each(|voter| fleet.run(voter));
+    fleet.voters.iter().chain([&learner]).for_each(expect_wait);
+
+    restore(&fleet.voters[1], &backup).expect(200);
+    for node in fleet.voters.iter().chain([&learner]) {
+        assert_eq!(node.get("/v1/kv/k").text(), "v");
+        assert_eq!(problem(node, "awaits_restore"), None);
+    }
+    ctl(&fleet.voters[0], "resume web");
+    let late = fleet.learner("late", "--ephemeral=1h");
+    assert_eq!(late.get("/v1/kv/k?consistency=local").text(), "v");
+
+    // The setting means nothing to voters with data, or to one that joins them.
+    fleet.until_members("early late q1 q2 q3");
+    fleet.voters.iter_mut().for_each(Node::kill);
+    fs::remove_dir_all(&fleet.voters[0].data).unwrap();
+    (0..3).for_each(|voter| fleet.run_to(voter, "restore"));
+    for node in &mut fleet.voters {
+        node.until_ready();
+        assert_eq!(node.get("/v1/kv/k").text(), "v");
+    }
+}
+
+fn ask_etcd(port: &Port, line: &str, body: &str) -> Answer {
+    let mut stream = TcpStream::connect(port.address).unwrap();
+    let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    read_answer(&mut BufReader::new(stream), false).unwrap()
+}
+
+#[test]
+fn agents_and_etcd_clients_never_see_the_empty_store() {
+    let mut fleet = Fleet::prepare(1);
+    let (agents, etcd, token) = (Port::reserve(), Port::reserve(), fleet.file("token"));
+    let mut create = quorumd();
+    create.arg("agent-token").arg(&token).args(["--members", &agents.address.to_string()]);
+    let key = create.arg("--secret-file").arg(fleet.file("secret")).output().unwrap().stdout;
+    let key = String::from_utf8(key).unwrap();
+    let settings = format!(
+        "etcd: {{listen: '{}'}}\nagents: {{listen: '{}', rules: {{all: {{keys: ['{}'], {ALL}}}}}}}",
+        etcd.address,
+        agents.address,
+        key.trim()
+    );
+    fleet.run_from_file(&settings);
+    let arguments = vec!["--name=pod".to_owned()];
+    let mut agent = Agent { socket: fleet.file("agent"), token, arguments, process: None };
+    agent.restart();
+
+    let backup = fleet.save_and_lose_all();
+    fleet.run_from_file(&format!("{settings}\nbootstrap: restore"));
+    wait_until("the agent names the reason", || {
+        get(&agent.socket, "/v1/kv/k?timeout=200ms").expect(503).text().find(REASON)
+    });
+    get(&agent.socket, "/readyz").expect(503);
+    let requests = [
+        ("POST /v3/kv/range", r#"{"key": "aw==", "serializable": true}"#),
+        ("POST /v3/kv/put", r#"{"key": "YQ=="}"#),
+        ("POST /v3/lease/grant", r#"{"TTL": 10}"#),
+        ("GET /health", ""),
+        ("GET /readyz", ""),
+    ];
+    for (line, body) in requests.into_iter().chain([("POST /v3/watch", "{}")]) {
+        assert!(ask_etcd(&etcd, line, body).expect(503).text().contains(REASON), "{line}");
+    }
+    ask_etcd(&etcd, "POST /v3/cluster/member/list", "{}").expect(200);
+
+    restore(&fleet.voters[0], &backup).expect(200);
+    agent.until_ready();
+    assert_eq!(get(&agent.socket, "/v1/kv/k").text(), "v");
+    for (line, body) in requests {
+        ask_etcd(&etcd, line, body).expect(200);
+    }
+}
+
+fn run_job(socket: &Path, trace: &Path) -> Process {
+    Process::spawn(
+        quorumctl(socket)
+            .args(["once", "job", "--calendar", "0 0 1 1 *", "--", "touch"])
+            .arg(trace),
+    )
+}
+
+#[test]
+fn a_recovery_keeps_the_wait_and_a_finished_job_does_not_run_again() {
+    let mut fleet = Fleet::start(2);
+    let trace = fleet.file("ran");
+    run_job(&fleet.voters[0].socket, &trace).until_ended();
+    fs::remove_file(&trace).unwrap();
+    let backup = fleet.save_and_lose_all();
+    (0..2).for_each(|voter| fleet.run_to(voter, "restore"));
+    expect_wait(&fleet.voters[0]);
+
+    fleet.voters.iter_mut().for_each(Node::kill);
+    let recover = ["recover", "--force-new-cluster", "--yes", "--config"];
+    expect(0, quorumd().args(recover).arg(&fleet.voters[0].config));
+    fleet.run(0);
+    let node = &fleet.voters[0];
+    expect_wait(node);
+
+    let mut job = run_job(&node.socket, &trace);
+    assert!(expect_ctl(&node.socket, 5, "status --wait 1s").contains(REASON));
+    restore(node, &backup).expect(200);
+    job.until_ended();
+    assert!(!trace.exists());
+}
+
+#[test]
+fn without_a_backup_empty_voters_begin_again_with_auto() {
+    let mut fleet = Fleet::prepare(1);
+    fleet.run_to(0, "restore");
+    expect_wait(&fleet.voters[0]);
+    until_doctor_says(&fleet.voters[0], "Without a backup");
+
+    lose_volume(&mut fleet.voters[0]);
+    fleet.run_all();
+    fleet.voters[0].get("/v1/kv/k").expect(404);
+}
+
+#[test]
+fn no_cluster_forms_with_a_voter_that_is_too_old_to_wait() {
+    let mut fleet = Fleet::prepare(2);
+    let newest = fleet.voters[0].format;
+    fleet.run_in_format(0, "auto", 6);
+    fleet.run_to(1, "restore");
+    until_problem(&fleet.voters[1], "waiting_to_be_added", "upgrade q1");
+    // A released q1 ignores the wish of q2, so only this refusal keeps it from bootstrapping.
+    until_problem(&fleet.voters[0], "starting", "cannot read the cluster's format");
+
+    fleet.voters[0].kill();
+    fleet.run_in_format(0, "auto", newest);
+    fleet.voters.iter().for_each(expect_wait);
+}
