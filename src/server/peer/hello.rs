@@ -438,8 +438,8 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
 fn refuse_second_daemon(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
     // The claim of an introduction is checked but not remembered. The higher boot of a copy would
     // make the original look rolled back.
-    let introduction = Hello { class: LinkClass::Bootstrap, ..hello.clone() };
-    match authorize(peer_auth, &introduction) {
+    let introduction = Hello { class: LinkClass::Bootstrap, to_node: None, ..hello.clone() };
+    match check_addressee(hello, peer_auth.answer_hello(&introduction)) {
         refused @ HelloAnswer::Refused(_) => refused,
         _ => HelloAnswer::Refused(HelloRefusal::NotReady),
     }
@@ -451,6 +451,10 @@ fn authorize(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
         LinkClass::Bulk => HelloAnswer::Accepted { claim: peer_auth.claim() },
         LinkClass::Bootstrap | LinkClass::Consensus => peer_auth.answer_hello(hello),
     };
+    check_addressee(hello, response)
+}
+
+fn check_addressee(hello: &Hello, response: HelloAnswer) -> HelloAnswer {
     match response {
         // The hello is for another incarnation of this node. If this link were accepted, it would
         // replace the dialer's link to this incarnation.

@@ -73,8 +73,8 @@ pub(super) fn two_histories(node: &Node, name: &str, others: usize) -> String {
     let others = if others == 0 { String::new() } else { format!(" (like {others} more)") };
     format!(
         "the cluster has two histories: {name}{others} has writes that a leader lacks, and serves \
-         nothing; the other side is {other_side}. If that is a copy, as in a restore drill, stop \
-         the copy. If volumes were restored from snapshots, first save the keys of {name} with \
+         nothing; the other side is {other_side}. If one side is a copy, as in a restore drill, \
+         stop it. If volumes were restored from snapshots, first save the keys of {name} with \
          `quorumctl list --local -o json` there. Then either drop its writes: empty the data \
          directory of {name} and replace that member; or keep them: stop all daemons and run \
          `quorumd recover --force-new-cluster` on {name}; {GUIDE}"
