@@ -120,6 +120,7 @@ fn generated() -> String {
     format_5(&mut line);
     format_6(&mut line);
     wait_for_restore(&mut line);
+    returning_members(&mut line);
     lines
 }
 
@@ -375,6 +376,11 @@ fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
     let key = encode_row_key(&RowKey::Meta);
     let meta = Row::Meta(Meta { awaits_restore: true, ..samples::meta(rng) });
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
+}
+
+fn returning_members(line: &mut impl FnMut(&str, &[u8])) {
+    line("frame", &encode_frame(&PeerMessage::HistoryQuery { index: Index(8), fingerprint: 7 }));
+    line("frame", &encode_frame(&PeerMessage::HistoryKept { index: Index(8) }));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {
