@@ -2,6 +2,8 @@
 //!
 //! Each host has a network namespace on one bridge. Needs `ip` and `tc` of iproute2.
 
+mod copies;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,7 +16,7 @@ use crate::support::harness::{
     Node, expect_ctl, has, in_namespaces, program, quorumctl, test_directory, wait_until,
 };
 
-/// The first three hosts are the voters.
+/// The first three hosts are the voters. Those after the learner have copies of their volumes.
 const LEARNER: usize = 3;
 const BY_NAME: &str = "q1,q2,q3";
 /// An address on the bridge that drops all packets.
@@ -46,15 +48,7 @@ impl Lan {
         let mut lan = Self { hosts: Vec::new(), directory: test_directory() };
         sh("ip link set lo up; ip link add bridge0 type bridge; ip link set bridge0 up");
         for host in 0..=LEARNER {
-            sh(&format!(
-                "ip netns add h{host}; ip link add p{host} type veth peer name e netns h{host}
-                 ip link set p{host} master bridge0 up
-                 ip -n h{host} link set lo up; ip -n h{host} link set e up"
-            ));
-            lan.set_ip(host, host + 1);
-            let name = format!("q{}", host + 1);
-            fs::create_dir(lan.file(&name)).unwrap();
-            lan.hosts.push(Node::new(&name, &lan.file(&name)));
+            lan.add_host(&format!("q{}", host + 1));
         }
 
         lan.set_dns("10.77.0.1 q1\n10.77.0.2 q2\n10.77.0.3 q3\n", "127.0.0.1");
@@ -68,6 +62,21 @@ impl Lan {
         lan.hosts[..LEARNER].iter_mut().for_each(Node::until_ready);
         lan.elect(0);
         Some(lan)
+    }
+
+    /// Adds a host with the next IP address, and returns its index.
+    fn add_host(&mut self, name: &str) -> usize {
+        let host = self.hosts.len();
+        sh(&format!(
+            "ip netns add h{host}; ip link add p{host} type veth peer name e netns h{host}
+             ip link set p{host} master bridge0 up
+             ip -n h{host} link set lo up; ip -n h{host} link set e up"
+        ));
+        self.set_ip(host, host + 1);
+        let home = self.file(&format!("q{}", host + 1));
+        fs::create_dir(&home).unwrap();
+        self.hosts.push(Node::new(name, &home));
+        host
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -96,8 +105,16 @@ impl Lan {
     fn run(&mut self, host: usize, options: &[&str]) {
         let Node { name, data, socket, .. } = &self.hosts[host];
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &format!("h{host}")]).arg(program("quorumd"));
-        command.args(["run", "--name", name]).args(options).current_dir(&self.directory);
+        command.args(["netns", "exec", &format!("h{host}")]);
+        if host > LEARNER {
+            let own_dns = r#"mount --bind hosts-of-copies /etc/hosts && exec "$@""#;
+            command.args(["sh", "-c", own_dns, "sh"]);
+        }
+        command
+            .arg(program("quorumd"))
+            .args(["run", "--name", name])
+            .args(options)
+            .current_dir(&self.directory);
         command.arg("--data-dir").arg(data).arg("--socket").arg(socket).env_remove("NOTIFY_SOCKET");
         self.hosts[host].spawn(command);
     }

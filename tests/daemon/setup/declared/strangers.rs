@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{Fleet, ctl, lose_volume, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
-use crate::support::harness::{Node, wait_until};
+use crate::support::harness::{Node, Process, quorumctl, wait_until};
 use crate::support::http::post;
 
 impl Fleet {
@@ -79,6 +79,45 @@ fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
     let advice = problem(node, "split_cluster").unwrap();
     ctl(node, advice.rsplit_once("quorumctl ").unwrap().1.trim_end_matches('`'));
     lock(node, "x", 200);
+}
+
+#[test]
+fn a_blocked_cluster_renews_nothing_on_any_host() {
+    let mut blue = Fleet::start(3);
+    let mut green = blue.twin(3);
+    green.run_all();
+    let holders = green.voters.iter().map(|node| {
+        let mut command = quorumctl(&node.socket);
+        command.args(["lock", &node.name, "--ttl", "10s", "--", "sh", "-c"]);
+        let holder =
+            Process::spawn(command.arg("touch works; exec sleep 999").current_dir(&node.home));
+        wait_until("the command runs", || node.home.join("works").exists().then_some(()));
+        holder
+    });
+    let holders: Vec<Process> = holders.collect();
+    let node = &green.voters[0];
+    let lease = post(&node.socket, "/v1/leases", r#"{"ttl": "1h"}"#).json();
+    let keepalive = format!("/v1/leases/{}/keepalive", lease["lease"].as_str().unwrap());
+
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| post(&node.socket, "/v1/locks/q2?for=1h&wait=5m", ""));
+        blue.move_names(&green.list());
+        for mut holder in holders {
+            assert!(
+                !wait_until("the command is stopped", || holder.0.try_wait().unwrap()).success()
+            );
+        }
+        waiter.join().unwrap().expect(503);
+    });
+    for node in &green.voters {
+        post(&node.socket, &keepalive, "").expect(503);
+    }
+
+    drop(blue);
+    let advice = problem(node, "split_cluster").unwrap();
+    ctl(node, advice.rsplit_once("quorumctl ").unwrap().1.trim_end_matches('`'));
+    post(&node.socket, &keepalive, "").expect(200);
+    ctl(node, "lock q1 -- true");
 }
 
 #[test]
