@@ -63,7 +63,7 @@ fn services(node: &Node, directory: &Path) -> Services {
         renewed: None,
         listed: BTreeMap::new(),
         secret_file: None,
-        bootstrap: crate::enroll::Bootstrap::Auto,
+        declared_past: crate::node::Past::Declared,
         member_file: MemberFile::new("test", "n1", &certificate, &config),
     };
     Services {

@@ -13,8 +13,7 @@ use quorumd_engine::raft;
 use quorumd_support::yaml::values::duration_text;
 use quorumd_support::yaml::{self, ConfigError, Finding, Node, Report, Setting};
 
-use super::Bootstrap;
-use super::declared::{self, Declared};
+use super::declared::{self, Bootstrap, Declared};
 use super::file::{self, File, HttpAuth};
 use super::inline_secrets;
 use super::options::{self, Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};

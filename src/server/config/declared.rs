@@ -16,7 +16,6 @@ use super::check::{NodeIdentity, default_listen};
 use super::file::File;
 use super::options::{CERTIFICATE_LIFE, MemberRole, Seed, TlsFiles};
 use super::own_address;
-use crate::enroll::Bootstrap;
 use crate::enroll::{AuthorityOptions, MemberFile};
 use crate::pki::{Authority, Credentials, Identity, JoinToken, PkiError};
 
@@ -38,6 +37,18 @@ pub enum Declared {
         /// Its address. `None` means the IP address from which it reaches the voters.
         advertise: Option<String>,
     },
+}
+
+/// Whether voters that are all empty form a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// They do, unless they hear of an existing one.
+    #[default]
+    Auto,
+    /// The cluster exists, so an empty voter only ever joins it.
+    Never,
+    /// Like `Auto`, but the new cluster serves no applications until a backup has been restored.
+    Restore,
 }
 
 /// The settings of this form.

@@ -27,12 +27,11 @@ mod own_address;
 #[cfg(test)]
 mod config_test;
 
-pub use crate::enroll::Bootstrap;
 pub use access::empty_access;
 pub use agents::Agents;
 pub use check::{load, parse};
-pub use declared::Declared;
 pub(crate) use declared::has_data;
+pub use declared::{Bootstrap, Declared};
 pub(crate) use options::DATA_DIR;
 pub use options::{Config, History, Http, Limits, MemberRole, Seed, Socket, TlsFiles};
 pub(crate) use options::{SOCKET_MODE, SOCKET_PATH};

@@ -12,9 +12,9 @@ use quorumd_engine::replica;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run_options::or_generated;
 use super::{daemon_user, sockets, volume};
-use crate::config::{self, Config, Finding, MemberRole, Seed, has_data};
+use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
-use crate::node::free_bytes;
+use crate::node::{Past, free_bytes};
 use crate::pki::{
     Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, is_pipe, replace_obstacle,
 };
@@ -165,7 +165,11 @@ pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
         listed: config.members.iter().map(seed).collect(),
         member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
         secret_file: config.secret_file().map(Path::to_owned),
-        bootstrap: config.bootstrap,
+        declared_past: match config.bootstrap {
+            Bootstrap::Auto => Past::Declared,
+            Bootstrap::Never => Past::DeclaredOnce,
+            Bootstrap::Restore => Past::DeclaredForRestore,
+        },
     }
 }
 

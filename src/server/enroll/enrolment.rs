@@ -48,8 +48,8 @@ pub struct EnrollOptions {
     pub member_file: MemberFile,
     /// The cluster secret, if the configuration has a list of `voters`.
     pub secret_file: Option<PathBuf>,
-    /// What this voter does if all voters are empty.
-    pub bootstrap: super::Bootstrap,
+    /// What `bootstrap` says about the past of a voter with a secret.
+    pub declared_past: crate::node::Past,
 }
 
 /// The options in force, which a reload replaces.

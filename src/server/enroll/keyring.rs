@@ -196,7 +196,7 @@ mod tests {
             renewed: None,
             listed: [].into(),
             secret_file: None,
-            bootstrap: crate::enroll::Bootstrap::Auto,
+            declared_past: crate::node::Past::Declared,
             member_file: MemberFile::new("blue", "n1", &path, &path),
         }));
         let load = || Keyring::new(options.clone());

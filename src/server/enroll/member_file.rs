@@ -135,26 +135,10 @@ fn says_new(path: &Path) -> bool {
     fs::read(path).is_ok_and(|text| text.trim_ascii() == b"new")
 }
 
-/// Whether voters that are all empty form a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Bootstrap {
-    /// They do, unless they hear of an existing one.
-    #[default]
-    Auto,
-    /// The cluster exists, so an empty voter only ever joins it.
-    Never,
-    /// Like `Auto`, but the new cluster serves no applications until a backup has been restored.
-    Restore,
-}
-
 /// Returns what this host knows about earlier clusters.
 pub fn past(options: &EnrollOptions) -> Past {
     if options.secret_file.is_some() {
-        return match options.bootstrap {
-            Bootstrap::Auto => Past::Declared,
-            Bootstrap::Never => Past::DeclaredOnce,
-            Bootstrap::Restore => Past::DeclaredForRestore,
-        };
+        return options.declared_past.clone();
     }
     let file = &options.member_file;
     if let Some(membership) = file.membership() {

@@ -90,7 +90,7 @@ pub use enrolment::{AuthorityOptions, CaMember, CaStatus, EnrollOptions, Enrolme
 pub(crate) use ephemeral::record_removals;
 pub use error::EnrollError;
 pub(crate) use joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
-pub use member_file::{Bootstrap, MemberFile, past};
+pub use member_file::{MemberFile, past};
 pub use records::{Phase, Role, TokenState};
 pub(crate) use secret::warning as secret_warning;
 pub(crate) use split::split_block;
