@@ -270,6 +270,10 @@ pub enum HelloRefusal {
          restored, run `quorumctl doctor` on the refusing node"
     )]
     RolledBack,
+    /// Like `RolledBack`, but the newer data was at another IP address, and so may have been a
+    /// copy's. Only for a dialer that reads format 7.
+    #[error("the refused node's data directory is older than one at another address")]
+    NewerElsewhere,
     /// One of the two nodes has no cluster identity yet, or another daemon is still connected
     /// under the dialer's identity. The dialer retries.
     #[error(
@@ -278,6 +282,14 @@ pub enum HelloRefusal {
          may be a copy of a member that is still connected)"
     )]
     NotReady,
+}
+
+impl HelloRefusal {
+    /// Returns the refusal of which this one is a special case, or else itself.
+    #[must_use]
+    pub fn general(self) -> Self {
+        if self == Self::NewerElsewhere { Self::RolledBack } else { self }
+    }
 }
 
 message! {
@@ -339,6 +351,7 @@ codes! {
         10 RolledBack,
         11 NotReady,
         12 Removed,
+        13 NewerElsewhere,
     }
 }
 

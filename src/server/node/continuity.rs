@@ -2,16 +2,17 @@
 //!
 //! A voter that has met a copy of this node remembers the copy's boot and term, and then calls the
 //! original rolled back. That refusal must not stop the original, but it must stop a node that
-//! really went back. A new process cannot tell the two apart, and neither can one that was restored
-//! with its memory. But no TCP connection outlives such a restore.
+//! really went back. A new process cannot tell the two apart. A running one goes on only if:
 //!
-//! So this process goes on only if its connections with a majority of the voters were already open
-//! while the refusing voter accepted it, and stay open for longer than dead ones would.
+//! - The voter has seen the newer data at another IP address (`HelloRefusal::NewerElsewhere`).
+//! - Its links with a majority of the voters were already open while that voter accepted it, and
+//!   stay open for longer than dead ones would. So it was not restored with its memory, which no
+//!   connection with a host that has gone on would survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use crate::peer::DEAD_WITHIN;
+use crate::peer::{DEAD_WITHIN, LinkChange};
 
 /// The connections of this process with its peers, by name.
 #[derive(Debug, Default)]
@@ -24,14 +25,28 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
-    pub(super) fn began(&mut self, name: &str, now: Instant) {
-        self.open_since.insert(name.to_owned(), now);
+    pub(super) fn link_changed(&mut self, name: &str, change: LinkChange, now: Instant) {
+        let name = name.to_owned();
+        match change {
+            LinkChange::Began => {
+                self.open_since.insert(name, now);
+            }
+            LinkChange::Renewed => {
+                self.last_accepted.insert(name, now);
+            }
+            LinkChange::Interrupted => {
+                self.open_since.entry(name).and_modify(|since| *since = now);
+            }
+            LinkChange::Ended(last_worked) => {
+                self.open_since.remove(&name);
+                self.last_accepted.extend(last_worked.map(|at| (name, at)));
+            }
+        }
     }
 
-    pub(super) fn ended(&mut self, name: &str, last_worked: Option<Instant>) {
-        if let (Some(_), Some(at)) = (self.open_since.remove(name), last_worked) {
-            self.last_accepted.insert(name.to_owned(), at);
-        }
+    /// Forgets the past of learners, which come and go without limit.
+    pub(super) fn keep_only(&mut self, voters: &BTreeSet<String>) {
+        self.last_accepted.retain(|name, _| voters.contains(name));
     }
 
     pub(super) fn refused(&mut self, by: &str, now: Instant) {
@@ -66,28 +81,27 @@ mod tests {
 
     use super::*;
 
-    /// n3 accepts this node until second 5, and refuses it at second 8.
-    fn must_stop(n2_began: u64, n2_ended: Option<u64>) -> bool {
+    /// n3 accepts this node until second 5, and refuses it at second 8. The link with n2 is older,
+    /// and changes at this second.
+    fn must_stop(change: LinkChange, second: u64) -> bool {
         let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
         let mut continuity = Continuity::default();
-        continuity.began("n3", at(0));
-        continuity.began("n2", at(n2_began));
-        continuity.ended("n3", Some(at(5)));
+        continuity.link_changed("n2", LinkChange::Began, at(1));
+        continuity.link_changed("n3", LinkChange::Ended(Some(at(5))), at(6));
         continuity.refused("n3", at(8));
-        if n2_ended.is_some() {
-            continuity.ended("n2", None);
-        }
+        continuity.link_changed("n2", change, at(second));
 
         let others = ["n2", "n3"].map(str::to_owned).into();
-        continuity.credible_refusal(&others, 1, at(n2_ended.unwrap_or(8))).is_some()
+        continuity.credible_refusal(&others, 1, at(second)).is_some()
     }
 
     #[test]
-    fn only_an_older_connection_that_stays_open_disproves_a_rollback() {
-        assert!(!must_stop(1, None));
-        assert!(must_stop(6, None), "the connection may be from after a restore");
-        assert!(must_stop(1, Some(12)), "the connection may have been dead since a restore");
-        assert!(!must_stop(1, Some(30)));
+    fn only_an_older_link_that_stays_open_disproves_a_rollback() {
+        assert!(!must_stop(LinkChange::Renewed, 9));
+        for change in [LinkChange::Interrupted, LinkChange::Ended(None)] {
+            assert!(must_stop(change, 9), "the link may have been dead since a restore");
+            assert!(!must_stop(change, 30));
+        }
     }
 }

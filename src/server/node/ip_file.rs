@@ -106,7 +106,8 @@ impl IpFiles {
             known.clear();
         }
 
-        hints.originals.restore(former, known);
+        let learners = membership.members().iter().filter(|(node, _)| !membership.is_voter(**node));
+        hints.originals.restore(former, known, learners.map(|(_, it)| it.name.clone()).collect());
         hints.ips.restore(&files.peers.content);
         files
     }

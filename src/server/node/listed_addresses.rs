@@ -17,7 +17,7 @@ use quorumd_engine::wire::{HelloAnswer, HelloRefusal, Overlap};
 use tokio::task::JoinSet;
 
 use super::{Node, sleep_at_most};
-use crate::peer::{introduce, resolve};
+use crate::peer::{Origin, identify, resolve};
 
 /// Half of the time for which an empty node listens before a bootstrap.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -68,12 +68,15 @@ impl Node {
     ) -> bool {
         let introducer = &self.shared.introducer;
         let mut dials = JoinSet::new();
-        let originals = &introducer.hints.originals;
-        for ip in ips.into_iter().filter(|it| originals.check(name, it.ip()).is_ok()) {
+        for ip in ips {
+            let hints = introducer.hints.clone();
             let tls = introducer.tls.current();
             let mut hello = introducer.hello(name);
             hello.overlap.clone_from(&overlap);
-            dials.spawn(async move { introduce(&tls, &ip.to_string(), &hello).await });
+            dials.spawn(async move {
+                let socket = hints.originals.connect(&hello.to_name, &ip.to_string()).await?;
+                identify(&tls, socket, Origin::Stated, &hello).await.map(|(response, _)| response)
+            });
         }
         dials.join_all().await.contains(&Ok(HelloAnswer::Refused(HelloRefusal::ClusterIdentity)))
     }

@@ -17,7 +17,7 @@ use super::encounters::Encounters;
 use super::error::Ended;
 use super::original::SelfProbe;
 use super::{Clock, Past};
-use crate::peer::{PeerAuth, is_probe};
+use crate::peer::{LinkChange, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(super) struct NodePeerAuth {
@@ -179,6 +179,8 @@ impl NodePeerAuth {
     /// against this node does not show which of them has the wrong directory. The two then exchange
     /// nothing, and connect again when the wrong one is repaired.
     fn notice_refusal(&self, by: &str, refusal: HelloRefusal, known_peers: &KnownPeers) {
+        let may_have_met_copy = refusal == HelloRefusal::NewerElsewhere;
+        let refusal = refusal.general();
         let known = known_peers.voters();
         let mut refusals = lock(&self.refusals);
         let is_certain = match refusal {
@@ -202,7 +204,7 @@ impl NodePeerAuth {
         }
 
         let reports = match refusal {
-            HelloRefusal::RolledBack => {
+            HelloRefusal::RolledBack if may_have_met_copy => {
                 lock(&self.continuity).refused(by, Instant::now());
                 self.encounters().misled.set(by.to_owned());
                 return self.end_if_rolled_back(known_peers);
@@ -316,7 +318,7 @@ impl PeerAuth for NodePeerAuth {
                 self.refuses_as_rolled_back(peer_name, &known_peers);
             }
             HelloAnswer::Refused(refusal) => {
-                if matches!(refusal, HelloRefusal::NotReady | HelloRefusal::RolledBack) {
+                if matches!(refusal.general(), HelloRefusal::NotReady | HelloRefusal::RolledBack) {
                     self.self_probe.due.notify_one();
                 }
                 if *refusal == HelloRefusal::ClusterIdentity {
@@ -329,16 +331,13 @@ impl PeerAuth for NodePeerAuth {
         accepted
     }
 
-    fn connection_began(&self, peer_name: &str) {
-        lock(&self.continuity).began(peer_name, Instant::now());
-    }
-
-    fn connection_ended(&self, peer_name: &str, last_worked: Option<Instant>) {
+    fn link_changed(&self, peer_name: &str, change: LinkChange) {
         let known_peers = self.known_peers();
         let known_peers = lock(&known_peers);
-        // Learners come and go without limit, and their refusals do not count.
-        let last_worked = last_worked.filter(|_| known_peers.voters().contains(peer_name));
-        lock(&self.continuity).ended(peer_name, last_worked);
+        let mut continuity = lock(&self.continuity);
+        continuity.link_changed(peer_name, change, Instant::now());
+        continuity.keep_only(&known_peers.voters());
+        drop(continuity);
         self.end_if_rolled_back(&known_peers);
     }
 

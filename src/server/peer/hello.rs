@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use quorumd_base::{NodeId, limits};
+use quorumd_base::{Feature, NodeId, limits};
 use quorumd_engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
@@ -188,7 +188,7 @@ pub(super) async fn exchange_hello(
         *lock(&peer.stale_address) = Some(route.address);
     }
     if let HelloAnswer::Refused(refusal) = response
-        && !route.origin.believes(refusal)
+        && !route.origin.believes(refusal.general())
     {
         return Err(PeerError::Refused(refusal));
     }
@@ -208,7 +208,7 @@ pub(super) async fn exchange_hello(
         response => {
             let verdict = shared.peer_auth.accept_answer(&peer.name, response);
             if let HelloAnswer::Refused(refusal) = response {
-                return Err(PeerError::Refused(*refusal));
+                return Err(PeerError::Refused(refusal.general()));
             }
             verdict.map_err(PeerFault::HelloRefused)?
         }
@@ -232,7 +232,9 @@ fn may_be_other_incarnation(response: &HelloAnswer, node: NodeId) -> bool {
     match response {
         HelloAnswer::Accepted { claim } => claim.node != node,
         // After these refusals, another address could only lead to a copy that knows less.
-        HelloAnswer::Refused(HelloRefusal::NotReady | HelloRefusal::RolledBack) => false,
+        HelloAnswer::Refused(
+            HelloRefusal::NotReady | HelloRefusal::RolledBack | HelloRefusal::NewerElsewhere,
+        ) => false,
         HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => true,
     }
 }
@@ -359,7 +361,7 @@ async fn receive_hello(
         Ok(()) => authorize(&*shared.peer_auth, &hello),
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
-    let encoded = encode_hello_answer(&response);
+    let encoded = encode_hello_answer(&locate_newer_data(shared, &hello, from, &response));
 
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
         let format = format(&hello, &response);
@@ -390,6 +392,20 @@ async fn receive_hello(
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
         _ => Ok(None),
     }
+}
+
+/// Tells a dialer that looks rolled back if this node has its marks from another host.
+fn locate_newer_data(
+    shared: &LinkContext,
+    hello: &Hello,
+    from: IpAddr,
+    response: &HelloAnswer,
+) -> HelloAnswer {
+    let is_elsewhere = *response == HelloAnswer::Refused(HelloRefusal::RolledBack)
+        && hello.class == LinkClass::Consensus
+        && Feature::HistoryProofs.is_in(hello.claim.format)
+        && shared.options.hints.ips.linked(&hello.name).is_some_and(|ip| ip != from);
+    if is_elsewhere { HelloAnswer::Refused(HelloRefusal::NewerElsewhere) } else { response.clone() }
 }
 
 /// Returns true if the dialer only wants to know whether a certain incarnation runs here. It may be

@@ -19,7 +19,7 @@ use super::incumbent::Remote;
 use super::jitter::upper_half;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::Renewal;
-use super::{Inbound, PeerError, bulk};
+use super::{Inbound, LinkChange, PeerError, bulk};
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
 /// waiting.
@@ -54,6 +54,7 @@ pub(super) async fn run(
         let since = Instant::now();
         peer.linked(since);
         set_remote(&shared, &peer, first.remote);
+        shared.peer_auth.link_changed(&peer.name, LinkChange::Began);
         log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
         report_up(&shared, &peer).await;
         let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
@@ -111,7 +112,6 @@ fn set_remote(shared: &LinkContext, peer: &Peer, remote: Remote) {
     peer.set_incumbent(remote);
     shared.options.hints.ips.set_linked(&peer.name, remote.ip);
     shared.options.hints.originals.met(&peer.name, remote.ip);
-    shared.peer_auth.connection_began(&peer.name);
 }
 
 /// Exchanges the hello on a connection that this node has dialed.
@@ -168,7 +168,7 @@ async fn carry_frames(
                     // The outbox is closed. Nobody needs to know whether the peer received the
                     // last messages.
                     let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
-                    shared.peer_auth.connection_ended(&peer.name, None);
+                    shared.peer_auth.link_changed(&peer.name, LinkChange::Ended(None));
                     return Ok(());
                 }
                 Some(newer) = when_woken(accepted.recv()) => {
@@ -202,8 +202,9 @@ async fn carry_frames(
                 never = &mut sending_bulk => match never {},
             }
         };
-        shared.peer_auth.connection_ended(&peer.name, connection.last_worked());
-        newest = next?;
+        newest = next.inspect_err(|_| {
+            shared.peer_auth.link_changed(&peer.name, LinkChange::Ended(connection.last_worked()));
+        })?;
 
         log::debug!(peer = %peer.name, "a new connection replaces the old one");
         set_remote(shared, peer, newest.remote);
@@ -216,7 +217,10 @@ async fn carry_frames(
 /// reports the link again, so that their senders repeat them.
 async fn finish_replaced(shared: Arc<LinkContext>, peer: Arc<Peer>, connection: Connection) {
     let finished = timeout(FINISH_TIMEOUT, connection.finish(&shared.inbound)).await;
-    if !matches!(finished, Ok(Ok(()))) {
+    if matches!(finished, Ok(Ok(()))) {
+        shared.peer_auth.link_changed(&peer.name, LinkChange::Renewed);
+    } else {
+        shared.peer_auth.link_changed(&peer.name, LinkChange::Interrupted);
         report_up(&shared, &peer).await;
     }
 }

@@ -159,7 +159,7 @@ pub use join::JoinCall;
 pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub(crate) use originals::Locations;
-pub use peer_auth::PeerAuth;
+pub use peer_auth::{LinkChange, PeerAuth};
 pub use refusals::Refusal;
 pub(crate) use resolver::resolve;
 pub use socket::listen;

@@ -7,7 +7,7 @@
 //!
 //! A member that dials the copy belongs to its cluster after all, and is no longer avoided.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -29,6 +29,9 @@ pub(crate) type Locations = BTreeSet<(String, IpAddr)>;
 pub(crate) struct Originals {
     suspected: Mutex<Locations>,
     known: watch::Sender<Locations>,
+    /// The learners at the start, each with the IP address at which this node has last met it. A
+    /// drill has its own DNS names only for the voters, so a learner's name is no safer than an IP.
+    learners: Mutex<BTreeMap<String, Option<IpAddr>>>,
     last_search: watch::Sender<Option<Instant>>,
     /// Holds a permit if a dial waits for [`search_ended`](Self::search_ended).
     pub(crate) search_due: Notify,
@@ -38,7 +41,8 @@ pub(crate) struct Originals {
 
 impl Originals {
     /// Sets what the data directory says. Must precede the first dial.
-    pub(crate) fn restore(&self, suspected: Locations, known: Locations) {
+    pub(crate) fn restore(&self, suspected: Locations, known: Locations, learners: Vec<String>) {
+        *lock(&self.learners) = learners.into_iter().map(|name| (name, None)).collect();
         *lock(&self.suspected) = suspected;
         self.known.send_replace(known);
     }
@@ -67,6 +71,9 @@ impl Originals {
 
     /// Notes that the member at `ip` has dialed this node, or has a link with it.
     pub(super) fn met(&self, name: &str, ip: IpAddr) {
+        if let Some(met_at) = lock(&self.learners).get_mut(name) {
+            *met_at = Some(ip);
+        }
         let location = (name.to_owned(), ip);
         lock(&self.suspected).remove(&location);
         self.known.send_if_modified(|known| known.remove(&location));
@@ -77,18 +84,25 @@ impl Originals {
         let literal = address.parse().ok().map(|it: SocketAddr| it.ip());
         literal.map_or(Ok(()), |ip| self.check(name, ip))?;
         let socket = socket::connect(address).await?;
+        let ip = socket.peer_addr()?.ip().to_canonical();
 
-        // A host name is resolved now, so it is no address from the past, and need not wait.
-        if literal.is_some_and(|ip| lock(&self.suspected).contains(&(name.to_owned(), ip))) {
+        // Where a voter's name leads now is no address from the past, so that need not wait.
+        let may_be_past = literal.is_some() || lock(&self.learners).contains_key(name);
+        if may_be_past && self.is_among(&lock(&self.suspected), name, ip) {
             self.until_searched().await;
         }
-        self.check(name, socket.peer_addr()?.ip().to_canonical())?;
+        self.check(name, ip)?;
         Ok(socket)
     }
 
-    /// Fails if the original of the member `name` is known to be at `ip`.
-    pub(crate) fn check(&self, name: &str, ip: IpAddr) -> Result<(), PeerError> {
-        if self.known.borrow().contains(&(name.to_owned(), ip)) {
+    /// A learner counts wherever it has moved, unless this node has met it there.
+    fn is_among(&self, locations: &Locations, name: &str, ip: IpAddr) -> bool {
+        let is_unmet_learner = lock(&self.learners).get(name).is_some_and(|at| *at != Some(ip));
+        locations.iter().any(|(other, at)| other == name && (*at == ip || is_unmet_learner))
+    }
+
+    fn check(&self, name: &str, ip: IpAddr) -> Result<(), PeerError> {
+        if self.is_among(&self.known.borrow(), name, ip) {
             self.avoided.notify_one();
             return Err(PeerFault::Original.into());
         }

@@ -7,6 +7,19 @@ use std::time::Instant;
 use quorumd_base::NodeId;
 use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
 
+/// An event in the life of a link.
+#[derive(Clone, Copy, Debug)]
+pub enum LinkChange {
+    /// The link has its first connection.
+    Began,
+    /// A new connection has replaced one that both sides have then closed properly.
+    Renewed,
+    /// A new connection has replaced one that may have been dead.
+    Interrupted,
+    /// The link has ended. The time is when the peer last used it for certain.
+    Ended(Option<Instant>),
+}
+
 /// Decides about peers by the cluster's membership.
 ///
 /// This is a trait because there are two implementations. `node/` queries the replica's
@@ -31,11 +44,8 @@ pub trait PeerAuth: Send + Sync {
         response: &HelloAnswer,
     ) -> Result<NodeId, HelloRefusal>;
 
-    /// Notes that the link with a peer uses a new connection.
-    fn connection_began(&self, _peer_name: &str) {}
-
-    /// Notes that this connection was lost or replaced, and when the peer last used it.
-    fn connection_ended(&self, _peer_name: &str, _last_worked: Option<Instant>) {}
+    /// Notes what has happened to the link with a peer.
+    fn link_changed(&self, _peer_name: &str, _change: LinkChange) {}
 
     /// Returns true if the host of this name has used a join token, and waits to be added.
     fn is_joining(&self, _name: &str) -> bool {

@@ -41,7 +41,7 @@ impl Replica {
         }
 
         if *message == (PeerMessage::HistoryKept { index }) {
-            self.return_to_history(now);
+            self.return_to_history(now, from);
         } else if message.raft().is_some_and(|it| matches!(it.body, Body::Heartbeat { .. }))
             && let Some(fingerprint) = self.fingerprint(index)
         {
@@ -50,10 +50,10 @@ impl Replica {
         }
     }
 
-    fn return_to_history(&mut self, now: Instant) {
+    fn return_to_history(&mut self, now: Instant, leader: NodeId) {
         log::info!("the leader has all entries that this node has applied, so it serves again");
         self.lost_history.own = None;
-        self.known_peers().heed_claims();
+        self.known_peers().heed_claims(leader);
         self.published.status = true;
 
         // No read from before the stop may show that this node has caught up.

@@ -335,9 +335,12 @@ impl KnownPeers {
         self.marks_changed = true;
     }
 
-    /// Lets hellos raise the marks again.
-    pub(crate) fn heed_claims(&mut self) {
+    /// Lets hellos raise the marks again, beginning with the last one of `leader`.
+    pub(crate) fn heed_claims(&mut self, leader: NodeId) {
         self.marks_before_claims.get_or_insert_default();
+        if let Some(claim) = self.claims.get(&leader).cloned() {
+            self.mark_claim(&claim);
+        }
     }
 
     /// Makes this node claim a list of `voters`.

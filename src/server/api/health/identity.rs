@@ -85,9 +85,9 @@ pub(super) fn two_histories(node: &Node, name: &str, others: usize) -> String {
 fn misled(node: &Node, status: &NodeStatus, voter: Option<&String>) -> Option<String> {
     let voter = voter?;
     Some(format!(
-        "{} refuses {own}, because it has met a copy of {own}'s volume: stop the daemon of {voter} \
-         and all copies before you restart any other daemon; see \"A copy has reached a member\" in \
-         docs/operations/recovery.md",
+        "{} refuses {own}, because it has met a copy of {own}'s volume: stop the daemon of \
+         {voter} and all copies before you restart any other daemon; see \"A copy has reached a \
+         member\" in docs/operations/recovery.md",
         with_addresses(node, [voter.as_str()]),
         own = status.name
     ))
