@@ -1645,6 +1645,26 @@ paths:
               schema: {$ref: "#/components/schemas/DiffAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/jumps:
+    get:
+      operationId: listJumps
+      tags: [keys]
+      summary: List the jumps of the revisions
+      description: Shows which writes of earlier epochs this history contains.
+      x-access: anyone
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The current epoch, and the jumps that have led to it.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/JumpsAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/compact:
     post:
       operationId: compactHistory

@@ -217,7 +217,7 @@ impl Cluster {
         let identity = &request.step.candidacy.identity;
         self.log(|| format!("{identity} leads with {token} until {until} us"));
         if !self.oracle.holders.is_disabled {
-            self.oracle.steps.granted(self.now, identity, token, until);
+            self.oracle.steps.granted(self.now, identity, lease.id, token, until);
         }
         self.oracle.holders.promised(self.now, lease.id, until);
     }

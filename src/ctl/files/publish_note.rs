@@ -172,6 +172,19 @@ mod tests {
     }
 
     #[test]
+    fn only_a_jump_from_the_noted_epoch_without_lost_writes_continues_a_note() {
+        let history = r#"{"epoch":9,"jumps":[{"epoch":5,"from":1,"to":20,"lost_writes":false},
+            {"epoch":7,"from":30,"to":40,"lost_writes":true}]}"#;
+        let history = serde_json::from_str(history).unwrap();
+        let continues = |cluster, epoch| {
+            let note = Note { cluster: HexId(cluster), epoch: Some(epoch), ..Note::default() };
+            note.is_continued_by(HexId(1), &history)
+        };
+        assert_eq!([5, 6, 7, 9].map(|epoch| continues(1, epoch)), [true, false, false, true]);
+        assert!(!continues(2, 5));
+    }
+
+    #[test]
     fn the_oldest_contents_and_files_are_forgotten() {
         let mut note = Note::default();
         for number in 1..=limits::PUBLISHED_FILES_MAX as u64 {

@@ -121,6 +121,7 @@ fn generated() -> String {
     format_6(&mut line);
     wait_for_restore(&mut line);
     returning_members(&mut line);
+    jumps(&mut line);
     lines
 }
 
@@ -381,6 +382,25 @@ fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
 fn returning_members(line: &mut impl FnMut(&str, &[u8])) {
     line("frame", &encode_frame(&PeerMessage::HistoryQuery { index: Index(8), fingerprint: 7 }));
     line("frame", &encode_frame(&PeerMessage::HistoryKept { index: Index(8) }));
+}
+
+fn jumps(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::state::{Gap, Row, RowKey};
+
+    let start = EpochStart::draw(WallMillis(1_800_000_000_000), 77);
+    let operation = Operation::Jump { start, has_lost_writes: true };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
+
+    let gap = Gap {
+        epoch: Epoch(5),
+        epoch_revision: Revision(2),
+        from: Revision(9),
+        to: start.revision,
+        has_lost_writes: true,
+    };
+    let key = encode_row_key(&RowKey::Gap(gap.to));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Gap(gap)));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {

@@ -4,6 +4,7 @@ mod clocks;
 mod health;
 mod inputs;
 mod learners;
+mod outage;
 mod rebuild;
 mod strangers;
 mod volumes;

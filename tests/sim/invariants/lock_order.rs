@@ -161,7 +161,11 @@ impl LockOrder {
         }
         let queue = self.queues.entry(queue_of(key)).or_default();
         match (event.kind, &event.previous) {
-            (EventKind::Put, None) => {
+            (EventKind::Put, previous) if event.record.version == 1 => {
+                // An entry with a new token is the last one, like any new entry.
+                let former = previous.as_ref().map(|record| Token(record.create_revision.get()));
+                queue.places.retain(|place| Some(place.token) != former);
+
                 let token = Token(event.record.create_revision.get());
                 crate::ensure!(
                     token > queue.last,
@@ -172,7 +176,7 @@ impl LockOrder {
                 queue.last = token;
                 queue.places.push(SeenPlace::of(&event.record));
             }
-            (EventKind::Put, Some(_)) => {
+            (EventKind::Put, _) => {
                 let seen = SeenPlace::of(&event.record);
                 let places = queue.places.iter_mut().filter(|place| place.token == seen.token);
                 places.for_each(|place| *place = seen);

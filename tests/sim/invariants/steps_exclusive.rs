@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Span, Token};
+use quorumd_base::{LeaseId, Span, Token};
 use quorumd_engine::state::{Lease, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
@@ -21,6 +21,8 @@ const LATENCY_MAX: u64 = 250_000;
 pub struct StepsExclusive {
     /// The candidate that was last granted a step, with its token.
     leader: (String, Token),
+    /// Its lease, which stays when a jump gives the leader a new token.
+    lease: LeaseId,
     /// The true time at which all its steps have ended.
     until: u64,
     /// For each candidate, the true time of its last request and its longest step.
@@ -42,7 +44,7 @@ impl StepsExclusive {
     }
 
     /// Checks a step that lasts from now until a true time.
-    pub fn granted(&mut self, now: u64, candidate: &str, token: Token, until: u64) {
+    pub fn granted(&mut self, now: u64, candidate: &str, lease: LeaseId, token: Token, until: u64) {
         // The response came so late that it allows no work.
         if until <= now {
             return;
@@ -52,13 +54,14 @@ impl StepsExclusive {
         if leader != self.leader {
             let former = &self.leader;
             crate::ensure!(
-                self.until <= now,
+                self.until <= now || (candidate == former.0 && lease == self.lease),
                 "steps_exclusive",
                 "{leader:?} is granted a step, but the step of {former:?} lasts {} us more",
                 self.until - now
             );
             crate::ensure!(token > former.1, "token_increases", "{leader:?} follows {former:?}");
             self.leader = leader;
+            self.lease = lease;
             self.leaders += 1;
         }
         self.until = self.until.max(until);

@@ -94,7 +94,10 @@ impl StoreModel {
             ) {
                 self.restored += 1;
                 self.check_restored(machine);
-            } else if matches!(command.operation, Operation::StartEpoch { .. }) {
+            } else if matches!(
+                command.operation,
+                Operation::Jump { .. } | Operation::StartEpoch { .. }
+            ) {
                 self.revision = machine.revision();
                 self.staged = StagedKeys::default();
             }

@@ -6,7 +6,7 @@ use quorumd_testkit::caught_by;
 
 use super::steps::{Handover, StepAction, StepRequest, Steps, Worker, ttl_for_step};
 use crate::replica::tests::cluster::{Cluster, lock, put};
-use crate::state::{Candidacy, EpochStart, Operation};
+use crate::state::{Candidacy, EpochStart, Operation, check};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const PAUSED: Option<&str> = Some("it is paused");
@@ -31,6 +31,11 @@ impl Host {
     fn restart(&mut self) {
         self.cluster.restart(self.node);
         self.steps = Steps::new(self.node, self.cluster.replicas[&self.node].status().boot);
+    }
+
+    fn jump(&mut self) {
+        let start = EpochStart::draw(WallMillis(0), 1);
+        self.submit(Operation::Jump { start, has_lost_writes: false });
     }
 
     fn pass(&mut self, seconds: u64) {
@@ -305,6 +310,57 @@ caught_by!(
     OutdatedTokenGranted,
     after_a_restore_the_leader_gets_a_new_token_when_its_step_has_ended()
 );
+
+#[test]
+fn after_each_jump_the_leader_gets_a_new_token_and_keeps_its_longest_step() {
+    let mut host = Host::new();
+    let mut token = host.request("a", 100);
+    for _ in 0..2 {
+        assert_eq!(host.request("b", 1), None);
+        host.jump();
+        assert_eq!(host.request("b", 1), None);
+
+        let renewed = host.request("a", 1);
+        assert!(renewed > token);
+        token = renewed;
+        check(&host.cluster.replicas[&host.node].view().machine);
+    }
+
+    host.pass(99);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::At(_)));
+    assert_eq!(host.request("b", 1), None);
+    host.pass(30);
+    assert!(host.request("b", 1) > token);
+}
+
+#[test]
+fn a_jump_between_two_steps_keeps_the_leader() {
+    let mut host = Host::new();
+    let token = host.request("a", 1);
+    host.pass(2);
+    host.jump();
+    assert_eq!(host.hand_over("a", None), Handover::Stay);
+    assert!(host.request("a", 1) > token);
+}
+
+#[test]
+fn a_candidate_leaves_although_its_new_token_overtakes_the_release() {
+    let mut host = Host::new();
+    host.request("a", 100).unwrap();
+    host.jump();
+    let StepAction::Submit(renewal) = host.decide("a", 100) else { panic!("no renewal") };
+    let release = {
+        let view = host.cluster.replicas[&host.node].view();
+        let candidate = view.machine.candidates(host.node).next().unwrap();
+        host.steps.leave(&candidate, host.cluster.now).unwrap()
+    };
+    host.submit(renewal);
+    host.submit(release);
+
+    let Handover::Now(release) = host.hand_over("a", None) else { panic!("it stays") };
+    host.submit(release);
+    assert_eq!(host.queue_length(), 0);
+}
 
 #[test]
 fn a_restore_that_began_in_format_1_outdates_the_token_too() {

@@ -10,10 +10,11 @@ use quorumd_base::{
 };
 
 use crate::state::invariants::check_same;
+use crate::state::jump::GAPS_MAX;
 use crate::state::{
     Author, BackupRecord, Bind, Cause, Command, Condition, DiffReader, EpochStart, FormerState,
-    LogReader, NewLease, Operation, Outcome, Row, RowKey, Selection, Stamp, StateMachine, Txn,
-    TxnOperation, check,
+    LogReader, NewLease, Operation, Outcome, QueryError, Row, RowKey, Selection, Stamp,
+    StateMachine, Txn, TxnOperation, check,
 };
 
 type Change = (Revision, Option<Bytes>, Option<Author>);
@@ -59,6 +60,11 @@ impl Store {
 
     fn compact(&mut self) {
         self.apply(Operation::Compact { revision: self.machine.revision() });
+    }
+
+    fn jump(&mut self) {
+        let start = EpochStart::draw(WallMillis(0), 1);
+        self.apply(Operation::Jump { start, has_lost_writes: false });
     }
 
     fn grant(&mut self) -> LeaseId {
@@ -126,7 +132,7 @@ impl Model {
         let (machine, (node, uid, at)) = (&self.store.machine, self.store.sender);
         let newest = self.logs.values().filter_map(|log| log.first());
         let order = newest.filter(|change| change.0 == machine.revision()).count() as u32;
-        let author = (machine.format() == 2).then_some(Author { node, uid, at, cause, order });
+        let author = (machine.format() >= 2).then_some(Author { node, uid, at, cause, order });
         let log = self.logs.entry(key).or_default();
         if value.is_some() || log.first().is_some_and(|last| last.1.is_some()) {
             log.insert(0, (machine.revision(), value.cloned(), author));
@@ -197,6 +203,10 @@ impl Model {
                 store.apply(Operation::StartEpoch { start });
             }
             85..88 => drop(store.apply(Operation::RaiseFormat { term: Term(1), format: 2 })),
+            88..92 if store.machine.format() >= 2 => {
+                store.apply(Operation::RaiseFormat { term: Term(1), format: 7 });
+                store.jump();
+            }
             _ => store.restart(),
         }
     }
@@ -210,7 +220,7 @@ fn logs_of_keys_agree_with_the_model() {
         let mut model = Model { store: Store::new(None), logs: BTreeMap::new() };
         for step in 0..200 {
             model.step(rng);
-            let has_trails = model.store.machine.format() == 2;
+            let has_trails = model.store.machine.format() >= 2;
             for key in KEYS {
                 model.keep(key, if has_trails { limits::TRAIL_VERSIONS_MAX } else { 0 });
                 assert_eq!(model.store.log(key), model.logs[key], "seed {seed}, step {step}");
@@ -325,4 +335,71 @@ fn a_key_that_has_lost_its_deletion_does_not_pass_for_a_new_one() {
     store.compact();
     store.put("evicted", "new", None);
     assert_eq!(store.former("evicted", before), Some(FormerState::Lost));
+}
+
+#[test]
+fn a_store_that_jumps_reads_and_compacts_like_one_that_does_not() {
+    for seed in 0..50 {
+        let rng = &mut Rng::new(seed);
+        let mut stores = [Store::new(Some(Epoch(1))), Store::new(Some(Epoch(1)))];
+        let mut revisions = vec![[Revision(1); 2]];
+        for step in 0..60 {
+            let key = KEYS[rng.below(3) as usize];
+            match rng.below(8) {
+                0..3 => {
+                    for store in &mut stores {
+                        store.put(key, step.to_string(), None);
+                    }
+                    revisions.push(stores.each_ref().map(|it| it.machine.revision()));
+                }
+                3..6 => {
+                    let from = stores[1].machine.revision();
+                    stores[1].jump();
+                    let to = stores[1].machine.revision();
+                    for revision in [from.next(), to.previous()] {
+                        let read = stores[1].machine.get(b"a", Some(revision));
+                        assert_eq!(read, Err(QueryError::Skipped { from, to }));
+                        let compacted = stores[1].apply(Operation::Compact { revision });
+                        assert!(matches!(compacted, Outcome::Refused(_)));
+                    }
+                }
+                6 => {
+                    let count = rng.below(stores[0].machine.kept_revisions() + 1);
+                    for store in &mut stores {
+                        let revision = store.machine.revision_dropping(count);
+                        store.apply(Operation::Compact { revision });
+                    }
+                }
+                _ => stores[1].restart(),
+            }
+
+            let seen = |store: &Store, at| {
+                let value = store.machine.get(key.as_bytes(), Some(at)).ok();
+                let former = store.former(key, at).as_ref().map(std::mem::discriminant);
+                let is_evicted = store.machine.has_evicted_after(at);
+                (value.map(|it| it.map(|record| record.value)), former, is_evicted)
+            };
+            for [plain, jumped] in &revisions {
+                assert_eq!(seen(&stores[0], *plain), seen(&stores[1], *jumped), "seed {seed}");
+            }
+            assert_eq!(stores[0].machine.kept_revisions(), stores[1].machine.kept_revisions());
+            check(&stores[1].machine);
+        }
+    }
+}
+
+#[test]
+fn gaps_are_bounded_and_end_with_a_recovery() {
+    let mut store = Store::new(Some(Epoch(1)));
+    for _ in 0..GAPS_MAX + 2 {
+        store.put("a", "1", None);
+        store.jump();
+    }
+    store.restart();
+    assert_eq!(store.machine.gaps().len(), GAPS_MAX);
+    assert_eq!(store.machine.kept_revisions(), GAPS_MAX as u64);
+
+    store.apply(Operation::StartEpoch { start: Some(EpochStart::draw(WallMillis(0), 1)) });
+    store.restart();
+    assert_eq!((store.machine.gaps().len(), store.machine.kept_revisions()), (0, 0));
 }

@@ -22,8 +22,9 @@ impl StateMachine {
                 && !lease.awaits_first_step()
                 && lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() == 1
         };
+        // Clients join again after the loss of their lease, but not of their queue entry alone.
         let only_waits = |entry: &EntryRecord| {
-            self.lease(entry.lease).is_some_and(|it| it.owned_by_place && it.keys.len() == 1)
+            self.lease(entry.lease).is_some_and(|it| !it.bind.is_of_daemon() && it.keys.len() == 1)
         };
 
         Feature::RenewedTokens.is_in(self.format)
