@@ -2813,6 +2813,22 @@ components:
         joins: {"description":"The pending joins, in order of their names.","items":{"$ref":"#/components/schemas/JoinView"},"type":"array"}
       required: ["joins"]
       type: "object"
+    Jump:
+      description: "A jump of the revisions that has kept the history of the keys."
+      properties:
+        epoch: {"description":"The epoch that the jump has ended.","format":"int64","type":"integer"}
+        from: {"description":"The last revision of that epoch in this history. Any later write of that epoch is lost.","format":"int64","type":"integer"}
+        lost_writes: {"description":"True if a member had writes that the cluster has lost. Revisions up to `from` may then have been issued twice.","type":"boolean"}
+        to: {"description":"The revision at which the next epoch began.","format":"int64","type":"integer"}
+      required: ["epoch","from","to","lost_writes"]
+      type: "object"
+    JumpsAnswer:
+      description: "The response to `GET /v1/jumps`."
+      properties:
+        epoch: {"description":"The current epoch.","format":"int64","type":"integer"}
+        jumps: {"description":"The jumps since the last restore or recovery, the oldest first. At most the last 1,000.","items":{"$ref":"#/components/schemas/Jump"},"type":"array"}
+      required: ["epoch","jumps"]
+      type: "object"
     KeepaliveAnswer:
       description: "The response to `POST /v1/leases/{id}/keepalive`."
       examples:
