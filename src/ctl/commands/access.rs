@@ -9,6 +9,7 @@ use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use quorumd_client::{
     AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
+use quorumd_supervisor::candidate::queue::rule_of_agent;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 
 use crate::output::table;
@@ -169,7 +170,7 @@ fn verdict(question: &str, request: &AccessCheckRequest, response: &AccessCheckA
         |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let groups = listed(gids.iter().map(u32::to_string).collect());
     let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
-    let who = if response.applies.iter().any(|rule| rule.starts_with('@')) {
+    let who = if response.applies.iter().any(|rule| rule_of_agent(rule).is_some()) {
         "an agent".to_owned()
     } else {
         format!("user {uid} (groups: {groups}{})", place.unwrap_or_default())

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
-use crate::api::for_agent::{ApiError, Body, Params, encode};
+use crate::api::for_agent::{ApiError, Body, Params, Relay, Usage, encode, find_route};
 use crate::node::Clock;
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -89,9 +89,26 @@ impl Call {
         self.duration("wait").ok().flatten().unwrap_or_default()
     }
 
+    /// Returns how the agent treats the request, and the name or lease in its path.
+    pub(super) fn relay(&self) -> (Relay, &str) {
+        let find = |method| find_route(method, &self.path).ok().map(|(it, rest)| (it.relay, rest));
+        find(&self.method).unwrap_or_else(|| match find(&Method::GET) {
+            // Load balancers also check with other methods.
+            Some(check @ (Relay::Alive | Relay::Ready, _)) => check,
+            // A newer member may know the route.
+            _ if self.method.is_safe() => (Relay::Again, ""),
+            _ => (Relay::Once, ""),
+        })
+    }
+
+    /// Returns what a member counts the request as, if this version knows the route.
+    pub(super) fn usage(&self) -> Option<Usage> {
+        find_route(&self.method, &self.path).ok().map(|(route, _)| route.usage)
+    }
+
     /// Returns true if the request may wait in the queue of a timed lock.
     pub(super) fn is_timed_waiter(&self) -> bool {
-        self.path.starts_with("/v1/locks/")
+        self.relay().0 == Relay::Lock
             && self.param("for").is_some()
             && self.param("token").is_none()
             && self.wait() > Span::ZERO
@@ -100,12 +117,16 @@ impl Call {
     /// Callers count a grant from when they sent the request, so a later one covers that time too.
     /// `locks.rs` gives each waiter an idempotency key.
     fn is_repeatable(&self) -> bool {
-        let is_below = |prefix| self.path.starts_with(prefix);
-        let is_renewal = (is_below("/v1/leases/") && self.path.ends_with("/keepalive"))
-            || (is_below("/v1/locks/") && self.param("token").is_some());
-        self.method.is_safe()
-            || is_below("/v1/lead/")
-            || (self.method == Method::POST && (is_renewal || self.is_timed_waiter()))
+        match self.relay().0 {
+            Relay::Again | Relay::Renew | Relay::Step | Relay::Probe => true,
+            Relay::Lock => self.param("token").is_some() || self.is_timed_waiter(),
+            Relay::Once
+            | Relay::Lease
+            | Relay::Revoke
+            | Relay::Unlock
+            | Relay::Alive
+            | Relay::Ready => false,
+        }
     }
 
     /// Returns true if the member would say that nothing was applied, which it cannot know.

@@ -4,15 +4,16 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::header::CONNECTION;
-use http::{HeaderValue, Method, Request};
-use http_body_util::Either;
+use http::{HeaderValue, Request, StatusCode};
+use http_body_util::{BodyExt, Either};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use quorumd_base::{limits, log};
 use quorumd_support::accept::next_connection;
@@ -22,11 +23,13 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::forward::{Call, Reply};
+use super::linger::{Intent, Linger};
 use super::uplink::{Health, Uplink};
 use super::{Grants, locks, steps};
 use crate::api::for_agent::protocol::AGENT_HEADER;
 use crate::api::for_agent::{
-    ApiError, LoopbackAuth, Params, RequestBody, Workers, read_body, text,
+    Activity, ApiError, Body, LoopbackAuth, MonitoredSocket, Params, Phase, Relay, RequestBody,
+    Usage, Workers, read_body, text,
 };
 use crate::host::{AccessRules, Caller, Subject};
 
@@ -52,6 +55,14 @@ struct Agent {
     uplink: Arc<Uplink>,
     grants: Arc<Grants>,
     workers: Arc<Workers>,
+    linger: Linger,
+}
+
+/// The state of one connection.
+struct Connection {
+    activity: Arc<Activity>,
+    /// True while it streams the wait for a lock, an election or a barrier.
+    is_waiting: AtomicBool,
 }
 
 /// How a caller has connected.
@@ -62,18 +73,25 @@ enum Entrance {
     Unix,
 }
 
-/// Serves until `stop` resolves, and a little longer.
+/// Serves until a stop signal, then for at most `linger` while callers have grants.
 pub(super) async fn serve(
     uplink: Arc<Uplink>,
     grants: Grants,
     sockets: Sockets,
-    stop: impl Future<Output = ()>,
+    linger: Duration,
+    mut stop_signal: impl AsyncFnMut(),
 ) {
     let grants = Arc::new(grants);
-    let agent = Arc::new(Agent { uplink, workers: Arc::new(Workers::new(grants.clone())), grants });
+    let workers = Arc::new(Workers::new(grants.clone()));
+    let agent = Arc::new(Agent { uplink, grants, workers, linger: Linger::default() });
     let shutdown = GracefulShutdown::new();
     let mut connections = JoinSet::new();
-    let mut stop = pin!(stop);
+    let mut stop = pin!(async {
+        stop_signal().await;
+        if !linger.is_zero() {
+            agent.linger(linger, stop_signal()).await;
+        }
+    });
 
     let warn = |error: &io::Error| log::warn!(%error, "cannot accept a connection");
     let accept_tcp = || async {
@@ -100,6 +118,16 @@ pub(super) async fn serve(
 }
 
 impl Agent {
+    async fn linger(&self, limit: Duration, second_signal: impl Future<Output = ()>) {
+        log::info!("stopping when no caller has a grant; a second signal stops immediately");
+        let is_needed = || self.grants.has_holders() || self.uplink.releases.try_write().is_err();
+        tokio::select! {
+            () = self.linger.run(is_needed) => {}
+            () = second_signal => {}
+            () = sleep(limit) => log::warn!("--linger is over; the remaining grants will expire"),
+        }
+    }
+
     async fn serve_unix(self: Arc<Self>, socket: UnixStream, stop: Watcher) -> io::Result<()> {
         let caller = Caller::of(&socket)?;
         self.serve_connection(socket, &caller, &Entrance::Unix, stop).await
@@ -131,9 +159,18 @@ impl Agent {
         entrance: &Entrance,
         stop: Watcher,
     ) -> io::Result<()> {
+        let activity = Arc::new(Activity::new());
+        // hyper limits the other phases.
+        activity.enter(Phase::Request);
+        let socket = MonitoredSocket::new(socket, activity.clone());
+        let state = &Arc::new(Connection { activity, is_waiting: AtomicBool::new(false) });
+
         let service = service_fn(|request: Request<Incoming>| async move {
+            state.activity.enter(Phase::Request);
+            state.is_waiting.store(false, Ordering::Relaxed);
             let is_write = !request.method().is_safe();
-            let mut reply = self.respond(caller, entrance, request).await.unwrap_or_else(|error| {
+            let result = self.respond(caller, entrance, state, request).await;
+            let mut reply = result.unwrap_or_else(|error| {
                 let error = if is_write { error.with_applied() } else { error };
                 error.into_response().map(Either::Left)
             });
@@ -141,21 +178,49 @@ impl Agent {
             if matches!(entrance, Entrance::Refused) {
                 reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(reply)
+            let (agent, state) = (self.clone(), state.clone());
+            Ok::<_, Infallible>(reply.map(|body| {
+                body.map_frame(move |frame| {
+                    if let Some(message) = frame.data_ref() {
+                        agent.observe(&state, message);
+                    }
+                    frame
+                })
+            }))
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(limits::IDLE_TIMEOUT.as_duration())
             .max_headers(limits::HEADERS_MAX)
             .max_buf_size(limits::HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(socket), service);
-        stop.watch(connection).await.map_err(io::Error::other)
+            .serve_connection(socket, service);
+
+        let must_stop_waiting = async {
+            self.linger.until_begun().await;
+            state.is_waiting.load(Ordering::Relaxed)
+        };
+        tokio::select! {
+            biased;
+            true = must_stop_waiting => Ok(()),
+            result = stop.watch(connection) => result.map_err(io::Error::other),
+            // An unread stream occupies memory on the member, which all agents of the rule share.
+            () = state.activity.until_stalled() => Ok(()),
+        }
+    }
+
+    /// Notices the message with which a waiter becomes a holder.
+    fn observe(&self, connection: &Connection, message: &[u8]) {
+        if connection.is_waiting.load(Ordering::Relaxed) && self.linger.note_lease(message) {
+            connection.is_waiting.store(false, Ordering::Relaxed);
+            connection.activity.enter(Phase::Holding);
+        }
     }
 
     async fn respond(
         &self,
         caller: &Caller,
         entrance: &Entrance,
+        connection: &Connection,
         request: Request<Incoming>,
     ) -> Result<Reply, ApiError> {
         let (parts, body) = request.map(RequestBody::new).into_parts();
@@ -180,26 +245,64 @@ impl Agent {
             ));
         }
 
-        let path = parts.uri.path();
-        let is_delete = call.method == Method::DELETE;
-        let is_post = call.method == Method::POST;
-        let Self { uplink, grants, workers } = self;
-        match (path, path.strip_prefix("/v1/lead/"), path.strip_prefix("/v1/locks/")) {
-            ("/healthz", ..) => Ok(plain("ok\n")),
-            ("/readyz", ..) => {
+        if call.path.starts_with("/agent/") || !call.path.starts_with('/') {
+            return Err(ApiError::no_such_route());
+        }
+
+        let intent = self.intent(caller, &call);
+        let reply = self.linger.admit(intent, pin!(self.relay(caller, call))).await?;
+        if intent == Intent::AcquireLeased {
+            match reply.body() {
+                Either::Left(Body::Full(json)) => _ = self.linger.note_lease(json),
+                _ => connection.is_waiting.store(true, Ordering::Relaxed),
+            }
+        }
+        Ok(reply)
+    }
+
+    fn intent(&self, caller: &Caller, call: &Call) -> Intent {
+        let (relay, name) = call.relay();
+        match call.usage() {
+            Some(Usage::Hold) => Intent::Hold,
+            Some(Usage::Step) if self.grants.candidates.leads(caller, name, call) => Intent::Hold,
+            Some(Usage::Step) => Intent::AcquireTimed,
+            Some(Usage::Lock) if call.param("token").is_some() => Intent::Hold,
+            Some(Usage::Lock) if call.param("for").is_some() => Intent::AcquireTimed,
+            Some(Usage::Lock | Usage::Enter) => Intent::AcquireLeased,
+            _ if relay == Relay::Lease => Intent::AcquireLeased,
+            _ => Intent::Other,
+        }
+    }
+
+    /// Treats a request as the table of routes says.
+    async fn relay(&self, caller: &Caller, call: Call) -> Result<Reply, ApiError> {
+        let Self { uplink, grants, workers, linger } = self;
+        let (relay, name) = call.relay();
+        let name = &name.to_owned();
+        match relay {
+            Relay::Alive => Ok(plain("ok\n")),
+            Relay::Ready if linger.has_begun() => Err(ApiError::shutting_down()),
+            Relay::Ready => {
                 uplink.link(Health::Ready, Duration::ZERO).await.map(|_| plain("ready\n"))
             }
-            (_, Some(name), _) if is_post || is_delete => {
-                steps::respond(grants, workers, caller, name, call).await
-            }
-            (_, Some(_), _) => grants.candidates.probe(&call).await,
-            (_, _, Some(name)) if is_delete || is_post && call.param("for").is_some() => {
+            Relay::Step => steps::respond(grants, workers, caller, name, call).await,
+            Relay::Probe => grants.candidates.probe(&call).await,
+            Relay::Lock if call.param("for").is_none() => Ok(uplink.forward(&call).await?.0),
+            Relay::Lock | Relay::Unlock => {
                 locks::respond(grants, workers, caller, name, call).await
             }
-            _ if path.starts_with("/agent/") || !path.starts_with('/') => {
-                Err(ApiError::no_such_route())
+            Relay::Renew | Relay::Revoke => {
+                let (reply, _) = uplink.forward(&call).await?;
+                match (relay, reply.status(), reply.body()) {
+                    (Relay::Renew, StatusCode::OK, Either::Left(Body::Full(json))) => {
+                        linger.note_lease(json);
+                    }
+                    (_, StatusCode::OK | StatusCode::NOT_FOUND, _) => linger.forget_lease(name),
+                    _ => {}
+                }
+                Ok(reply)
             }
-            _ => Ok(uplink.forward(&call).await?.0),
+            Relay::Once | Relay::Again | Relay::Lease => Ok(uplink.forward(&call).await?.0),
         }
     }
 }

@@ -188,6 +188,10 @@ impl Locks {
         self.table().by_number.values().any(|record| record.ends.contains_key(&Some(worker)))
     }
 
+    pub(super) fn has_holder(&self) -> bool {
+        !self.table().by_token.is_empty()
+    }
+
     /// Counts a request among the open ones of its lock, and returns the lock's number.
     fn begin(self: &Arc<Self>, name: &str, token: Option<u64>) -> u64 {
         let mut table = self.table();

@@ -8,14 +8,17 @@
 //! | `local.rs` | serves the connections of callers |
 //! | `steps.rs`, `step_files.rs` | names the candidates of `/v1/lead`, and lets them leave |
 //! | `locks.rs` | ends timed locks on time |
+//! | `linger.rs` | serves the remaining holders after a stop signal |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
-//! | `uplink.rs`, `dial.rs`, `names.rs` | keeps one connection to a member that is ready |
+//! | `uplink.rs`, `search.rs`, `dial.rs`, `names.rs` | keeps a connection to a ready member |
 
 mod dial;
 mod forward;
+mod linger;
 mod local;
 mod locks;
 mod names;
+mod search;
 mod step_files;
 mod steps;
 mod uplink;
@@ -23,12 +26,13 @@ mod uplink;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorumd_engine::replica::Worker;
 
-use self::dial::Dialer;
 pub use self::local::Sockets;
 use self::locks::Locks;
+use self::search::Dialer;
 use self::step_files::StepFiles;
 use self::steps::Candidates;
 use self::uplink::Uplink;
@@ -48,12 +52,21 @@ pub struct Options {
     pub members: Vec<String>,
     /// Where the candidates are kept for the next start under this kernel.
     pub directory: PathBuf,
+    /// The longest time for which callers with grants are served after a stop signal.
+    pub linger: Duration,
 }
 
 /// What the agent has passed on to its callers for a stated time.
 struct Grants {
     candidates: Arc<Candidates>,
     locks: Arc<Locks>,
+}
+
+impl Grants {
+    /// Returns true if a caller leads in steps, or holds a timed lock.
+    fn has_holders(&self) -> bool {
+        self.candidates.has_leader() || self.locks.has_holder()
+    }
 }
 
 impl Dependents for Grants {
@@ -67,18 +80,18 @@ impl Dependents for Grants {
     }
 }
 
-/// Serves until `stop` resolves. Fails only at the start, if the directory cannot be used.
+/// Serves until it is stopped. Fails only at the start, if the directory cannot be used.
 pub async fn serve(
     options: Options,
     sockets: Sockets,
-    stop: impl Future<Output = ()>,
+    stop_signal: impl AsyncFnMut(),
 ) -> io::Result<()> {
     let uplink = Arc::new(Uplink::new());
     let candidates = Candidates::resume(StepFiles::open(&options.directory)?, uplink.clone())?;
     let grants = Grants { candidates, locks: Locks::new(uplink.clone()) };
 
     tokio::select! {
-        () = local::serve(uplink.clone(), grants, sockets, stop) => Ok(()),
+        () = local::serve(uplink.clone(), grants, sockets, options.linger, stop_signal) => Ok(()),
         never = uplink.maintain(Dialer::new(options)) => match never {},
     }
 }

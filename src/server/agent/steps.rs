@@ -39,6 +39,8 @@ pub(super) struct Candidates {
 struct Entry {
     names: Names,
     candidate: AgentCandidate,
+    /// True from a granted step until another candidate leads. Assumed after a restart.
+    leads: bool,
     /// What its file says.
     stored: Option<Kept>,
     /// Wakes the task that lets it leave.
@@ -82,10 +84,7 @@ pub(super) async fn respond(
     let query = call.query.clone();
     call.set_param("pid", None);
     let params = Params::parse(Some(&query), LEAD_PARAMETERS)?;
-    // The member refuses what is not UTF-8, which must not be taken for another candidate first.
-    let text = |bytes: bytes::Bytes| bytes.escape_ascii().to_string();
-    let id = params.bytes("id").map(text);
-    let local = identity(caller, &text(path_bytes(name, "name")?), id.as_deref())?;
+    let local = local_name(caller, name, &params)?;
     if call.method == Method::DELETE {
         // A request that is refused must not end the candidacy.
         params.timeout()?;
@@ -105,14 +104,20 @@ pub(super) async fn respond(
 
     let (mut reply, _) = candidates.uplink.forward(&call).await?;
     let note = take_note(&mut reply);
-    let recorded =
-        candidates.update(&request.names, |Entry { candidate, .. }| match reply.status() {
-            StatusCode::OK => {
-                candidate.granted(request.worker, step, note.lease.map(Into::into), Clock.instant())
-            }
-            StatusCode::CONFLICT => candidate.refused(note.must_leave),
-            _ => {}
-        });
+    let recorded = candidates.update(&request.names, |Entry { candidate, leads, .. }| match reply
+        .status()
+    {
+        StatusCode::OK => {
+            *leads = true;
+            candidate.granted(request.worker, step, note.lease.map(Into::into), Clock.instant());
+        }
+        StatusCode::CONFLICT => {
+            // A leader that must leave may still be in its last step.
+            *leads &= note.must_leave;
+            candidate.refused(note.must_leave);
+        }
+        _ => {}
+    });
 
     pid.check_alive(grants)?;
     if reply.status() == StatusCode::OK && recorded.is_none() {
@@ -136,7 +141,10 @@ impl Candidates {
             }
             let mut table = candidates.table();
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
-            table.insert(entry.names.local.clone(), Entry { stored: Some(kept), ..entry });
+            table.insert(
+                entry.names.local.clone(),
+                Entry { leads: true, stored: Some(kept), ..entry },
+            );
         }
         Ok(candidates)
     }
@@ -150,6 +158,17 @@ impl Candidates {
 
     pub(super) fn depends_on(&self, worker: Worker) -> bool {
         self.table().values().any(|entry| entry.candidate.depends_on(worker))
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.table().values().any(|entry| entry.leads)
+    }
+
+    /// Returns true if this request for a step comes from the leader of its election.
+    pub(super) fn leads(&self, caller: &Caller, name: &str, call: &Call) -> bool {
+        let params = Params::parse(call.param("id"), &["id"]);
+        let local = params.and_then(|params| local_name(caller, name, &params));
+        local.is_ok_and(|local| self.table().get(&local).is_some_and(|entry| entry.leads))
     }
 
     /// `GET /v1/lead/{name}`
@@ -266,7 +285,7 @@ impl Candidates {
     fn new_entry(self: &Arc<Self>, names: Names, candidate: AgentCandidate) -> Entry {
         let changed = Arc::new(Notify::new());
         tokio::spawn(self.clone().attend(names.clone(), changed.clone()));
-        Entry { names, candidate, stored: None, changed, departure: Arc::default() }
+        Entry { names, candidate, leads: false, stored: None, changed, departure: Arc::default() }
     }
 
     /// Runs as long as a candidate has this identity.
@@ -304,6 +323,13 @@ impl Candidates {
     fn table(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn local_name(caller: &Caller, name: &str, params: &Params<'_>) -> Result<String, ApiError> {
+    // The member refuses what is not UTF-8, which must not be taken for another candidate first.
+    let text = |bytes: bytes::Bytes| bytes.escape_ascii().to_string();
+    let id = params.bytes("id").map(text);
+    identity(caller, &text(path_bytes(name, "name")?), id.as_deref())
 }
 
 fn new_identity() -> String {

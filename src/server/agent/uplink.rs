@@ -14,7 +14,8 @@ use quorumd_base::log;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
-use super::dial::{Dialer, Fault, Link, Session, jittered};
+use super::dial::{Fault, Link, Session, jittered};
+use super::search::Dialer;
 use crate::api::for_agent::ApiError;
 use crate::api::for_agent::protocol::BEAT_EVERY;
 
@@ -108,8 +109,8 @@ impl Uplink {
             }
 
             dialer.learn(&session);
-            let grace =
-                if health == Some(Health::Unready) { UNREADY_GRACE } else { Duration::ZERO };
+            let may_recover = health == Some(Health::Unready) && !session.link.is_closed();
+            let grace = if may_recover { UNREADY_GRACE } else { Duration::ZERO };
             let mut search = pin!(async {
                 sleep(jittered(grace)).await;
                 dialer.search(|fault| self.report(fault)).await

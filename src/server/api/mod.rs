@@ -79,10 +79,12 @@ pub use quorumd_client::messages as types;
 pub(crate) mod for_agent {
     pub(crate) use crate::api::agents::protocol;
     pub(crate) use crate::api::http::body::{RequestBody, read as read_body};
+    pub(crate) use crate::api::http::connection::{Activity, MonitoredSocket, Phase};
     pub(crate) use crate::api::http::loopback::LoopbackAuth;
     pub(crate) use crate::api::http::params::{Params, path_bytes};
     pub(crate) use crate::api::http::problem::ApiError;
     pub(crate) use crate::api::http::response::{encode, text};
+    pub(crate) use crate::api::http::route::{Relay, Usage, find as find_route};
     pub(crate) use crate::api::http::stream::Body;
     pub(crate) use crate::api::lead::{PARAMETERS as LEAD_PARAMETERS, identity};
     pub(crate) use crate::api::shared::workers::{Dependents, Workers};

@@ -317,6 +317,7 @@ impl Stream {
             for message in
                 [output.into_message(), leader_output.into_message()].into_iter().flatten()
             {
+                let _unread = self.snapshot_room.as_ref().map(|it| self.account.awaits_reader(it));
                 sender.send(message).await;
                 sent_at = Instant::now();
             }

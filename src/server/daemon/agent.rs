@@ -7,12 +7,15 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
-use quorumd_base::{NODE_NAME_RULE, is_node_name, log};
+use quorumd_base::{NODE_NAME_RULE, Span, is_node_name, log};
 use quorumd_support::systemd::{NotifyState, notify};
+use quorumd_support::yaml::values;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
+use super::agent_token;
 use super::descriptors::{Descriptors, raise_descriptor_limit};
 use super::exit::{ExitCode, Failure, report_result};
 use super::run_options::value;
@@ -34,8 +37,9 @@ pub struct AgentOptions {
     /// Name of this host in lists and histories (or set QUORUMD_NODE_NAME) [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// The members' ports for agents, separated by commas [default: those in the token]
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    /// Where members serve agents, separated by commas: HOST, reached at HOST:7403, or HOST:PORT
+    /// [default: those in the token]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
     members: Vec<String>,
     /// Path of the unix socket for local programs (or set QUORUMD_SOCKET) [default:
     /// /run/quorumd/quorumd.sock]
@@ -47,6 +51,25 @@ pub struct AgentOptions {
     /// Also serve local programs on this loopback address
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<SocketAddr>,
+    /// After SIGTERM or SIGINT, keep serving for at most this long while callers lead, or hold
+    /// locks or leases. New holders are refused, and a second signal stops the agent
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    linger: Span,
+}
+
+fn duration(text: &str) -> Result<Span, String> {
+    values::duration(text).map_err(|wanted| format!("expected {wanted}"))
+}
+
+/// Also accepts any other host with a port, such as `0.0.0.0:7403`, which no token may have.
+fn member(text: &str) -> anyhow::Result<String> {
+    let text = text.trim();
+    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    match agent_token::address(text) {
+        Ok(address) => Ok(address),
+        Err(_) if has_port => Ok(text.to_owned()),
+        Err(_) => bail!("--members: {text:?} is not HOST or HOST:PORT"),
+    }
 }
 
 /// Runs an agent until SIGINT or SIGTERM arrives.
@@ -68,6 +91,8 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.context("cannot start the runtime")?.block_on(async {
         let mut signals = StopSignals::new().context("cannot listen for signals")?;
+        // Tools send SIGHUP after they have replaced the token, which the agent notices by itself.
+        let _hangup = signal(SignalKind::hangup()).context("cannot listen for signals")?;
         let local = LocalSocket::new(&socket, descriptors.local)?;
         let cleanup = local.cleanup(&socket);
 
@@ -77,7 +102,7 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
             let directory = options.directory.clone();
             log::info!(socket = %socket.path.display(), "the agent has started");
             notify(&[NotifyState::Ready]);
-            let served = agent::serve(options, sockets, async { _ = signals.next().await }).await;
+            let served = agent::serve(options, sockets, async || _ = signals.next().await).await;
             served.with_context(|| format!("cannot use {}", directory.display()))
         };
         let result = serving.await;
@@ -112,11 +137,7 @@ impl AgentOptions {
             bail!("this host cannot be called {name:?}: set --name to {NODE_NAME_RULE}");
         }
 
-        let has_port =
-            |it: &&String| it.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u16>().is_ok());
-        if let Some(address) = self.members.iter().find(|address| !has_port(address)) {
-            bail!("--members: {address:?} is not HOST:PORT");
-        }
+        let members = self.members.iter().map(|it| member(it)).collect::<Result<_, _>>()?;
         if self.http.is_some_and(|address| !address.ip().is_loopback()) {
             bail!("--http must be a loopback address, because its callers get the token's rights");
         }
@@ -124,6 +145,7 @@ impl AgentOptions {
         let path = absolute(value(&self.socket, "SOCKET").unwrap_or(SOCKET_PATH.to_owned()))?;
         let directory = path.with_added_extension("candidates");
         let socket = Socket { path, mode: SOCKET_MODE, group: self.socket_group.clone() };
-        Ok((Options { name, token, token_file, members: self.members.clone(), directory }, socket))
+        let linger = self.linger.as_duration();
+        Ok((Options { name, token, token_file, members, directory, linger }, socket))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! This needs no running cluster, because a token has no rights until a rule lists its key.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -40,9 +41,17 @@ pub struct AgentTokenOptions {
     config: PathBuf,
 }
 
-fn address(text: &str) -> Result<String, String> {
+/// Parses one address in `--members`, here and for `quorumd agent`.
+pub(super) fn address(text: &str) -> Result<String, String> {
+    // A final dot makes a name absolute, which spares a pod its DNS search list.
+    let with_port = |text: &str| match text.split_once(".:") {
+        Some((name, port)) if name.parse::<Ipv4Addr>().is_err() && !name.starts_with('[') => {
+            values::address(&format!("{name}:{port}")).map(|_| text.to_owned())
+        }
+        _ => values::address(text),
+    };
     let text = text.trim();
-    let address = values::address(text).or_else(|_| values::address(&format!("{text}:{PORT}")));
+    let address = with_port(text).or_else(|_| with_port(&format!("{text}:{PORT}")));
     address.map_err(|_| "expected HOST or HOST:PORT".to_owned())
 }
 

@@ -139,10 +139,16 @@ pub fn entry_line(place: &Place) -> String {
     line
 }
 
+/// Returns the rule if this is the name of an agent, `HOST@RULE`, or of all its agents, `@RULE`.
+/// No node and no access rule can have such a name.
+pub fn rule_of_agent(name: &str) -> Option<&str> {
+    name.split_once('@').map(|(_, rule)| rule)
+}
+
 /// Formats the host, process and user of a holder, as far as they are known.
 pub fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
     // The name of an agent's host already has the rule for which its user id stands.
-    let uid = uid.filter(|_| !node.contains('@'));
+    let uid = uid.filter(|_| rule_of_agent(node).is_none());
     let mut text = node.to_owned();
     for (name, id) in [("pid", pid), ("uid", uid)] {
         if let Some(id) = id {

@@ -5,6 +5,8 @@ mod failover;
 mod forwarding;
 mod grants;
 mod limits;
+mod linger;
 mod port;
 mod tokens;
+mod uplink;
 mod views;

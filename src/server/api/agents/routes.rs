@@ -1,4 +1,4 @@
-//! Decides which requests agents may send. A route is closed until it is listed here.
+//! Serves the requests of agents as the table of routes classifies them.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::api::http::body;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
-use crate::api::http::route::{self, Route};
+use crate::api::http::route::{self, Route, Usage};
 use crate::api::lead;
 use crate::api::shared::context::Context;
 use crate::api::status::starting_view;
@@ -51,25 +51,16 @@ impl Offer {
         let (route, rest) = route::find(method, path)?;
         request.rest = rest.to_owned();
 
-        Ok(match (route.method.as_str(), route.pattern) {
-            ("POST", "/v1/lead/{*rest}") if !lead::is_queued(context, request) => Self::Enter,
-            _ if route::is_for_holders(request) => Self::Hold,
-            ("POST", "/v1/locks/{*rest}" | "/v1/elections/{*rest}" | "/v1/barriers/{*rest}") => {
-                Self::Enter
-            }
-            ("PUT", "/v1/kv/{*rest}" | "/v1/elections/{*rest}")
-            | ("DELETE", "/v1/kv/{*rest}" | "/v1/kv")
-            | ("POST", "/v1/txn" | "/v1/leases") => Self::Write,
-            ("GET", "/v1/kv/{*rest}" | "/v1/kv" | "/v1/watch")
-            | ("GET", "/v1/log/{*rest}" | "/v1/log" | "/v1/diff" | "/v1/jumps")
-            | ("GET", "/v1/leases" | "/v1/leases/{rest}" | "/v1/leases/{rest}/events")
-            | ("GET", "/v1/locks" | "/v1/locks/{*rest}" | "/v1/lead/{*rest}")
-            | ("GET", "/v1/elections" | "/v1/elections/{*rest}")
-            | ("GET", "/v1/barriers" | "/v1/barriers/{*rest}" | "/problems/{rest}")
-            | ("POST", "/v1/access/check") => Self::Read,
-            ("PUT" | "DELETE", "/v1/reports/{*rest}") => Self::Report,
-            ("GET", "/v1/status") => Self::Status,
-            _ => return Err(closed(route)),
+        Ok(match route.usage {
+            Usage::Closed => return Err(closed(route)),
+            Usage::Read => Self::Read,
+            Usage::Write => Self::Write,
+            Usage::Hold => Self::Hold,
+            Usage::Lock if request.has_param("token") => Self::Hold,
+            Usage::Step if lead::is_queued(context, request) => Self::Hold,
+            Usage::Enter | Usage::Lock | Usage::Step => Self::Enter,
+            Usage::Report => Self::Report,
+            Usage::Status => Self::Status,
         })
     }
 

@@ -147,6 +147,19 @@ impl Activity {
         now.saturating_sub(self.since_millis.load(Ordering::Relaxed)) > limit.as_millis()
     }
 
+    /// Waits until the peer has left its socket full for too long. This serves a connection that
+    /// no server checks, and that stays in the phases without a time limit.
+    pub async fn until_stalled(&self) {
+        while !self.is_overdue() {
+            let blocked_for = match self.blocked_millis.load(Ordering::Relaxed) {
+                0 => Span::ZERO,
+                since => Span::from_millis(self.millis().saturating_sub(since)),
+            };
+            let left = WRITE_TIMEOUT.less(blocked_for).max(Span::from_secs(1));
+            tokio::time::sleep(left.as_duration()).await;
+        }
+    }
+
     /// Returns for how many milliseconds the connection has waited for a request, if that is long
     /// enough to close it in favour of a new one.
     pub fn silence(&self) -> Option<u64> {

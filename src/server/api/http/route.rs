@@ -37,6 +37,54 @@ pub enum Access {
     Rules,
 }
 
+/// What a request counts as on a member's port for agents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// Agents may not send it.
+    Closed,
+    Read,
+    Write,
+    /// A write that adds a queue entry.
+    Enter,
+    /// A renewal or a release. On the unix socket, these may also use the spare connections.
+    Hold,
+    /// `Hold` with a `token`, and otherwise `Enter`.
+    Lock,
+    /// `Hold` if the candidate is in the queue, and otherwise `Enter`.
+    Step,
+    /// A supervisor's report, which is accepted and dropped.
+    Report,
+    /// The status, without the member's own details.
+    Status,
+}
+
+/// What an agent does with the request of a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relay {
+    /// Sends it to one member. If that member fails, the outcome is unknown.
+    Once,
+    /// Sends it again if the member fails.
+    Again,
+    /// `Once`, and notes the new lease.
+    Lease,
+    /// `Again`, and notes the lease's new deadline.
+    Renew,
+    /// `Once`, and forgets the lease.
+    Revoke,
+    /// Keeps track of a timed lock. `Again` for its extensions and waiters, and otherwise `Once`.
+    Lock,
+    /// `Once`, and forgets a timed lock.
+    Unlock,
+    /// `Again`, in the name of the caller's candidate.
+    Step,
+    /// `Again`, and checks that the leader is behind this agent.
+    Probe,
+    /// Responds itself that it runs.
+    Alive,
+    /// Responds itself whether it has a member.
+    Ready,
+}
+
 /// The response that a handler prepares.
 type ResponseFuture<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
@@ -46,89 +94,93 @@ pub struct Route {
     /// The path as `matchit` reads it. The part called `rest` is in [`ApiRequest::rest`].
     pub pattern: &'static str,
     pub access: Access,
+    pub usage: Usage,
+    pub relay: Relay,
     handler: for<'a> fn(&'a Arc<Context>, ApiRequest) -> ResponseFuture<'a>,
 }
 
 macro_rules! routes {
-    ($($method:ident $pattern:literal $access:ident $handler:path;)*) => {
+    ($($method:ident $pattern:literal $access:ident $usage:ident $relay:ident $handler:path;)*) => {
         &[$(Route {
             method: Method::$method,
             pattern: $pattern,
             access: Access::$access,
+            usage: Usage::$usage,
+            relay: Relay::$relay,
             handler: |context, request| Box::pin($handler(context, request)),
         }),*]
     };
 }
 
-/// All routes. Every `GET` route also serves `HEAD`.
+/// All routes, with their [`Access`], [`Usage`] and [`Relay`]. Every `GET` route also serves `HEAD`.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = routes! {
-    GET    "/v1/kv/{*rest}"                Rules         kv::get;
-    PUT    "/v1/kv/{*rest}"                Rules         kv::put;
-    DELETE "/v1/kv/{*rest}"                Rules         kv::delete;
-    GET    "/v1/kv"                        Rules         kv_list::list;
-    DELETE "/v1/kv"                        Rules         kv::delete_prefix;
-    GET    "/v1/log/{*rest}"               Rules         key_log::get;
-    DELETE "/v1/log/{*rest}"               Administrator key_log::forget_key;
-    GET    "/v1/log"                       Rules         key_log::get_prefix;
-    GET    "/v1/diff"                      Rules         key_log::diff;
-    DELETE "/v1/log"                       Administrator key_log::forget_prefix;
-    GET    "/v1/jumps"                     Anyone        key_log::jumps;
-    POST   "/v1/txn"                       Rules         txn::txn;
-    GET    "/v1/watch"                     Rules         watch::watch;
-    GET    "/v1/leases"                    Rules         lease_list::list;
-    POST   "/v1/leases"                    Rules         lease::grant;
-    DELETE "/v1/users/{rest}/leases"       Administrator user_leases::revoke;
-    GET    "/v1/leases/{rest}"             Rules         lease_list::get;
-    DELETE "/v1/leases/{rest}"             Rules         lease::revoke;
-    GET    "/v1/leases/{rest}/events"      Rules         lease::events;
-    POST   "/v1/leases/{rest}/keepalive"   Rules         lease::keepalive;
-    POST   "/v1/leases/{rest}/tether"      Rules         lease::tether;
-    GET    "/v1/locks"                     Rules         lock::list;
-    GET    "/v1/locks/{*rest}"             Rules         lock::get;
-    POST   "/v1/locks/{*rest}"             Rules         lock::acquire;
-    DELETE "/v1/locks/{*rest}"             Rules         lock::release;
-    GET    "/v1/elections"                 Rules         election::list;
-    GET    "/v1/elections/{*rest}"         Rules         election::get;
-    POST   "/v1/elections/{*rest}"         Rules         election::campaign;
-    PUT    "/v1/elections/{*rest}"         Rules         election::proclaim;
-    DELETE "/v1/elections/{*rest}"         Rules         election::resign;
-    GET    "/v1/lead/{*rest}"              Rules         lead::get;
-    POST   "/v1/lead/{*rest}"              Rules         lead::request_step;
-    DELETE "/v1/lead/{*rest}"              Rules         lead::leave;
-    GET    "/v1/barriers"                  Rules         barrier::list;
-    GET    "/v1/barriers/{*rest}"          Rules         barrier::get;
-    POST   "/v1/barriers/{*rest}"          Rules         barrier::enter;
-    DELETE "/v1/barriers/{*rest}"          Rules         barrier::remove_place;
-    GET    "/v1/services"                  Rules         services::list;
-    DELETE "/v1/services/{*rest}"          Administrator services::remove;
-    POST   "/v1/management/{*rest}"        Rules         management::take_step;
-    PUT    "/v1/reports/{*rest}"           Rules         services::put_report;
-    DELETE "/v1/reports/{*rest}"           Rules         services::delete_report;
-    GET    "/v1/status"                    Anyone        status::status;
-    GET    "/v1/cluster"                   Administrator cluster::cluster;
-    GET    "/v1/members"                   Anyone        members::list;
-    PUT    "/v1/members"                   Administrator members::put;
-    POST   "/v1/members/cancel"            Administrator members::cancel;
-    POST   "/v1/leader"                    Administrator members::transfer;
-    POST   "/v1/reload"                    Administrator status::reload;
-    POST   "/v1/compact"                   Administrator txn::compact;
-    GET    "/v1/backup"                    Administrator backup::save;
-    PUT    "/v1/backup"                    Administrator backup::restore;
-    GET    "/v1/access"                    Administrator access::list;
-    POST   "/v1/access/check"              Anyone        access::check;
-    GET    "/v1/ca"                        Administrator ca::status;
-    POST   "/v1/ca/finish"                 Administrator ca::finish;
-    POST   "/v1/ca/rotate"                 Administrator ca::rotate;
-    GET    "/v1/tokens"                    Administrator tokens::list;
-    POST   "/v1/tokens"                    Administrator tokens::create;
-    DELETE "/v1/tokens/{rest}"             Administrator tokens::revoke;
-    GET    "/v1/joins"                     Anyone        tokens::joins;
-    DELETE "/v1/joins/{rest}"              Administrator tokens::cancel;
-    GET    "/healthz"                      Anyone        health::healthz;
-    GET    "/readyz"                       Anyone        health::readyz;
-    GET    "/metrics"                      Anyone        metrics::metrics;
-    GET    "/problems/{rest}"              Anyone        help::problem;
+    GET    "/v1/kv/{*rest}"               Rules         Read   Again  kv::get;
+    PUT    "/v1/kv/{*rest}"               Rules         Write  Once   kv::put;
+    DELETE "/v1/kv/{*rest}"               Rules         Write  Once   kv::delete;
+    GET    "/v1/kv"                       Rules         Read   Again  kv_list::list;
+    DELETE "/v1/kv"                       Rules         Write  Once   kv::delete_prefix;
+    GET    "/v1/log/{*rest}"              Rules         Read   Again  key_log::get;
+    DELETE "/v1/log/{*rest}"              Administrator Closed Once   key_log::forget_key;
+    GET    "/v1/log"                      Rules         Read   Again  key_log::get_prefix;
+    GET    "/v1/diff"                     Rules         Read   Again  key_log::diff;
+    DELETE "/v1/log"                      Administrator Closed Once   key_log::forget_prefix;
+    GET    "/v1/jumps"                    Anyone        Read   Again  key_log::jumps;
+    POST   "/v1/txn"                      Rules         Write  Once   txn::txn;
+    GET    "/v1/watch"                    Rules         Read   Again  watch::watch;
+    GET    "/v1/leases"                   Rules         Read   Again  lease_list::list;
+    POST   "/v1/leases"                   Rules         Write  Lease  lease::grant;
+    DELETE "/v1/users/{rest}/leases"      Administrator Closed Once   user_leases::revoke;
+    GET    "/v1/leases/{rest}"            Rules         Read   Again  lease_list::get;
+    DELETE "/v1/leases/{rest}"            Rules         Hold   Revoke lease::revoke;
+    GET    "/v1/leases/{rest}/events"     Rules         Read   Again  lease::events;
+    POST   "/v1/leases/{rest}/keepalive"  Rules         Hold   Renew  lease::keepalive;
+    POST   "/v1/leases/{rest}/tether"     Rules         Closed Once   lease::tether;
+    GET    "/v1/locks"                    Rules         Read   Again  lock::list;
+    GET    "/v1/locks/{*rest}"            Rules         Read   Again  lock::get;
+    POST   "/v1/locks/{*rest}"            Rules         Lock   Lock   lock::acquire;
+    DELETE "/v1/locks/{*rest}"            Rules         Hold   Unlock lock::release;
+    GET    "/v1/elections"                Rules         Read   Again  election::list;
+    GET    "/v1/elections/{*rest}"        Rules         Read   Again  election::get;
+    POST   "/v1/elections/{*rest}"        Rules         Enter  Once   election::campaign;
+    PUT    "/v1/elections/{*rest}"        Rules         Write  Once   election::proclaim;
+    DELETE "/v1/elections/{*rest}"        Rules         Hold   Once   election::resign;
+    GET    "/v1/lead/{*rest}"             Rules         Read   Probe  lead::get;
+    POST   "/v1/lead/{*rest}"             Rules         Step   Step   lead::request_step;
+    DELETE "/v1/lead/{*rest}"             Rules         Hold   Step   lead::leave;
+    GET    "/v1/barriers"                 Rules         Read   Again  barrier::list;
+    GET    "/v1/barriers/{*rest}"         Rules         Read   Again  barrier::get;
+    POST   "/v1/barriers/{*rest}"         Rules         Enter  Once   barrier::enter;
+    DELETE "/v1/barriers/{*rest}"         Rules         Hold   Once   barrier::remove_place;
+    GET    "/v1/services"                 Rules         Closed Again  services::list;
+    DELETE "/v1/services/{*rest}"         Administrator Closed Once   services::remove;
+    POST   "/v1/management/{*rest}"       Rules         Closed Once   management::take_step;
+    PUT    "/v1/reports/{*rest}"          Rules         Report Once   services::put_report;
+    DELETE "/v1/reports/{*rest}"          Rules         Report Once   services::delete_report;
+    GET    "/v1/status"                   Anyone        Status Again  status::status;
+    GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
+    GET    "/v1/members"                  Anyone        Closed Again  members::list;
+    PUT    "/v1/members"                  Administrator Closed Once   members::put;
+    POST   "/v1/members/cancel"           Administrator Closed Once   members::cancel;
+    POST   "/v1/leader"                   Administrator Closed Once   members::transfer;
+    POST   "/v1/reload"                   Administrator Closed Once   status::reload;
+    POST   "/v1/compact"                  Administrator Closed Once   txn::compact;
+    GET    "/v1/backup"                   Administrator Closed Again  backup::save;
+    PUT    "/v1/backup"                   Administrator Closed Once   backup::restore;
+    GET    "/v1/access"                   Administrator Closed Again  access::list;
+    POST   "/v1/access/check"             Anyone        Read   Once   access::check;
+    GET    "/v1/ca"                       Administrator Closed Again  ca::status;
+    POST   "/v1/ca/finish"                Administrator Closed Once   ca::finish;
+    POST   "/v1/ca/rotate"                Administrator Closed Once   ca::rotate;
+    GET    "/v1/tokens"                   Administrator Closed Again  tokens::list;
+    POST   "/v1/tokens"                   Administrator Closed Once   tokens::create;
+    DELETE "/v1/tokens/{rest}"            Administrator Closed Once   tokens::revoke;
+    GET    "/v1/joins"                    Anyone        Closed Again  tokens::joins;
+    DELETE "/v1/joins/{rest}"             Administrator Closed Once   tokens::cancel;
+    GET    "/healthz"                     Anyone        Closed Alive  health::healthz;
+    GET    "/readyz"                      Anyone        Closed Ready  health::readyz;
+    GET    "/metrics"                     Anyone        Closed Again  metrics::metrics;
+    GET    "/problems/{rest}"             Anyone        Read   Again  help::problem;
 };
 
 /// The routes of each path.
@@ -179,13 +231,8 @@ pub fn is_for_holders(request: &ApiRequest) -> bool {
     let Ok((route, _)) = find(&request.parts.method, request.parts.uri.path()) else {
         return false;
     };
-    match (route.method.as_str(), route.pattern) {
-        ("POST", "/v1/locks/{*rest}") => request.has_param("token"),
-        ("POST", "/v1/lead/{*rest}" | "/v1/leases/{rest}/keepalive")
-        | ("DELETE", "/v1/locks/{*rest}" | "/v1/elections/{*rest}" | "/v1/lead/{*rest}")
-        | ("DELETE", "/v1/barriers/{*rest}" | "/v1/leases/{rest}") => true,
-        _ => false,
-    }
+    matches!(route.usage, Usage::Hold | Usage::Step)
+        || (route.usage == Usage::Lock && request.has_param("token"))
 }
 
 /// Handles a request.

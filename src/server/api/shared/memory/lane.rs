@@ -12,9 +12,13 @@ use tokio::time::{Duration, Instant, timeout};
 
 use super::LARGE_BYTES;
 use crate::api::http::connection::{Activity, CloseCommand};
+use crate::host::is_agent_uid;
 
 /// How long a stream may leave a message unread while another stream waits for its room.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An agent gets this much longer, so that it can drop the one caller that has stalled. A member
+/// can only close the connection of all its callers.
+const AGENT_GRACE: Duration = Duration::from_secs(4);
 /// Interval at which a waiting stream looks for such messages.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -33,6 +37,15 @@ pub(super) enum Consumer {
     Process { uid: u32, pid: Option<u32> },
     /// The connection of an etcd client.
     Connection(usize),
+}
+
+impl Consumer {
+    fn stall_timeout(self) -> Duration {
+        match self {
+            Self::Process { uid, .. } if is_agent_uid(uid) => STALL_TIMEOUT + AGENT_GRACE,
+            Self::Process { .. } | Self::Connection(_) => STALL_TIMEOUT,
+        }
+    }
 }
 
 /// Memory that is reserved until this is dropped.
@@ -187,7 +200,7 @@ impl Lane {
         let messages = unsent.iter().filter_map(Weak::upgrade);
         messages
             .filter(|message| among.is_none_or(|consumer| consumer == message.consumer))
-            .filter(|message| now >= message.since + STALL_TIMEOUT)
+            .filter(|message| now >= message.since + message.consumer.stall_timeout())
             .collect()
     }
 

@@ -303,6 +303,13 @@ impl Account {
         Occupant::wrap(key, room, || lane.track(self.consumer, self.connection.clone()))
     }
 
+    /// Records that a stream with room for records waits for its reader, until the result is
+    /// dropped. Only agents need this: any other reader that stalls has a full socket.
+    pub fn awaits_reader(&self, records: &Room) -> Option<impl Send + use<>> {
+        let is_tracked = std::ptr::eq(self.pool, &AGENTS) && !matches!(records, Room::Uncounted);
+        is_tracked.then(|| self.pool.stream_records.track(self.consumer, self.connection.clone()))
+    }
+
     fn response_lane(&self, bytes: usize) -> &'static Lane {
         if bytes <= VALUE_RESPONSE_BYTES_MAX { &self.pool.values } else { &self.pool.lists }
     }

@@ -1,0 +1,125 @@
+//! Keeps a stopping agent in service for the callers that have grants, and turns new holders away.
+//!
+//! Steps and timed locks have their own tables. Leases that callers renew themselves are noted
+//! here, from the responses that pass by. These notes decide only when the agent exits.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorumd_client::messages::HexId;
+use serde::Deserialize;
+use tokio::sync::{RwLock, watch};
+use tokio::time::{Instant, sleep};
+
+use super::forward::Reply;
+use crate::api::for_agent::ApiError;
+
+/// How often a lingering agent looks whether it is still needed.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The state of `--linger`.
+#[derive(Default)]
+pub(super) struct Linger {
+    has_begun: watch::Sender<bool>,
+    /// The deadline that callers have last been told for each lease.
+    leases: Mutex<HashMap<u64, Instant>>,
+    /// Each open request of a holder has this for reading, because a release must not be cut off.
+    holder_requests: RwLock<()>,
+}
+
+/// What a request means for the grants of its caller.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// It asks for a first step or a timed lock. The agent cleans up if the request is abandoned.
+    AcquireTimed,
+    /// It asks for a lease, or for a queue entry under a lease.
+    AcquireLeased,
+    /// It renews or releases a grant.
+    Hold,
+    Other,
+}
+
+/// The fields of every message that grants or renews a lease, or a lock under a lease.
+#[derive(Deserialize)]
+struct Validity {
+    lease: HexId,
+    valid_for_ms: u64,
+}
+
+impl Linger {
+    /// Begins to linger, and returns when no caller has a grant.
+    pub(super) async fn run(&self, has_timed_grants: impl Fn() -> bool) {
+        self.has_begun.send_replace(true);
+        while has_timed_grants() || self.has_leases() || self.holder_requests.try_write().is_err() {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        *self.has_begun.borrow()
+    }
+
+    pub(super) async fn until_begun(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.has_begun.subscribe().wait_for(|has_begun| *has_begun).await;
+    }
+
+    /// Serves a request, unless it would make a new holder behind an agent that is stopping. A
+    /// wait then ends as if its caller had disconnected.
+    pub(super) async fn admit(
+        &self,
+        intent: Intent,
+        response: impl Future<Output = Result<Reply, ApiError>>,
+    ) -> Result<Reply, ApiError> {
+        match intent {
+            Intent::Other => response.await,
+            Intent::Hold => {
+                let _open = self.holder_requests.read().await;
+                response.await
+            }
+            _ if self.has_begun() => Err(ApiError::shutting_down()),
+            Intent::AcquireTimed | Intent::AcquireLeased => tokio::select! {
+                biased;
+                () = self.until_begun() => Err(match intent {
+                    Intent::AcquireTimed => ApiError::shutting_down(),
+                    _ => ApiError::outcome_unknown("the agent began to stop during this request"),
+                }),
+                result = response => result,
+            },
+        }
+    }
+
+    /// Notes the lease in a response or in one message of a stream. Returns false if the message
+    /// grants nothing.
+    pub(super) fn note_lease(&self, message: &[u8]) -> bool {
+        let json = message.strip_prefix(b"data: ").unwrap_or(message);
+        let Ok(Validity { lease, valid_for_ms }) = serde_json::from_slice(json) else {
+            return false;
+        };
+        let now = Instant::now();
+        let mut leases = self.leases();
+        // The table grows only for valid leases, whose number the rule limits.
+        if leases.len() == leases.capacity() {
+            leases.retain(|_, deadline| *deadline > now);
+        }
+        leases.insert(lease.0, now + Duration::from_millis(valid_for_ms));
+        true
+    }
+
+    /// Forgets a lease that has ended. `id` is as in a path.
+    pub(super) fn forget_lease(&self, id: &str) {
+        if let Ok(lease) = u64::from_str_radix(id, 16) {
+            self.leases().remove(&lease);
+        }
+    }
+
+    fn has_leases(&self) -> bool {
+        let now = Instant::now();
+        self.leases().values().any(|deadline| *deadline > now)
+    }
+
+    fn leases(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
+        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,237 @@
+//! Decides which address to dial next, and when, until a member is ready.
+//!
+//! The configured addresses and the members' hints are dialed on separate schedules, because either
+//! list may lead nowhere: a token can be outdated, and hints are useless behind a load balancer.
+//! Only a member that has accepted a connection delays both.
+
+use std::time::Duration;
+
+use quorumd_base::log;
+use quorumd_support::os::random_u64;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::Options;
+use super::dial::{Fault, Session, connect, jittered};
+use super::names::MemberNames;
+use crate::pki::AgentToken;
+
+/// The longest wait for each attempt that is still open, before another address is dialed.
+const STAGGER: Duration = Duration::from_millis(400);
+/// The longest time by which the more promising list is dialed before the other.
+const HEAD_START: Duration = Duration::from_millis(200);
+/// The pause after a pass doubles up to this. It is well below what the shortest step has to spare.
+const PAUSE_MAX: Duration = Duration::from_millis(1_600);
+/// The longest wait for each member that is in its handshake, before another is dialed. Such a
+/// member is more often busy than hung, and quick attempts of thousands of agents would keep all
+/// members busy for ever.
+const PATIENCE: Duration = Duration::from_millis(1_600);
+/// How often the agent looks whether its token was replaced.
+const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
+
+/// Knows where members may be.
+pub(super) struct Dialer {
+    options: Options,
+    names: MemberNames,
+    hints: Vec<String>,
+    /// The member that the agent is leaving.
+    last: Option<String>,
+    /// The pass of the last result. The next search begins with the next IP address of each name.
+    last_pass: usize,
+    token_read_at: Instant,
+    /// Why the token's file could not be read last time. This has been logged.
+    token_error: Option<String>,
+}
+
+/// Where an address comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// `--members`, or else the token.
+    Configured,
+    Hint,
+}
+
+/// When to dial the addresses of one source. Each pass tries all of them once.
+struct Schedule {
+    source: Source,
+    due: Instant,
+    /// The rest of this pass.
+    untried: std::vec::IntoIter<String>,
+    pass: usize,
+    pause: Duration,
+    open_attempts: u32,
+}
+
+/// One address in one pass.
+struct Attempt {
+    source: Source,
+    address: String,
+    pass: usize,
+}
+
+impl Dialer {
+    pub(super) fn new(options: Options) -> Self {
+        let (names, hints, last, token_error) = Default::default();
+        let last_pass = usize::from(random_u64() as u16);
+        let token_read_at = Instant::now();
+        let dialer = Self { options, names, hints, last, last_pass, token_read_at, token_error };
+        // DNS may be down by the time that the agent needs a second member.
+        for address in dialer.addresses(Source::Configured) {
+            dialer.names.look_up(address);
+        }
+        dialer
+    }
+
+    /// Remembers what the next search needs from the current session.
+    pub(super) fn learn(&mut self, session: &Session) {
+        self.hints.clone_from(&session.hints);
+        self.last = Some(session.link.address.clone());
+    }
+
+    /// Returns true if the file has another valid token than the session has used.
+    pub(super) fn has_new_token(&mut self, session: &Session) -> bool {
+        self.read_token();
+        self.options.token != session.token
+    }
+
+    /// Dials until a member is ready. An attempt that hangs only delays the next one.
+    pub(super) async fn search(&mut self, report: impl Fn(String)) -> Session {
+        // Each attempt passes through these three stages.
+        let mut connecting = JoinSet::<(Attempt, _)>::new();
+        let mut opening = JoinSet::<(Attempt, Result<Session, Fault>)>::new();
+        let mut unready = JoinSet::<(Attempt, _)>::new();
+
+        let mut schedules = self.schedules();
+        let (patience, stagger) = (jittered(PATIENCE), jittered(STAGGER));
+        let mut accepted_at = Instant::now();
+        loop {
+            let next = schedules.iter_mut().min_by_key(|it| it.due).expect("there are two");
+            let restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
+
+            let (attempt, result) = tokio::select! {
+                () = sleep_until(next.due.max(accepted_at + restraint)) => {
+                    self.read_token();
+                    if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
+                        let address = attempt.address.clone();
+                        let tcp = connect(self.names.clone(), address, attempt.pass);
+                        connecting.spawn(async { (attempt, tcp.await) });
+                    }
+                    continue;
+                }
+                Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
+                    Ok(tcp) => {
+                        accepted_at = Instant::now();
+                        let (host, token) = (self.options.name.clone(), self.options.token.clone());
+                        let session = Session::open(tcp, attempt.address.clone(), host, token);
+                        opening.spawn(async { (attempt, session.await) });
+                        continue;
+                    }
+                    Err(fault) => (attempt, Err(fault)),
+                },
+                Some(Ok((attempt, session))) = opening.join_next() => match session {
+                    Ok(session) => {
+                        unready.spawn(async { (attempt, session.ready().await) });
+                        continue;
+                    }
+                    Err(fault) => (attempt, Err(fault)),
+                },
+                Some(Ok(ended)) = unready.join_next() => ended,
+            };
+
+            self.last_pass = attempt.pass;
+            match result {
+                Ok(session) => return session,
+                Err(fault) => report(format!("{}: {fault}", attempt.address)),
+            }
+            schedules[attempt.source as usize].attempt_failed(Instant::now());
+        }
+    }
+
+    /// Returns the schedules by [`Source`]. Hints come second, unless the only configured address
+    /// is the one that the agent is leaving.
+    fn schedules(&self) -> [Schedule; 2] {
+        let prefers_hints = self.addresses(Source::Configured) == self.last.as_slice()
+            && !self.addresses(Source::Hint).is_empty();
+        let first = if prefers_hints { Source::Hint } else { Source::Configured };
+        let now = Instant::now();
+        [Source::Configured, Source::Hint].map(|source| Schedule {
+            source,
+            due: if source == first { now } else { now + jittered(HEAD_START) },
+            untried: Vec::new().into_iter(),
+            pass: self.last_pass,
+            pause: STAGGER / 4,
+            open_attempts: 0,
+        })
+    }
+
+    /// Returns the addresses in a random order, which spreads the agents over the members. The
+    /// member that the agent is leaving comes last.
+    fn addresses(&self, source: Source) -> Vec<String> {
+        let Options { members, token, .. } = &self.options;
+        let mut addresses = match source {
+            Source::Configured if members.is_empty() => token.addresses.clone(),
+            Source::Configured => members.clone(),
+            Source::Hint if members.is_empty() => {
+                self.hints.iter().filter(|hint| !token.addresses.contains(hint)).cloned().collect()
+            }
+            Source::Hint => Vec::new(),
+        };
+        addresses.sort_by_cached_key(|it| (self.last.as_ref() == Some(it), random_u64()));
+        addresses
+    }
+
+    /// A file without a valid token leaves the last token in use.
+    fn read_token(&mut self) {
+        if self.token_read_at.elapsed() < READ_TOKEN_EVERY {
+            return;
+        }
+        self.token_read_at = Instant::now();
+
+        // A pipe or a terminal can be read only once.
+        let file = &self.options.token_file;
+        if file.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+            return;
+        }
+        let logged = self.token_error.take();
+        match AgentToken::load(file).map_err(|error| error.to_string()) {
+            Ok(token) => self.options.token = token,
+            Err(error) => {
+                if logged.as_ref() != Some(&error) {
+                    let key = self.options.token.key();
+                    log::warn!(%error, %key, "cannot read the token; the last one stays in use");
+                }
+                self.token_error = Some(error);
+            }
+        }
+    }
+}
+
+impl Schedule {
+    /// Takes the next address, if the source has any, and decides when the one after it is due.
+    fn begin_attempt(&mut self, dialer: &Dialer, now: Instant) -> Option<Attempt> {
+        if self.is_pass_over() {
+            self.untried = dialer.addresses(self.source).into_iter();
+            self.pass += 1;
+        }
+        let address = self.untried.next();
+        self.open_attempts += u32::from(address.is_some());
+
+        self.due = now + jittered(STAGGER) * self.open_attempts;
+        if self.is_pass_over() {
+            self.due += jittered(self.pause);
+            self.pause = PAUSE_MAX.min(self.pause * 2);
+        }
+        Some(Attempt { source: self.source, address: address?, pass: self.pass })
+    }
+
+    /// Ends the wait for an attempt. Only the pause between two passes remains.
+    fn attempt_failed(&mut self, now: Instant) {
+        self.open_attempts -= 1;
+        let pause = if self.is_pass_over() { self.pause } else { Duration::ZERO };
+        self.due = self.due.min(now + pause);
+    }
+
+    fn is_pass_over(&self) -> bool {
+        self.untried.as_slice().is_empty()
+    }
+}

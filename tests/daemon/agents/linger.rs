@@ -1,0 +1,113 @@
+//! Tests `quorumd agent --linger`.
+
+use std::io::BufReader;
+
+use rustix::process::Signal;
+
+use super::port::one_voter;
+use crate::support::agents::{ALL, Agent, AgentCluster};
+use crate::support::harness::{signal, wait_until};
+use crate::support::http::{Stream, ask, get, post, put, read_answer, request, send};
+
+const STEP: &str = "/v1/lead/x?for=1h&id=a";
+
+fn start(linger: &str) -> (AgentCluster, Agent) {
+    let site = one_voter(&[("shop", ALL)]);
+    let agent = site.agent_with("shop", "pod", &["--linger", linger]);
+    (site, agent)
+}
+
+fn terminate(agent: &Agent) {
+    signal(agent.process.as_ref().unwrap().0.id(), Signal::TERM);
+}
+
+fn begin_to_linger(agent: &Agent) {
+    terminate(agent);
+    wait_until("the agent lingers", || {
+        get(&agent.socket, "/readyz").text().contains("shutting_down").then_some(())
+    });
+}
+
+fn assert_exits(agent: &mut Agent) {
+    assert!(agent.process.as_mut().unwrap().until_ended().success());
+}
+
+#[test]
+fn a_leader_finishes_and_hands_over_while_new_holders_are_refused() {
+    let (site, mut agent) = start("1h");
+    let socket = &agent.socket;
+    let standby = "/v1/lead/x?for=1h&id=b";
+    post(socket, STEP, "").expect(200);
+    post(socket, standby, "").expect(409);
+
+    begin_to_linger(&agent);
+    for new in
+        [standby, "/v1/lead/y?for=1h&id=a", "/v1/locks/x?for=1h", "/v1/elections/y", "/v1/leases"]
+    {
+        assert_eq!(post(socket, new, "").expect(503).json()["applied"], "no", "{new}");
+    }
+    post(socket, STEP, "").expect(200);
+    put(socket, "/v1/kv/result", "1").expect(201);
+    ask(socket, "DELETE /v1/lead/x?id=a", &[], b"").expect(200);
+
+    assert_exits(&mut agent);
+    post(site.cluster.socket(0), STEP, "").expect(200);
+}
+
+#[test]
+fn a_timed_lock_is_served_and_its_waiter_is_turned_away() {
+    let (site, mut agent) = start("1h");
+    let socket = &agent.socket;
+    let token = &post(socket, "/v1/locks/x?for=1h", "").expect(200).json()["token"];
+    let waiter = send(socket, &request("POST /v1/locks/x?for=1h&wait=5m", &[], b"")).unwrap();
+    wait_until("it waits", || get(socket, "/v1/locks/x").json()["waiters"].get(0).cloned());
+
+    begin_to_linger(&agent);
+    read_answer(&mut BufReader::new(waiter), false).unwrap().expect(503);
+    post(socket, &format!("/v1/locks/x?for=1h&token={token}"), "").expect(200);
+    ask(socket, &format!("DELETE /v1/locks/x?token={token}"), &[], b"").expect(200);
+
+    assert_exits(&mut agent);
+    post(site.cluster.socket(0), "/v1/locks/x?for=1h&wait=20s", "").expect(200);
+}
+
+#[test]
+fn a_lease_is_served_and_only_the_streams_of_waiters_end() {
+    let (_site, mut agent) = start("1h");
+    let socket = &agent.socket;
+    let [(first, holder), (second, waiter)] = ["held", "waiting"].map(|state| {
+        let lease = &post(socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"];
+        let body = format!(r#"{{"lease": {lease}}}"#);
+        let accept = [("Accept", "application/x-ndjson")];
+        let stream = Stream::open(socket, "POST /v1/locks/x", &accept, body.as_bytes());
+        stream.until("state", state);
+        (format!("/v1/leases/{}", lease.as_str().unwrap()), stream)
+    });
+
+    begin_to_linger(&agent);
+    wait_until("the wait ends", || waiter.line().is_none().then_some(()));
+    post(socket, &format!("{first}/keepalive"), "").expect(200);
+    ask(socket, &format!("DELETE {first}"), &[], b"").expect(200);
+    holder.until("state", "lost");
+    ask(socket, &format!("DELETE {second}"), &[], b"").expect(200);
+    assert_exits(&mut agent);
+}
+
+#[test]
+fn the_limit_and_a_second_signal_stop_the_agent_but_end_no_grant() {
+    let (site, mut agent) = start("100ms");
+    post(&agent.socket, STEP, "").expect(200);
+    terminate(&agent);
+    assert_exits(&mut agent);
+
+    *agent.arguments.last_mut().unwrap() = "1h".to_owned();
+    agent.restart();
+    begin_to_linger(&agent);
+    // Signals in quick succession count as one.
+    let status = wait_until("the agent exits", || {
+        terminate(&agent);
+        agent.process.as_mut().unwrap().0.try_wait().unwrap()
+    });
+    assert!(status.success());
+    post(site.cluster.socket(0), STEP, "").expect(409);
+}

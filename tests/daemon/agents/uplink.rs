@@ -1,0 +1,249 @@
+//! Tests that an agent keeps its connection whatever its callers do, and replaces one that is lost.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use quorumd::server::pki::{AgentToken, Authority, Credentials, TlsConfigs, Validity};
+use rustix::process::Signal;
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tokio_rustls::TlsAcceptor;
+
+use super::port::one_voter;
+use crate::support::agents::{ALL, Agent, AgentCluster};
+use crate::support::harness::{
+    CLUSTER, DAY, WAIT_TIMEOUT, quorumd, signal, test_directory, wait_until,
+};
+use crate::support::http::{Stream, ask, get, post, put, request, send};
+
+const SNAPSHOT: &str = "GET /v1/watch?prefix=item/&initial=true";
+
+/// An agent whose member responds to each request with the number of its connection.
+struct Mocked {
+    agent: Agent,
+    address: SocketAddr,
+    _runtime: Runtime,
+    _directory: TempDir,
+}
+
+impl Mocked {
+    fn start(hints: &[SocketAddr]) -> Self {
+        let authority = Authority::create(CLUSTER).unwrap();
+        let issued = authority.issue("n1", Validity::from_now(DAY)).unwrap();
+        let (root, now) = (authority.certificate_pem(), SystemTime::now());
+        let own = Credentials::from_pem(&issued.certificate_pem, &issued.key_pem, root, now);
+        let tls = TlsAcceptor::from(TlsConfigs::new(&own.unwrap()).unwrap().agent_server);
+        let beat = format!("{}\n", json!({"ready": true, "addresses": hints}));
+
+        let runtime = Runtime::new().unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap();
+        runtime.spawn(async move {
+            for number in 1..u32::MAX {
+                let (socket, _) = listener.accept().await.unwrap();
+                tokio::spawn(serve(tls.accept(socket), beat.clone(), number));
+            }
+        });
+
+        let directory = test_directory();
+        let [socket, token] = ["s", "token"].map(|name| directory.path().join(name));
+        AgentToken::create(CLUSTER, authority.pin(), vec![address.to_string()])
+            .save(&token)
+            .unwrap();
+        let mut agent =
+            Agent { socket, token, arguments: vec!["--name=pod".into()], process: None };
+        agent.restart();
+        Self { agent, address, _runtime: runtime, _directory: directory }
+    }
+
+    fn assert_reconnects_after(&self, path: &str) {
+        let socket = &self.agent.socket;
+        let first = get(socket, "/number").expect(200).number("number");
+        post(socket, path, "");
+        wait_until("the agent has a new connection", || {
+            Some(get(socket, "/number"))
+                .filter(|it| it.status == 200 && it.number("number") > first)
+        });
+    }
+}
+
+async fn serve(
+    tls: tokio_rustls::Accept<tokio::net::TcpStream>,
+    beat: String,
+    number: u32,
+) -> Option<()> {
+    let mut connection = h2::server::handshake(tls.await.ok()?).await.ok()?;
+    loop {
+        let (request, mut responder) = connection.accept().await?.ok()?;
+        let path = request.uri().path();
+        let head = http::Response::builder().header("number", number).body(()).unwrap();
+        let mut body = responder.send_response(head, path != "/agent/session").ok()?;
+        match path {
+            "/close" => return None,
+            "/goaway" => connection.graceful_shutdown(),
+            "/agent/session" => {
+                let beat = beat.clone();
+                let mut due = tokio::time::interval(Duration::from_millis(200));
+                tokio::spawn(async move {
+                    while body.send_data(beat.clone().into(), false).is_ok() {
+                        due.tick().await;
+                    }
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+/// GOAWAY leaves hyper in the same state as the last stream id does: only the beats go on.
+#[test]
+fn a_connection_that_takes_no_more_requests_is_replaced() {
+    Mocked::start(&[]).assert_reconnects_after("/goaway");
+}
+
+#[test]
+fn unreachable_hints_do_not_delay_the_return_to_a_load_balancer() {
+    // A listener with a full backlog drops packets, as a firewall does.
+    let firewall = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::listen(&firewall, 0).unwrap();
+    let hint = firewall.local_addr().unwrap();
+    let _backlog = TcpStream::connect(hint).unwrap();
+
+    Mocked::start(&vec![hint; 1_000]).assert_reconnects_after("/close");
+}
+
+#[test]
+fn an_agent_outlasts_sighup_and_reports_a_token_that_it_cannot_read() {
+    let Mocked { agent, .. } = &Mocked::start(&[]);
+    let until_logged = |text| wait_until(text, || agent.log().contains(text).then_some(()));
+
+    fs::write(&agent.token, "damaged").unwrap();
+    signal(agent.process.as_ref().unwrap().0.id(), Signal::HUP);
+    until_logged("this is not an agent token");
+    fs::remove_file(&agent.token).unwrap();
+    until_logged("No such file");
+    get(&agent.socket, "/number").expect(200);
+    ask(&agent.socket, "OPTIONS /readyz", &[], b"").expect(200);
+}
+
+#[test]
+fn agents_and_tokens_accept_the_same_members() {
+    let mut mocked = Mocked::start(&[]);
+    let home = mocked.agent.socket.parent().unwrap().to_owned();
+    let run = |line: &str, members: &str| {
+        let output = quorumd().current_dir(&home).args(line.split(' ')).arg(members).output();
+        String::from_utf8(output.unwrap().stderr).unwrap()
+    };
+    for (members, is_valid) in [
+        ("n1,n2", true),
+        ("n1:7409, n2:7403", true),
+        ("agents.test.,agents.test.:7403,[::1]", true),
+        ("n1,,n2", false),
+        ("n1..", false),
+        ("n1:port", false),
+    ] {
+        // Both stop at a later error, before anything is dialed.
+        let token = run("agent-token new --secret-file absent --members", members);
+        assert_eq!(token.contains("HOST:PORT"), !is_valid, "{members}: {token}");
+        let agent = run("agent --name pod --token-file token --http 0.0.0.0:0 --members", members);
+        assert_eq!(agent.contains("loopback"), is_valid, "{members}: {agent}");
+    }
+
+    mocked.agent.arguments.push(format!("--members= {} ", mocked.address));
+    mocked.agent.restart();
+}
+
+/// Relays one connection to a member. Nothing reaches the member while the mutex is locked.
+fn relay(member: SocketAddr) -> (SocketAddr, Arc<Mutex<()>>) {
+    fn copy(mut from: &TcpStream, mut to: &TcpStream, gate: &Mutex<()>) -> std::io::Result<()> {
+        let mut buffer = [0; 8_192];
+        to.set_nodelay(true)?;
+        while let length @ 1.. = from.read(&mut buffer)? {
+            drop(gate.lock());
+            to.write_all(&buffer[..length])?;
+        }
+        Ok(())
+    }
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let gate = Arc::new(Mutex::new(()));
+    let result = (listener.local_addr().unwrap(), gate.clone());
+    std::thread::spawn(move || {
+        let (agent, _) = listener.accept().unwrap();
+        let member = TcpStream::connect(member).unwrap();
+        std::thread::scope(|threads| {
+            threads.spawn(|| copy(&agent, &member, &gate));
+            threads.spawn(|| copy(&member, &agent, &Mutex::new(())));
+        });
+    });
+    result
+}
+
+/// Opens a stream, and reads only its first byte.
+fn unread(agent: &Agent, line: &str) -> UnixStream {
+    let mut socket = send(&agent.socket, &request(line, &[], b"")).unwrap();
+    socket.read_exact(&mut [0]).unwrap();
+    socket
+}
+
+#[test]
+fn responses_to_cancelled_requests_break_no_other_stream() {
+    let site = one_voter(&[("shop", ALL)]);
+    let (address, gate) = relay(site.address(0));
+    let agent = site.agent_with("shop", "pod", &["--members", &address.to_string()]);
+    let line = "GET /v1/watch?key=k";
+    let cancelled = Vec::from_iter((0..200).map(|_| unread(&agent, line)));
+    let watch = Stream::open(&agent.socket, line, &[], b"");
+
+    let in_transit = gate.lock().unwrap();
+    drop(cancelled);
+    for value in 0..20 {
+        site.cluster.nodes[0].put("k", &value.to_string());
+        watch.until("type", "changes");
+    }
+    drop(in_transit);
+    put(&agent.socket, "/v1/kv/k", "last").expect(200);
+    watch.until("type", "changes");
+}
+
+/// Starts a voter with so many keys that three snapshots use up the memory of a rule.
+fn with_many_keys() -> AgentCluster {
+    let site = one_voter(&[("shop", ALL)]);
+    for batch in 0..100 {
+        let put =
+            |n| json!({"put": {"key": format!("item/{batch}/{n}"), "value": "x".repeat(100)}});
+        let txn = json!({"then": Vec::from_iter((0..100).map(put))});
+        post(site.cluster.socket(0), "/v1/txn", &txn.to_string()).expect(200);
+    }
+    site
+}
+
+/// This takes the half minute for which a reader may stall.
+fn assert_gets_snapshot(agent: &Agent) {
+    let mut socket = unread(agent, SNAPSHOT);
+    socket.set_read_timeout(Some(3 * WAIT_TIMEOUT)).unwrap();
+    let mut lines = BufReader::new(&mut socket).lines();
+    assert!(lines.any(|line| line.unwrap().contains("synced")));
+}
+
+#[test]
+fn an_agent_drops_only_the_callers_that_leave_a_snapshot_unread() {
+    let site = with_many_keys();
+    let agent = site.agent("shop", "pod");
+    let _hung = [(); 4].map(|()| unread(&agent, SNAPSHOT));
+    assert_gets_snapshot(&agent);
+}
+
+#[test]
+#[ignore = "long: at the limits of size"]
+fn a_member_drops_an_agent_that_leaves_snapshots_unread() {
+    let site = with_many_keys();
+    let stuck = site.connect(0, "shop");
+    let _hung = [(); 4].map(|()| stuck.send(SNAPSHOT, &[], "").unwrap());
+    assert_gets_snapshot(&site.agent("shop", "pod"));
+}
