@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::drill::Writes;
 use super::remedies::{Damage, Kind};
 use super::{DATA, serves};
 use crate::cluster::{HOSTS, query, repeat_until};
@@ -57,13 +58,15 @@ pub enum Incident {
     DnsOutage,
     /// One host after the other restarts with a new IP, which DNS does not show.
     MoveBehindDnsCache,
+    /// Copies of all voters start on other hosts, with their own DNS, while the originals restart.
+    Drill(Writes),
 }
 
 use Extent::*;
 use Incident::*;
 
 impl Incident {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 21] = [
         Lose(One),
         Lose(Majority),
         Lose(Voters),
@@ -81,6 +84,10 @@ impl Incident {
         NewInstances,
         DnsOutage,
         MoveBehindDnsCache,
+        Drill(Writes::Neither),
+        Drill(Writes::Originals),
+        Drill(Writes::Copies),
+        Drill(Writes::Both),
     ];
 }
 
@@ -103,6 +110,7 @@ impl<'a> Operator<'a> {
             NewInstances => self.start_new_instances(),
             DnsOutage => self.interrupt_without_dns(),
             MoveBehindDnsCache => self.move_behind_dns_cache(),
+            Drill(writes) => self.drill(writes),
         };
         if let Err(step) = result {
             self.note(&self.reports());

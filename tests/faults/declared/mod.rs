@@ -2,8 +2,9 @@
 //! and two learners with a `token_file`.
 //!
 //! `incidents.rs` has what a platform does to such a cluster, and `remedies.rs` what its operator
-//! does then.
+//! does then. `drill.rs` runs copies of the voters beside it.
 
+mod drill;
 mod incidents;
 mod remedies;
 

@@ -150,7 +150,13 @@ impl Disk {
         Snapshot(self.device.lock().files.clone())
     }
 
-    /// The snapshot must be one of this disk, and the host must have no power.
+    /// Takes snapshots of several disks at one moment.
+    pub fn snapshot_together<'a>(disks: impl Iterator<Item = &'a Self>) -> Vec<Snapshot> {
+        let locked: Vec<_> = disks.map(|disk| disk.device.lock()).collect();
+        locked.iter().map(|state| Snapshot(state.files.clone())).collect()
+    }
+
+    /// The host must have no power.
     pub fn restore(&self, snapshot: Snapshot) {
         self.device.lock().files.restore(snapshot.0);
     }

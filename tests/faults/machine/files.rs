@@ -196,6 +196,7 @@ impl Files {
     /// Goes back to an earlier copy, all of which is durable then.
     pub fn restore(&mut self, copy: Self) {
         self.inodes = copy.inodes;
+        self.last_inode = self.last_inode.max(copy.last_inode);
         self.inodes.values_mut().for_each(Inode::sync);
     }
 
