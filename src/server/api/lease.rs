@@ -113,15 +113,15 @@ pub(super) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
     let lease = request.lease()?;
     let timeout = request.params(&[])?.timeout()?;
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
-    let requester = Requester { subject: &request.subject, idempotency: None, timeout };
-    let started = Instant::now();
-    context.check_lease_owners(&requester, [lease]).await?;
-    let timeout = requester.since(started).timeout;
-
     let text = body::read(request.body, context.options.request_bytes_max, "the request").await?;
     if !text.is_empty() && text.as_ref() != b"{}" {
         return Err(ApiError::invalid("a keepalive has no body"));
     }
+
+    let requester = Requester { subject: &request.subject, idempotency: None, timeout };
+    let started = Instant::now();
+    context.check_lease_owners(&requester, [lease]).await?;
+    let timeout = requester.since(started).timeout;
     let promise = context.node.keepalive(lease, timeout).await?;
     let promise = promise.ok_or_else(ApiError::lease_not_found)?;
     if promise.state == PromiseState::Lost {

@@ -78,7 +78,7 @@ class OwnLease:
         call.json(
             ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
         )
-        self._grant = call if self.is_bound else None
+        self._grant = None if self.outlives_process else call
         return (await call.with_validity(LeaseAnswer)).lease
 
     async def _renew(self) -> None:
@@ -154,8 +154,9 @@ class OwnLease:
         patience = self.ttl + _AWAY_MAX
         try:
             if not self.id and (grant := self._grant):
-                # A bound lease that nobody knows would last as long as this process. The same
-                # idempotency key returns the same lease.
+                # A bound lease that nobody knows would last as long as this process, and its
+                # substitute would count against the agent's rule. The same idempotency key
+                # returns the same lease.
                 self.id = (await grant.within(retry_for=patience).with_validity(LeaseAnswer)).lease
             if self.id:
                 await self._delete(self._call("DELETE").within(retry_for=patience), NEVER)

@@ -215,8 +215,8 @@ async fn enter(
     super::split::check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
-    context.check_lease_owners(&requester, named).await?;
     let (holder, process) = holder(context, &head, &request)?;
+    context.check_lease_owners(&requester, named).await?;
 
     // A confirmation renews the lease, so it comes after all checks of the request.
     let may_be_bound = |id: &LeaseId| {
