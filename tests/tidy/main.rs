@@ -11,6 +11,7 @@ mod mutations;
 mod package;
 mod paths;
 mod shape;
+mod sidecars;
 mod source;
 mod words;
 
@@ -177,4 +178,9 @@ fn links_work_in_the_package() {
     let paths = files(directory.path(), ".", &[""]);
     let installed = paths.iter().map(|path| (path[2..].to_owned(), text(path).unwrap_or_default()));
     report(links::check_installed(&installed.collect()));
+}
+
+#[test]
+fn the_manual_lists_what_differs_behind_an_agent() {
+    report(sidecars::check(&linked_files(&root())));
 }

@@ -1,12 +1,14 @@
 """A cluster of three real daemons that all tests share, and the faults that they inflict on it.
 
 The variable QUORUMD names the daemon's program. The default is the debug build of this repository.
+With QUORUMD_SIDECAR=agent, each node has an agent, which its callers use and its faults hit.
 """
 
 import atexit
 import contextlib
 import functools
 import importlib.util
+import json
 import os
 import select
 import shutil
@@ -43,6 +45,7 @@ ODD_NAMES = [
     "\udcff",
 ]
 
+_HAS_AGENTS = os.environ.get("QUORUMD_SIDECAR") == "agent"
 _at_exit = contextlib.ExitStack()
 atexit.register(_at_exit.close)
 
@@ -66,32 +69,74 @@ def needs(module: str) -> Callable[[T], T]:
     return cast(Callable[[T], T], unittest.skipUnless(is_there, f"{module} is not installed"))
 
 
+def differs(row: str) -> bool:
+    """Is true behind an agent. `row` names the reason in "What differs" of the guide to agents."""
+    return _HAS_AGENTS
+
+
+def members_only(row: str) -> Callable[[T], T]:
+    return cast(Callable[[T], T], unittest.skipIf(differs(row), f"members only: {row}"))
+
+
+def _reserve_address() -> str:
+    # A socket that is bound and does not listen keeps the port for the daemon.
+    port = _at_exit.enter_context(socket.socket())
+    port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    port.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{port.getsockname()[1]}"
+
+
+def _run(*arguments: str) -> str:
+    made = subprocess.run([PROGRAM, *arguments], capture_output=True, text=True)
+    assert made.returncode == 0, made.stderr
+    return made.stdout.strip()
+
+
 class Node:
-    def __init__(self, name: str, *command: str) -> None:
+    """`socket`, `client` and `process` are the sidecar's. `admin` and `daemon` are the member's."""
+
+    def __init__(self, name: str, *command: str, first: "Node | None" = None) -> None:
         self.home = Path(tempfile.mkdtemp(prefix="q"))
         _at_exit.callback(shutil.rmtree, self.home)
         self.socket = self.home / "s"
-        self.client = quorumd.Client(self.socket, retry_for=PATIENCE)
-        # A socket that is bound and does not listen keeps the port for the daemon.
-        port = _at_exit.enter_context(socket.socket())
-        port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        port.bind(("127.0.0.1", 0))
+        self.client = self.admin = quorumd.Client(self.socket, retry_for=PATIENCE)
         flags = [
             f"--name={name}",
-            f"--listen=127.0.0.1:{port.getsockname()[1]}",
+            f"--listen={_reserve_address()}",
             f"--config-dir={self.home}",
             f"--data-dir={self.home}/data",
             f"--socket={self.socket}",
         ]
-        made = subprocess.run([PROGRAM, *command, *flags], capture_output=True, text=True)
-        assert made.returncode == 0, made.stderr
+        _run(*command, *flags)
+        self._token: Path = first._token if first else self.home / "agent.token"
+        agent = self._prepare_agent(name) if _HAS_AGENTS else None
+        self._arguments = ["run", f"--config={self.home}/quorumd.yaml"]
         self.start()
+        if agent:
+            self.socket = self.home / "agent/s"
+            self.socket.parent.mkdir()
+            self.client = quorumd.Client(self.socket, retry_for=PATIENCE)
+            self._arguments = [*agent, f"--socket={self.socket}"]
+            self.start()
+
+    def _prepare_agent(self, name: str) -> list[str]:
+        """Lets the member serve agents, and returns the arguments of its own one."""
+        address, config = _reserve_address(), self.home / "quorumd.yaml"
+        create = [] if self._token.exists() else [f"--members={address}", f"--config={config}"]
+        key = _run("agent-token", str(self._token), *create)
+        rights = dict.fromkeys(["read", "write", "lock", "campaign"], "*")
+        rules = {"app": {"keys": [key], "max_rate": 50_000, **rights}}
+        with config.open("a") as lines:
+            print("agents:", json.dumps({"listen": address, "rules": rules}), file=lines)
+        return ["agent", f"--name={name}", f"--members={address}", f"--token-file={self._token}"]
 
     def start(self) -> None:
         with open(self.home / "log", "a") as log:
-            command = [str(PROGRAM), "run", f"--config={self.home}/quorumd.yaml"]
+            command = [str(PROGRAM), *self._arguments]
             self.process = _at_exit.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
         _at_exit.callback(self.process.kill)
+        if self.client is self.admin:
+            self.daemon = self.process
         try:
             self.client.ready()
         except quorumd.Error as error:
@@ -120,9 +165,10 @@ def stopped(process: subprocess.Popen[bytes]) -> Iterator[None]:
 @functools.cache
 def cluster() -> list[Node]:
     nodes = [Node("n1", "init")]
-    client = nodes[0].client
+    client = nodes[0].admin
     for name in "n2", "n3":
-        nodes.append(Node(name, "join", "--voter", client.create_token(role="voter").token))
+        token = client.create_token(role="voter").token
+        nodes.append(Node(name, "join", "--voter", token, first=nodes[0]))
     until(lambda: [(m.role, m.becomes) for m in client.members().members] == [("voter", None)] * 3)
     return nodes
 

@@ -3,9 +3,10 @@
 import io
 
 import quorumd
-from harness import Case, Node, some
+from harness import Case, Node, members_only, some
 
 
+@members_only("administration")
 class Admin(Case):
     def test_views_of_the_cluster(self) -> None:
         names = ["n1", "n2", "n3"]

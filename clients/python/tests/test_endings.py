@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, Case, some, until
+from harness import PATIENCE, Case, members_only, some, until
 
 
 class Endings(Case):
@@ -62,6 +62,7 @@ class Endings(Case):
         asyncio.run(mix())
         until(lambda: not self.leases())
 
+    @members_only("bound leases")
     def test_exec_ends_holds_unless_it_fails(self) -> None:
         process = self.program("""
             first = client.lead(name, ttl=3600, info=name)

@@ -5,7 +5,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import quorumd
-from harness import ODD_NAMES, PATIENCE, Case, some, stopped, until
+from harness import ODD_NAMES, PATIENCE, Case, differs, members_only, some, stopped, until
 
 
 class Holds(Case):
@@ -94,6 +94,7 @@ class Holds(Case):
             with waiter.held() as hold:
                 self.assertGreater(hold.token, bound.token)
 
+    @members_only("restarts")
     def test_a_planned_restart_prolongs_short_leases(self) -> None:
         with (
             self.client.lock(self.name, ttl=5) as bound,
@@ -159,7 +160,8 @@ class Candidates(Case):
                 some(candidate.step(3600, wait=PATIENCE))
                 raise error(1)
             until(lambda: self.client.election(self.name).leader is None)
-            self.assertIn(f'{self.name}",problem="down"', self.client.metrics())
+            if not differs("candidates"):
+                self.assertIn(f'{self.name}",problem="down"', self.client.metrics())
 
     def test_a_step_outlasts_errors_and_a_restart(self) -> None:
         with self.client.candidate(self.name) as candidate:

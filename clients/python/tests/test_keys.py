@@ -7,7 +7,7 @@ from datetime import timedelta
 from unittest import mock
 
 import quorumd
-from harness import ODD_NAMES, PATIENCE, Case, some, until
+from harness import ODD_NAMES, PATIENCE, Case, cluster, differs, some, until
 from quorumd import Compare, Delete, Get, Put
 
 
@@ -60,7 +60,8 @@ class Keys(Case):
             self.client.delete(self.name, if_revision=first)
         self.assertEqual(pickle.loads(pickle.dumps(raised.exception)).problem.mod_revision, second)
         self.assertEqual(some(self.client.get(self.name, revision=first)).text, "1")
-        local = self.other.get(self.name, consistency="local", min_revision=second)
+        member = cluster()[0].admin if differs("local reads") else self.other
+        local = member.get(self.name, consistency="local", min_revision=second)
         self.assertEqual(some(local).text, "2")
         answer = self.client.txn([Compare(self.name, "version", "<", 2)], [], [Get(self.name)])
         self.assertEqual((bool(answer), answer.results[0].keys), (False, [local]))
@@ -81,13 +82,14 @@ class Keys(Case):
         self.client.put(self.name, b"\xff")
         log = self.client.log(self.name).changes
         self.assertEqual([change.value for change in log], [b"\xff", b"", None, b""])
-        self.assertEqual((log[-1].kind, log[-1].node, log[-1].uid), ("create", "n1", os.getuid()))
+        author = ("n1@app", mock.ANY) if differs("callers") else ("n1", os.getuid())
+        self.assertEqual((log[-1].kind, log[-1].node, log[-1].uid), ("create", *author))
         self.client.undo(self.name, to=first)
         self.assertEqual(self.value(self.name), b"")
-        self.client.forget(self.name)
+        self.node.admin.forget(self.name)
         self.assertIsNone(self.client.undo(self.name))
         self.client.put(self.name, "new")
-        self.client.forget(prefix=self.name)
+        self.node.admin.forget(prefix=self.name)
         self.assertEqual(len(self.client.log(self.name).changes), 1)
 
     def test_threads_share_a_client(self) -> None:
@@ -124,6 +126,8 @@ class Keys(Case):
             self.assertEqual([event.state for event in events][-1], "lost")
         self.assertIsNone(self.client.get(self.name))
         self.assertRaises(quorumd.LeaseNotFound, self.client.keep_alive, granted.lease)
+        if differs("bound leases"):
+            return
         with self.client.grant_lease_of_connection(3600) as events:
             self.client.put(self.name, "", lease=next(events).lease)
         until(lambda: self.client.get(self.name) is None)

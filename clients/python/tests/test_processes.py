@@ -4,7 +4,7 @@ import json
 import pickle
 import signal
 
-from harness import PATIENCE, Case, some, stopped, until
+from harness import PATIENCE, Case, differs, members_only, some, stopped, until
 
 
 class Processes(Case):
@@ -88,7 +88,8 @@ class Processes(Case):
                 client.txn([hold.fence()], [quorumd.Put(name, "kept")])
                 print(next(mirror).values[name])
         """)
-        self.assertEqual([self.said(parent), self.said(parent)], ["0.0 True", "b'kept'"])
+        has_pid = not differs("callers")
+        self.assertEqual([self.said(parent), self.said(parent)], [f"0.0 {has_pid}", "b'kept'"])
         self.assertEqual(parent.wait(PATIENCE), 0)
 
     def test_a_child_can_neither_use_nor_end_the_step_of_its_parent(self) -> None:
@@ -104,6 +105,7 @@ class Processes(Case):
         """)
         self.assertEqual([self.said(parent) for _ in range(3)], ["0.0", "None", "True"])
 
+    @members_only("bound leases")
     def test_a_child_keeps_nothing_of_a_killed_parent_alive(self) -> None:
         parent = self.program("""
             hold = client.lock(name, ttl=3600, info=name)

@@ -82,7 +82,7 @@ class Watches(Case):
             self.assertEqual(next(mirror).values, {old: b"1"})
             with self.node.down():
                 self.other.delete(old)
-                self.other.compact(self.other.put(new, "2").revision)
+                cluster()[0].admin.compact(self.other.put(new, "2").revision)
             self.client.get(new)  # Afterwards this node has compacted too.
             self.assertRaises(quorumd.Compacted, next_event, watch)
             self.assertEqual(next(mirror).values, {new: b"2"})
@@ -109,7 +109,7 @@ class Watches(Case):
             self.client.mirror(self.name, stale_after=3600) as patient,
         ):
             self.assertFalse(next(mirror).stale or next(patient).stale)
-            with stopped(cluster()[0].process), stopped(cluster()[1].process):
+            with stopped(cluster()[0].daemon), stopped(cluster()[1].daemon):
                 self.assertTrue(some(mirror.next(PATIENCE)).stale)
                 self.assertRaises(TimeoutError, mirror.next, 0.2)
             self.assertFalse(some(mirror.next(PATIENCE)).stale)

@@ -1,4 +1,4 @@
-//! Runs the libraries and `quorumctl` behind an agent. `manual/` does so with recipes and examples.
+//! Tests what the libraries and `quorumctl` do only behind an agent.
 
 use std::fs;
 use std::process::Command;

@@ -5,23 +5,16 @@ use std::net::TcpStream;
 
 use crate::support::agents::{ALL, AgentCluster};
 use crate::support::harness::{Port, expect_ctl, wait_until};
-use crate::support::http::{Stream, ask, get, post, put, read_answer};
+use crate::support::http::{ask, get, post, put, read_answer};
 
 #[test]
-fn keys_and_watches_work_on_the_socket_and_the_port() {
+fn an_agent_guards_its_port_and_names_the_alternative_to_what_it_refuses() {
     let site = AgentCluster::start(&[("shop", ALL)]);
     let port = Port::reserve();
     let agent = site.agent_with("shop", "pod", &["--http", &port.address.to_string()]);
     let socket = &agent.socket;
 
-    let watch = Stream::open(socket, "GET /v1/watch?prefix=a", &[], b"");
-    let large = "x".repeat(200_000);
-    assert!(put(socket, "/v1/kv/a%20b", &large).status < 300);
-    wait_until("the change arrives", || watch.line()?.text.contains("a b").then_some(()));
-    assert_eq!(get(socket, "/v1/kv/a%20b").body, site.cluster.nodes[0].get("/v1/kv/a%20b").body);
-    ask(socket, "HEAD /v1/kv/a%20b", &[], b"").expect(200);
-    ask(socket, "PUT /v1/kv/a%20b", &[("If-None-Match", "*")], b"2").expect(412);
-
+    put(socket, "/v1/kv/a%20b", "1").expect(201);
     for (header, status) in [("", 200), ("Origin: http://example.test\r\n", 403)] {
         let mut tcp = TcpStream::connect(port.address).unwrap();
         let host = port.address;

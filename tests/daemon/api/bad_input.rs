@@ -10,6 +10,7 @@ use crate::support::harness::{
     Cluster, Options, Process, certify, quorumd, test_directory, wait_until,
 };
 use crate::support::http::{Answer, ask, get, post, put, read_answer, request, send};
+use crate::support::sidecar::differs;
 
 /// Limits that a test can reach with few bytes.
 const SMALL_LIMITS: &str =
@@ -301,6 +302,15 @@ fn assert_no_differences(differences: &[String]) {
     );
 }
 
+/// Returns the status and code for a request that the sidecar does not offer at all.
+fn refusal_of_an_agent(line: &str) -> Option<(u16, &'static str)> {
+    if line.contains("consistency=local") && differs("local reads") {
+        return Some((400, "invalid_request"));
+    }
+    let is_administration = line.contains("/v1/members") || line.contains("/v1/compact");
+    (is_administration && differs("administration")).then_some((403, "forbidden"))
+}
+
 /// Sends all requests of the tables, and checks that none of them changes the store.
 #[test]
 fn invalid_requests_get_documented_errors_and_change_nothing() {
@@ -312,11 +322,12 @@ fn invalid_requests_get_documented_errors_and_change_nothing() {
     for (line, headers, body, status, code) in
         [PUT_CASES, READ_CASES, BODY_CASES].into_iter().flatten()
     {
+        let (status, code) = refusal_of_an_agent(line).unwrap_or((*status, code));
         let answer = ask(socket, line, headers, body.as_bytes());
         all_differences.extend(differences(
             &format!("{line} {headers:?} {body}"),
             &answer,
-            *status,
+            status,
             code,
         ));
     }
@@ -497,7 +508,12 @@ fn errors_contain_what_a_retry_needs() {
     assert_eq!(refused["holders"][0]["lease"], held["lease"]);
     put(socket, "/v1/kv/a", "w").expect(200);
     let newest = put(socket, "/v1/kv/a", "x").expect(200).json()["revision"].clone();
-    post(socket, "/v1/compact", &json!({ "revision": newest }).to_string()).expect(200);
+    post(
+        &cluster.nodes[1].admin_socket(),
+        "/v1/compact",
+        &json!({ "revision": newest }).to_string(),
+    )
+    .expect(200);
     let gone = get(socket, &format!("/v1/kv/a?revision={revision}")).expect(410).json();
     assert_eq!((&gone["code"], &gone["compact_revision"]), (&"compacted".into(), &newest));
     let gone = get(socket, &format!("/v1/watch?key=a&from={revision}")).expect(410).json();

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, Node, Options};
 use crate::support::http::{self, Answer, Stream, ask, read_answer};
+use crate::support::sidecar::differs;
 
 fn single_node() -> Cluster {
     Cluster::with(&Options { size: Some(1), ..Options::default() })
@@ -47,14 +48,15 @@ fn a_long_poll_follows_changes_compaction_a_restore_and_a_new_cluster() {
     assert_eq!((values(&empty), values(&one)), (vec![], vec!["1"]));
     assert_eq!(values(&node.get(&target(&one, "1s")).expect(200).json()), ["1"]);
 
-    let backup = node.get("/v1/backup").expect(200).body;
+    let backup = node.admin_get("/v1/backup").expect(200).body;
     let deleted = poll(node, &one, || drop(ask(&node.socket, "DELETE /v1/kv/app/a", &[], b"")));
     assert!(values(&deleted).is_empty());
     let compaction = json!({"revision": deleted["revision"]}).to_string();
-    http::post(&node.socket, "/v1/compact", &compaction).expect(200);
+    http::post(&node.admin_socket(), "/v1/compact", &compaction).expect(200);
     assert!(values(&poll(node, &one, || {})).is_empty());
 
-    let restored = poll(node, &deleted, || drop(ask(&node.socket, "PUT /v1/backup", &[], &backup)));
+    let restored =
+        poll(node, &deleted, || drop(ask(&node.admin_socket(), "PUT /v1/backup", &[], &backup)));
     assert_eq!(values(&restored), ["1"]);
 
     // Its revisions have passed the position, and nothing below the prefix has changed since.
@@ -123,7 +125,8 @@ fn long_polls_outlast_an_election_but_not_the_loss_of_the_majority() {
     let later = start_polls(node, &last, "10m");
     let local = start_polls(node, &last, "4s&consistency=local");
     let statuses = [earlier, later, local].map(|polls| responses(polls).map(|it| it.status));
-    assert_eq!(statuses, [[503, 503], [503, 503], [200, 304]]);
+    let of_local = if differs("local reads") { [400, 400] } else { [200, 304] };
+    assert_eq!(statuses, [[503, 503], [503, 503], of_local]);
 }
 
 /// The timeout passes before the daemon can notice that it has no leader.

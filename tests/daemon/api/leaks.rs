@@ -10,6 +10,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::support::harness::{Cluster, Options, Port, WAIT_TIMEOUT, quorumctl, wait_until};
 use crate::support::http::{Answer, ask, get, post, read_answer, request, send};
+use crate::support::sidecar::differs;
 
 fn one_node(more: &str) -> Cluster {
     Cluster::with(&Options { size: Some(1), more: more.to_owned(), ..Options::default() })
@@ -35,6 +36,9 @@ fn assert_reserve_is_usable(socket: &Path) {
 
 #[test]
 fn leaked_watches_and_connections_stop_only_applications() {
+    if differs("limits") {
+        return;
+    }
     let cluster = one_node("limits: {connections: 16}\n");
     let socket = cluster.socket(0);
     let _watches = leak_watches(socket);
@@ -49,6 +53,9 @@ fn leaked_watches_and_connections_stop_only_applications() {
 
 #[test]
 fn a_health_check_cannot_keep_a_reserved_connection() {
+    if differs("limits") {
+        return;
+    }
     let cluster = one_node("limits: {connections: 16}\n");
     let _watches = leak_watches(cluster.socket(0));
     let mut check = send(cluster.socket(0), b"GET /healthz HTTP/1.1\r\nHost: q\r\n\r\n").unwrap();
@@ -59,6 +66,9 @@ fn a_health_check_cannot_keep_a_reserved_connection() {
 
 #[test]
 fn open_files_have_a_reserve_too() {
+    if differs("limits") {
+        return;
+    }
     let cluster = one_node("");
     let pid = Pid::from_raw(cluster.nodes[0].pid().cast_signed());
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(400), maximum: Some(400) }).unwrap();
@@ -90,6 +100,9 @@ fn wait_in(socket: &Path, line: &str) -> UnixStream {
 
 #[test]
 fn holders_extend_step_and_release_while_all_connections_of_their_user_wait() {
+    if differs("limits") {
+        return;
+    }
     let port = Port::reserve();
     let http = format!("http: {{listen: '{}', auth: user}}", port.address);
     let cluster = one_node(&format!("limits: {{connections: 16}}\n{http}\n"));

@@ -46,7 +46,8 @@ fn run_module(module: &str) {
     assert!(output.status.success() && !report.contains("Ran 0 tests"), "{report}");
 
     // These need a package that is not installed, or a newer Python.
-    for line in report.lines().filter(|line| line.contains(" ... skipped ")) {
+    let skipped = report.lines().filter(|line| line.contains(" ... skipped "));
+    for line in skipped.filter(|line| !line.contains("members only: ")) {
         report_missing(line);
     }
 }

@@ -22,8 +22,9 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 
-use crate::support::harness::{Cluster, repository, wait_until};
+use crate::support::harness::{Cluster, Node, repository, wait_until};
 use crate::support::http::{Answer, Stream, ask, get};
+use crate::support::sidecar::{RULE, differs};
 
 /// Fields that hold a revision of the store.
 const REVISIONS: &[&str] =
@@ -44,7 +45,7 @@ const HEADERS: &[(&str, bool)] = &[
 ];
 
 struct Runner<'a> {
-    sockets: &'a [PathBuf],
+    nodes: &'a [Node],
     /// The revision of the empty store.
     base: u64,
     leases: BTreeMap<String, String>,
@@ -52,8 +53,8 @@ struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    fn new(sockets: &'a [PathBuf]) -> Self {
-        Self { sockets, base: 0, leases: BTreeMap::new(), streams: BTreeMap::new() }
+    fn new(nodes: &'a [Node]) -> Self {
+        Self { nodes, base: 0, leases: BTreeMap::new(), streams: BTreeMap::new() }
     }
 
     /// Replaces `$r3` and the names of leases in a request by their values.
@@ -106,6 +107,7 @@ impl<'a> Runner<'a> {
     fn masked_field(&self, key: &str, value: Value) -> Value {
         match (&value, value.as_u64()) {
             (_, Some(_)) if VOLATILE.contains(&key) => "#".into(),
+            (Value::Null, _) if key == "pid" && differs("callers") => "#".into(),
             (_, Some(0)) => value,
             (_, Some(number)) if REVISIONS.contains(&key) => self.revision(number).into(),
             (_, Some(_)) if TIMES.contains(&key) => "#".into(),
@@ -114,6 +116,9 @@ impl<'a> Runner<'a> {
                 let mut holders = holders.clone();
                 holders.retain(|holder| holder["token"].as_u64() > Some(self.base));
                 self.masked(holders.into())
+            }
+            (Value::String(host), _) if key == "node" && differs("callers") => {
+                host.strip_suffix(&format!("@{RULE}")).expect(host).into()
             }
             (Value::String(id), _) if key == "lease" => self.name_of(id).into(),
             (Value::String(text), _) if key == "detail" => self.without_revisions(text).into(),
@@ -196,7 +201,10 @@ impl<'a> Runner<'a> {
         };
         let line = format!("{method} /{}", self.expand(next("a target")));
         let body = self.expand(args.next_pos().unwrap_or_default());
-        let socket = self.sockets[node - 1].clone();
+        let node = &self.nodes[node - 1];
+        let needs_member = line.contains("consistency=local") && differs("local reads")
+            || line.contains("/v1/compact") && differs("administration");
+        let socket = if needs_member { node.admin_socket() } else { node.socket.clone() };
         Request { stream, line, body, headers: self.headers(&mut args), socket, name }
     }
 
@@ -222,17 +230,18 @@ impl goldenscript::Runner for Runner<'_> {
         // The connections of the last script are closed. The daemon ends the leases that are bound
         // to them a little later.
         wait_until("the leases of the last script have ended", || {
-            let leases = get(&self.sockets[0], "/v1/leases").json()["leases"].take();
+            let leases = get(&self.nodes[0].socket, "/v1/leases").json()["leases"].take();
             let of = |bind: &str| {
                 let bound = leases.as_array().unwrap().iter().filter(|lease| lease["bind"] == bind);
                 bound.map(|lease| lease["lease"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
             };
             for lease in of("none") {
-                ask(&self.sockets[0], &format!("DELETE /v1/leases/{lease}"), &[], b"");
+                ask(&self.nodes[0].socket, &format!("DELETE /v1/leases/{lease}"), &[], b"");
             }
             (of("none").is_empty() && of("connection").is_empty()).then_some(())
         });
-        let emptied = ask(&self.sockets[0], "DELETE /v1/kv?prefix=&all=true", &[], b"").expect(200);
+        let emptied =
+            ask(&self.nodes[0].socket, "DELETE /v1/kv?prefix=&all=true", &[], b"").expect(200);
         self.base = emptied.json()["revision"].as_u64().unwrap();
         Ok(())
     }
@@ -302,19 +311,36 @@ impl goldenscript::Runner for Runner<'_> {
     }
 }
 
+fn is_left_out(script: &str) -> bool {
+    match script {
+        "elections"
+        | "lease_of_a_connection"
+        | "locks"
+        | "locks_shared"
+        | "semaphore"
+        | "wait_at_barriers" => differs("bound leases"),
+        "members_refused" => differs("administration"),
+        _ => false,
+    }
+}
+
 /// Runs all scripts one after the other on one cluster. All of them run, even if some fail.
 #[test]
 fn api_scripts() {
     let cluster = Cluster::start();
-    let sockets = cluster.sockets();
+    if differs("callers") {
+        // An agent's first write also stores the name of its host, which takes a revision.
+        cluster.nodes.iter().for_each(|node| drop(node.put("first", "")));
+    }
     let folder = repository("tests/daemon/api/scripts");
     let mut scripts: Vec<PathBuf> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    scripts.retain(|script| !is_left_out(script.file_stem().unwrap().to_str().unwrap()));
     scripts.sort();
     assert!(scripts.len() > 5, "scripts are missing");
     let mut failed = Vec::new();
     for script in &scripts {
-        let run = || goldenscript::run(&mut Runner::new(&sockets), script);
+        let run = || goldenscript::run(&mut Runner::new(&cluster.nodes), script);
         match std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => failed.push(format!("{}: {error}", script.display())),

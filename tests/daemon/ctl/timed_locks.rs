@@ -3,15 +3,17 @@
 use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, ctl, wait_until};
-use crate::support::http::{self, Stream, post};
+use crate::support::http::{self, post};
+use crate::support::sidecar::differs;
 
 const LOCK: &str = "/v1/locks/nightly";
 
 #[test]
 fn every_host_shows_when_a_timed_lock_ends() {
     let cluster = Cluster::start();
-    let plain = Stream::open(cluster.socket(1), "POST /v1/locks/plain", &[], br#"{"ttl":"1h"}"#);
-    plain.until("state", "held");
+    let plain = post(cluster.socket(1), "/v1/leases", r#"{"ttl":"1h"}"#).json();
+    let under_a_lease = json!({"lease": plain["lease"], "wait": "0s"}).to_string();
+    post(cluster.socket(1), "/v1/locks/plain", &under_a_lease).expect(200);
     let token = &post(cluster.socket(1), &format!("{LOCK}?for=1h"), "").expect(200).json()["token"];
     post(cluster.socket(2), &format!("{LOCK}?for=12h&token={token}"), "").expect(200);
     let request = http::request(&format!("POST {LOCK}?for=1h&wait=5m"), &[], b"");
@@ -40,7 +42,7 @@ fn every_host_shows_when_a_timed_lock_ends() {
         let locks = &json("lock --list -o json")["locks"];
         assert_eq!(locks[0]["holders"][0], *holder);
         assert_eq!(locks[1]["holders"][0].get("timed"), None);
-        for (query, body) in [("?for=1s", ""), ("?for=1s&wait=1ms", ""), ("", r#"{"wait":"0s"}"#)] {
+        for (query, body) in [("?for=1s", ""), ("?for=1s&wait=1ms", ""), ("", &under_a_lease)] {
             let refusal = post(cluster.socket(node), &format!("{LOCK}{query}"), body).expect(409);
             assert_eq!(refusal.json()["holders"][0], *holder);
         }
@@ -48,12 +50,20 @@ fn every_host_shows_when_a_timed_lock_ends() {
 
     let time = |at_ms| jiff::Timestamp::from_second(at_ms / 1_000).unwrap().to_string();
     let get = format!("lease get {lease}");
-    assert!(run(0, "top").contains("timed, ends in 1"));
-    for line in ["lock --list", "lock nightly --history", "lease list", &get, "drain n2"] {
+    let assert_shown = |line: &str| {
         let said = run(0, line);
         let is_shown = said.contains(&time(ends)) && said.contains(&time(expires));
         assert!(is_shown && said.contains("timed"), "{line}: {said}");
+    };
+    ["lock --list", "lock nightly --history", "lease list", &get]
+        .into_iter()
+        .for_each(assert_shown);
+
+    if differs("administration") {
+        return;
     }
+    assert!(run(0, "top").contains("timed, ends in 1"));
+    assert_shown("drain n2");
     assert!(run(0, "pause nightly --wait 0s").contains("ignores the pause"));
 }
 

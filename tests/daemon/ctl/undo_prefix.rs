@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::support::harness::{Cluster, Options, ctl};
 use crate::support::http::{ask, get, post, put};
+use crate::support::sidecar::differs;
 
 fn single_node() -> Cluster {
     Cluster::with(&Options { size: Some(1), ..Options::default() })
@@ -41,7 +42,8 @@ fn a_deletion_is_found_and_undone_beside_leased_keys() {
 
     let table = run(socket, "log --prefix shop/");
     let row = Vec::from_iter(table.lines().nth(2).unwrap().split_whitespace());
-    assert_eq!([row[2], row[row.len() - 2], row[row.len() - 1]], ["n1", "deleted", "shop/limit"]);
+    let host = if differs("callers") { "n1@app" } else { "n1" };
+    assert_eq!([row[2], row[row.len() - 2], row[row.len() - 1]], [host, "deleted", "shop/limit"]);
     assert!(expect_failure(socket, &["log", "shop/"], 3).contains("--prefix"));
     assert!(expect_failure(socket, &["undo", "--prefix", "shop/*"], 3).contains("wildcard"));
     expect_failure(socket, &["undo", "--prefix", ""], 2);
@@ -84,7 +86,7 @@ fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
     }
     let (before, exported) = (revision(socket), run(socket, "export a/"));
     run(socket, "delete --prefix a/");
-    run(socket, &format!("compact {}", revision(socket)));
+    run(&cluster.nodes[0].admin_socket(), &format!("compact {}", revision(socket)));
 
     let part = run_json(socket, "undo --prefix a/");
     assert_eq!(part["changes"].as_array().unwrap().len(), 100);
@@ -107,12 +109,12 @@ fn a_key_whose_value_is_lost_is_named_and_kept() {
     run(socket, "put a/new 1");
     run(socket, "put a/absent again");
     run(socket, "delete a/forgotten");
-    ask(socket, "DELETE /v1/log/a/forgotten", &[], b"").expect(200);
+    ask(&cluster.nodes[0].admin_socket(), "DELETE /v1/log/a/forgotten", &[], b"").expect(200);
     run(socket, "put a/forgotten again");
     for value in 0..6 {
         run(socket, &format!("put a/busy {value}"));
     }
-    run(socket, &format!("compact {}", revision(socket)));
+    run(&cluster.nodes[0].admin_socket(), &format!("compact {}", revision(socket)));
 
     let (status, out, err) = ctl(socket, &["undo", "--prefix", "a/", "--to", &before]);
     assert!(out.starts_with("delete a/absent\ndelete a/new\nskip a/busy"), "{out}{err}");
@@ -121,8 +123,8 @@ fn a_key_whose_value_is_lost_is_named_and_kept() {
     assert_eq!(get(socket, "/v1/kv/a/forgotten").text(), "again");
 
     let backup = cluster.nodes[0].home.join("backup").display().to_string();
-    run(socket, &format!("backup save {backup}"));
-    run(socket, &format!("backup restore --yes {backup}"));
+    run(&cluster.nodes[0].admin_socket(), &format!("backup save {backup}"));
+    run(&cluster.nodes[0].admin_socket(), &format!("backup restore --yes {backup}"));
     for prefix in ["a/", "empty/"] {
         let (status, _, err) = ctl(socket, &["undo", "--prefix", prefix, "--to", &before]);
         assert!(status == Some(3) && err.contains("restored") && !err.contains("compact"), "{err}");

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::ctl::cli::expect_success;
 use crate::support::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
 use crate::support::http::ask;
+use crate::support::sidecar::differs;
 use crate::support::started::Started;
 
 /// A watch of the prefix `w/`, with a state file. Its command appends each event to the file `log`.
@@ -226,7 +227,7 @@ fn compacted_history_is_replaced_by_a_snapshot() {
     cluster.nodes[1].put("w/b", "3");
     let last = cluster.nodes[1].put("w/a", "4").json()["revision"].as_u64().unwrap();
     let body = format!(r#"{{"revision":{last}}}"#);
-    ask(&socket, "POST /v1/compact", &[], body.as_bytes()).expect(200);
+    ask(&cluster.nodes[0].admin_socket(), "POST /v1/compact", &[], body.as_bytes()).expect(200);
     watcher.start(&socket, &["--initial=skip"], "");
     watcher.until_values(&["1", "4", "3"]);
     let event = &watcher.events()[1];
@@ -242,6 +243,9 @@ fn compacted_history_is_replaced_by_a_snapshot() {
 
 #[test]
 fn a_watch_without_a_command_ends_when_its_host_is_removed() {
+    if differs("administration") {
+        return;
+    }
     let cluster = Cluster::start();
     expect_success(cluster.socket(2), &["put", "a", "1"]);
     let watches = [["watch", "a", "--initial"], ["elect", "a", "--observe"]].map(|words| {

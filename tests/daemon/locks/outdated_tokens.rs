@@ -13,29 +13,30 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     let step = "/v1/lead/billing?for=1s";
     request(step).expect(200);
     let timed = request("/v1/locks/timed?for=1h").expect(200).json()["token"].clone();
-    let bound = post(&node.socket, "/v1/locks/bound", r#"{"bind": "process"}"#).json();
-    post(&node.socket, "/v1/locks/read", r#"{"bind": "process", "mode": "shared"}"#).expect(200);
+    let member = node.admin_socket();
+    let bound = post(&member, "/v1/locks/bound", r#"{"bind": "process"}"#).json();
+    post(&member, "/v1/locks/read", r#"{"bind": "process", "mode": "shared"}"#).expect(200);
 
     let file = node.home.join("token");
     let work = ["lock", "bound", "--", "sh", "-c", "printf $QUORUMD_TOKEN >$0"];
     let mut supervisor = Process::spawn(quorumctl(&node.socket).args(work).arg(&file));
     wait_until("it waits", || node.get("/v1/locks/bound").json()["waiters"][0]["token"].as_u64());
 
-    let backup = node.get("/v1/backup").body;
-    let restored = ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200).json();
+    let backup = node.admin_get("/v1/backup").body;
+    let restored = ask(&member, "PUT /v1/backup", &[], &backup).expect(200).json();
     let restored = restored["revision"].as_u64().unwrap();
 
     assert!(wait_until("it leads again", || request(step).json()["token"].as_u64()) > restored);
     assert_eq!(request(&format!("/v1/locks/timed?for=1s&token={timed}")).code(), "conflict");
     assert_eq!(request("/v1/locks/timed?for=1s").code(), "lock_held");
 
-    let notes = quorumctl(&node.socket).arg("doctor").output().unwrap().stderr;
+    let notes = quorumctl(&member).arg("doctor").output().unwrap().stderr;
     let notes = String::from_utf8(notes).unwrap();
     assert!(notes.contains(r#"lock "bound""#) && !notes.contains(r#""timed""#), "{notes}");
     assert!(notes.contains(r#"lock "read""#), "{notes}");
 
     let release = format!("DELETE /v1/locks/bound?token={}", bound["token"]);
-    ask(&node.socket, &release, &[], b"").expect(200);
+    ask(&member, &release, &[], b"").expect(200);
     assert!(supervisor.until_ended().success());
     assert!(fs::read_to_string(file).unwrap().parse::<u64>().unwrap() > restored);
 }

@@ -14,7 +14,8 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::support::harness::{Cluster, Node, Options, Process, repository, wait_until};
-use crate::support::http::{Stream, ask, post};
+use crate::support::http::{ask, post};
+use crate::support::sidecar::differs;
 
 fn one_node() -> Cluster {
     Cluster::with(&Options { size: Some(1), ..Options::default() })
@@ -31,17 +32,17 @@ fn holder(node: &Node) -> Value {
 }
 
 #[track_caller]
-fn until_no_bound_lease(node: &Node) {
-    wait_until("no lease is bound to a process", || {
+fn until_no_lease(node: &Node) {
+    wait_until("only the host's own lease is left", || {
         let leases = node.get("/v1/leases").json();
-        leases["leases"].as_array()?.iter().all(|lease| lease["bind"] != "process").then_some(())
+        leases["leases"].as_array()?.iter().all(|lease| lease["bind"] == "node").then_some(())
     });
 }
 
 fn until_tethered(node: &Node) {
     let is_tether = |line: &str| line.contains("/tether") && line.contains("\"200\"");
     wait_until("the lease is tethered", || {
-        node.get("/metrics").text().lines().any(is_tether).then_some(())
+        node.admin_get("/metrics").text().lines().any(is_tether).then_some(())
     });
 }
 
@@ -72,6 +73,9 @@ fn the_example_of_the_crate_writes_under_its_lock() {
 
 #[test]
 fn exec_ends_a_hold_and_restarts_of_the_daemon_do_not() {
+    if differs("bound leases") {
+        return;
+    }
     if std::env::var_os(IN_CHILD).is_some() {
         let runtime = Runtime::new().unwrap();
         let _hold = lock(&runtime, Client::from_env().socket());
@@ -88,12 +92,12 @@ fn exec_ends_a_hold_and_restarts_of_the_daemon_do_not() {
             cluster.restart_node(0);
             until_tethered(&cluster.nodes[0]);
             assert_eq!(holder(&cluster.nodes[0])["token"], token);
-            let metrics = cluster.nodes[0].get("/metrics");
+            let metrics = cluster.nodes[0].admin_get("/metrics");
             let is_refusal = |line: &str| line.contains("/tether") && line.contains("\"409\"");
             assert!(!metrics.text().lines().any(is_refusal), "a client could take it as final");
         }
         drop(program.0.stdin.take());
-        until_no_bound_lease(&cluster.nodes[0]);
+        until_no_lease(&cluster.nodes[0]);
         wait_until("the process runs the other program", || {
             let name = fs::read_to_string(format!("/proc/{}/comm", program.0.id())).unwrap();
             (name == "sleep\n").then_some(())
@@ -103,13 +107,16 @@ fn exec_ends_a_hold_and_restarts_of_the_daemon_do_not() {
 
 #[test]
 fn a_hold_outlives_its_runtime_and_ends_with_its_guard() {
+    if differs("bound leases") {
+        return;
+    }
     let cluster = one_node();
     let (node, runtime) = (&cluster.nodes[0], Runtime::new().unwrap());
     let hold = lock(&runtime, &node.socket);
     drop(runtime);
     post(&node.socket, "/v1/locks/l", r#"{"wait":"1s","bind":"process"}"#).expect(409);
     drop(hold);
-    until_no_bound_lease(node);
+    until_no_lease(node);
 }
 
 #[test]
@@ -119,7 +126,7 @@ fn a_hold_that_is_lost_ends_while_its_guard_is_kept() {
     let hold = lock(&runtime, &node.socket);
     ask(&node.socket, &format!("DELETE /v1/locks/l?token={}", hold.token()), &[], b"").expect(200);
     assert!(matches!(runtime.block_on(hold.lost()), Loss::Reported { .. }));
-    until_no_bound_lease(node);
+    until_no_lease(node);
     runtime.block_on(hold.release()).unwrap();
 }
 
@@ -152,8 +159,10 @@ fn a_future_that_is_cancelled_at_any_step_leaves_nothing_behind() {
         }));
         drop(locking);
         // Waits behind whatever is left in the queue.
-        Stream::open(&node.socket, "POST /v1/locks/l", &[], b"").until("state", "held");
-        until_no_bound_lease(node);
+        let next = post(&node.socket, "/v1/locks/l?for=1h&wait=5m", "").expect(200).json();
+        ask(&node.socket, &format!("DELETE /v1/locks/l?token={}", next["token"]), &[], b"")
+            .expect(200);
+        until_no_lease(node);
         if is_held {
             break;
         }
@@ -162,6 +171,9 @@ fn a_future_that_is_cancelled_at_any_step_leaves_nothing_behind() {
 
 #[test]
 fn only_the_process_of_a_lease_can_tether_it() {
+    if differs("bound leases") {
+        return;
+    }
     let cluster = one_node();
     let other = Process::spawn(Command::new("sleep").arg("600"));
     for body in ["{}".to_owned(), format!(r#"{{"bind":"process","pid":{}}}"#, other.0.id())] {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, Node, Options, quorumctl, wait_until};
 use crate::support::http::{self, Answer, ask, post, read_answer};
+use crate::support::sidecar::differs;
 
 const PATH: &str = "/v1/locks/order";
 
@@ -70,7 +71,7 @@ fn a_lock_outlasts_its_daemon_and_its_waiters_are_served_in_order() {
     }
 
     assert_eq!(lock(n1, &format!("for=1s&token={first}")).expect(404).code(), "lock_not_held");
-    assert_eq!(n1.get("/v1/services").json()["services"], json!([]));
+    assert_eq!(n1.admin_get("/v1/services").json()["services"], json!([]));
 }
 
 #[test]
@@ -94,11 +95,14 @@ fn a_short_lock_that_was_handed_over_ends_before_the_lease_of_its_waiter_would()
 fn a_forgotten_lock_ends_after_its_time_even_on_a_drained_host() {
     let cluster = single_node();
     let node = &cluster.nodes[0];
-    assert!(quorumctl(&node.socket).args(["drain", "n1"]).output().unwrap().status.success());
+    assert!(
+        quorumctl(&node.admin_socket()).args(["drain", "n1"]).output().unwrap().status.success()
+    );
 
     let sent = Instant::now();
     let until_ms = lock(node, "for=2s").expect(200).json()["until_ms"].as_u64().unwrap();
-    post(&node.socket, PATH, r#"{"bind": "process"}"#).expect(200);
+    let lease = post(&node.socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"].take();
+    post(&node.socket, PATH, &json!({"lease": lease}).to_string()).expect(200);
     assert!(until_ms >= 2_000 && sent.elapsed() > Duration::from_millis(until_ms));
 }
 
@@ -188,6 +192,9 @@ async fn the_rust_client_takes_extends_and_releases_it() {
 
 #[test]
 fn a_lease_with_two_locks_ends_only_with_the_last_one() {
+    if differs("bound leases") {
+        return;
+    }
     let cluster = single_node();
     let node = &cluster.nodes[0];
     let path = |lock: &Value| format!("/v1/locks/{}", lock["name"].as_str().unwrap());

@@ -9,7 +9,6 @@ use rustix::process::Signal;
 
 use crate::api::python;
 use crate::manual::group::{Group, run};
-use crate::support::agents::{ALL, AgentCluster};
 use crate::support::harness::{
     Cluster, Options, Port, has, program, quorumctl, report_missing, repository, wait_until,
 };
@@ -31,19 +30,11 @@ fn start_host() -> Cluster {
     cluster
 }
 
-/// Runs a check beside a member, and again with the socket of an agent in place of the member's.
-fn on_member_and_agent(check: impl Fn(&Cluster)) {
-    if !python::is_installed() {
-        return;
+/// Runs a check on a new host, if Python is installed.
+fn with_recipes(check: impl Fn(&Cluster)) {
+    if python::is_installed() {
+        check(&start_host());
     }
-    check(&start_host());
-
-    let options = Options { size: Some(1), ..Options::default() };
-    let mut members = AgentCluster::with(&options, &[("shop", ALL)]);
-    let agent = members.agent("shop", "pod");
-    members.cluster.nodes[0].socket.clone_from(&agent.socket);
-    write_recipes(&members.cluster);
-    check(&members.cluster);
 }
 
 fn write_recipes(cluster: &Cluster) {
@@ -92,7 +83,7 @@ for line in sys.argv[1].splitlines():
         response = call(method, re.sub(r"token=\d+", lambda _: f"token={response['token']}", path))
         assert response, line
 "#;
-    on_member_and_agent(|cluster| {
+    with_recipes(|cluster| {
         let exchanges = blocks(PAGE, "text");
         assert_eq!(exchanges.len(), 3);
         run(on_host(cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
@@ -101,7 +92,7 @@ for line in sys.argv[1].splitlines():
 
 #[test]
 fn leader_leaves_the_election_on_sigterm() {
-    on_member_and_agent(|cluster| {
+    with_recipes(|cluster| {
         let billing = Group::start(on_host(cluster, "python3").arg("billing.py"));
         wait_until("the program leads", || last_token(&billing));
         stop_billing(cluster, billing);
@@ -118,7 +109,7 @@ def work(deadline, token):
         signal.pause()
 billing.lead('billing', 3600, work, threading.Event())
 ";
-    on_member_and_agent(|cluster| {
+    with_recipes(|cluster| {
         let start = || Group::start(on_host(cluster, "python3").args(["-c", SCRIPT]));
         let leader = start();
         let first = wait_until("the first copy works", || last_token(&leader));
@@ -189,7 +180,7 @@ connect().executescript(stock.SCHEMA + "; INSERT INTO stock VALUES ('tea', 20, 0
 with concurrent.futures.ThreadPoolExecutor(4) as pool:
     print(sum(pool.map(lambda _: stock.sell(connect(), "tea"), range(24))))
 "#;
-    on_member_and_agent(|cluster| {
+    with_recipes(|cluster| {
         assert_eq!(run(on_host(cluster, "python3").args(["-c", SCRIPT])), "20\n");
     });
 }
@@ -210,7 +201,7 @@ class Rounds:
 work = Mock(side_effect=[RuntimeError("the database is down")] + [None] * 99)
 billing.print = report.print = shards.print = work
 "#;
-    on_member_and_agent(|cluster| {
+    with_recipes(|cluster| {
         run(on_host(cluster, "python3").arg("-c").arg(format!("{PRELUDE}{script}")));
     });
 }

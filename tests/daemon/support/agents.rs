@@ -34,7 +34,7 @@ impl AgentCluster {
     }
 
     pub fn with(options: &Options, rules: &[(&str, &str)]) -> Self {
-        let cluster = Cluster::prepare(options);
+        let cluster = Cluster::prepare_members(options);
         let ports = cluster.nodes.iter().map(|_| Port::reserve()).collect();
         let mut this = Self { cluster, ports };
         let rule = |(name, settings): &(&str, &str)| {
@@ -117,13 +117,17 @@ impl Agent {
     /// Kills the process if it runs, starts it, and waits until it is ready.
     pub fn restart(&mut self) {
         self.kill();
+        self.spawn();
+        self.until_ready();
+    }
+
+    pub(super) fn spawn(&mut self) {
         let log = self.socket.with_file_name("log");
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = quorumd();
         command.args(["agent", "--token-file"]).arg(&self.token).arg("--socket").arg(&self.socket);
         command.args(&self.arguments).stdout(log.try_clone().unwrap()).stderr(log);
         self.process = Some(Process::spawn(&mut command));
-        self.until_ready();
     }
 
     #[track_caller]

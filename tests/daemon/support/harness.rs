@@ -18,9 +18,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::support::agents::Agent;
 use crate::support::http::{Answer, get, put, try_ask};
-use crate::support::machine;
 use crate::support::network::Network;
+use crate::support::{machine, sidecar};
 
 /// The name of every cluster under test.
 pub const CLUSTER: &str = "blue";
@@ -217,12 +218,15 @@ pub struct Node {
     pub name: String,
     pub home: PathBuf,
     pub data: PathBuf,
+    /// The socket of the sidecar: see `sidecar.rs`.
     pub socket: PathBuf,
     pub config: PathBuf,
     pub port: Port,
     /// The newest format that the program can read: see `upgrade.rs`.
     pub format: u32,
     child: Option<Child>,
+    pub(super) agent: Option<Agent>,
+    pub(super) agent_port: Option<Port>,
 }
 
 impl Cluster {
@@ -250,6 +254,12 @@ impl Cluster {
 
     /// Makes everything that a cluster needs, but starts no process.
     pub fn prepare(options: &Options) -> Self {
+        let mut cluster = Self::prepare_members(options);
+        sidecar::prepare(&mut cluster);
+        cluster
+    }
+
+    pub(super) fn prepare_members(options: &Options) -> Self {
         let directory = test_directory();
         let authority = Authority::create(CLUSTER).unwrap();
         let ports: Vec<Port> = (0..options.size.unwrap_or(3)).map(|_| Port::reserve()).collect();
@@ -291,6 +301,8 @@ impl Cluster {
             port,
             format: quorumd::engine::wire::FORMAT,
             child: None,
+            agent: None,
+            agent_port: None,
         });
     }
 
@@ -485,6 +497,8 @@ impl Node {
             port,
             format: quorumd::engine::wire::FORMAT,
             child: None,
+            agent: None,
+            agent_port: None,
         }
     }
 
@@ -513,11 +527,17 @@ impl Node {
             .unwrap();
         let pid = child.id();
         self.child = Some(child);
+        self.agent.iter_mut().for_each(Agent::spawn);
         pid
     }
 
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("the node runs").id()
+    }
+
+    /// Returns the socket for an operator's requests, which no agent offers.
+    pub fn admin_socket(&self) -> PathBuf {
+        if self.agent.is_some() { self.home.join("s") } else { self.socket.clone() }
     }
 
     pub fn log_path(&self) -> PathBuf {
@@ -529,6 +549,9 @@ impl Node {
     }
 
     pub fn signal(&self, sent: Signal) {
+        if let Some(Agent { process: Some(agent), .. }) = &self.agent {
+            signal(agent.0.id(), sent);
+        }
         signal(self.pid(), sent);
 
         // The daemon keeps working until one of its threads gets a processor and takes the signal.
@@ -545,6 +568,7 @@ impl Node {
 
     /// Kills the process with SIGKILL, if it runs.
     pub fn kill(&mut self) {
+        self.agent.iter_mut().for_each(Agent::kill);
         if let Some(mut child) = self.child.take() {
             // Fails only if the process has ended already.
             let _ = child.kill();
@@ -558,6 +582,9 @@ impl Node {
         let child = self.child.as_mut().expect("the node runs");
         let status = wait_until("the daemon ends", || child.try_wait().unwrap());
         self.child = None;
+        if let Some(mut agent) = self.agent.as_mut().and_then(|agent| agent.process.take()) {
+            agent.until_ended();
+        }
         status
     }
 
@@ -574,8 +601,10 @@ impl Node {
     pub fn until_ready(&mut self) {
         let begun = Instant::now();
         loop {
-            let reason = match try_ask(&self.socket, "GET /readyz", &[], b"") {
-                Ok(answer) if answer.status == 200 => return,
+            let reason = match try_ask(&self.admin_socket(), "GET /readyz", &[], b"") {
+                Ok(answer) if answer.status == 200 => {
+                    return self.agent.iter().for_each(Agent::until_ready);
+                }
                 Ok(answer) => answer.text(),
                 Err(error) => error.to_string(),
             };
@@ -611,7 +640,7 @@ impl Node {
     /// Returns the response to `GET /v1/status`. `None` if the node does not respond, or not with
     /// status 200.
     pub fn status(&self) -> Option<Value> {
-        let answer = try_ask(&self.socket, "GET /v1/status", &[], b"").ok()?;
+        let answer = try_ask(&self.admin_socket(), "GET /v1/status", &[], b"").ok()?;
         (answer.status == 200).then(|| answer.json())
     }
 
@@ -623,6 +652,11 @@ impl Node {
     #[track_caller]
     pub fn get(&self, target: &str) -> Answer {
         get(&self.socket, target)
+    }
+
+    #[track_caller]
+    pub fn admin_get(&self, target: &str) -> Answer {
+        get(&self.admin_socket(), target)
     }
 }
 

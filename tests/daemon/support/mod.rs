@@ -7,6 +7,7 @@
 //! - `machine.rs` lets a test run alone.
 //! - `network.rs` cuts the connections between nodes.
 //! - `workload.rs` writes continuously, and checks that no write was lost or applied twice.
+//! - `sidecar.rs` puts the callers of a test behind agents.
 //! - `started.rs` starts single programs.
 
 pub mod agents;
@@ -15,5 +16,6 @@ pub mod harness;
 pub mod http;
 pub mod machine;
 pub mod network;
+pub mod sidecar;
 pub mod started;
 pub mod workload;

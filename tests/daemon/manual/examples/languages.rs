@@ -1,12 +1,12 @@
 //! Builds and starts the examples that exist in five languages. Each is named by its Java class.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::example;
 use crate::manual::group::run;
 use crate::support::harness::{Cluster, Port};
+use crate::support::sidecar::add_loopback_port;
 
 /// The languages, as file name extensions.
 pub const LANGUAGES: [&str; 5] = ["java", "sh", "py", "mjs", "go"];
@@ -19,7 +19,7 @@ fn source(class: &str, language: &str) -> PathBuf {
 }
 
 /// Compiles examples into the cluster's directory, and configures `port` on its first node.
-pub fn prepare(cluster: &Cluster, port: &Port, classes: &[&str]) {
+pub fn prepare(cluster: &mut Cluster, port: &Port, classes: &[&str]) {
     let built = cluster.directory.path();
     let mut javac = Command::new("javac");
     javac.args(["-J-XX:TieredStopAtLevel=1", "--release=11", "-Xlint", "-Werror", "-d", "."]);
@@ -30,9 +30,7 @@ pub fn prepare(cluster: &Cluster, port: &Port, classes: &[&str]) {
         run(go.env("GOCACHE", built.join("cache")).current_dir(built));
     }
 
-    let path = &cluster.nodes[0].config;
-    let http = format!("http: {{listen: \"{}\", auth: user}}\n", port.address);
-    fs::write(path, fs::read_to_string(path).unwrap() + &http).unwrap();
+    add_loopback_port(&mut cluster.nodes[0], port);
 }
 
 /// Returns the command that runs an example against `node`, or against `port` for Java.
