@@ -80,6 +80,8 @@ features! {
     RenewedTokens = 7,
     /// A new cluster can refuse applications until a backup has been restored.
     AwaitsRestore = 7,
+    /// The lease of a candidate or a timed lock has an owner, for whom the operation `End` ends it.
+    Owners = 7,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.

@@ -197,6 +197,16 @@ mutations! {
     OutdatedSnapshotInstalled,
     /// A step or a timed lock is granted with a token from before a recovery or restore.
     OutdatedTokenGranted,
+    /// The end of an owner's grants is applied although another claim has overtaken it.
+    OwnerEndIgnoresClaim,
+    /// A restarted sidecar ends a timed lock by the faster one of its clocks.
+    OwnerIgnoresSlew,
+    /// A grant is made although the lease names another owner.
+    OwnerNotChecked,
+    /// A lease forgets the owners of its earlier claims.
+    OwnerOfLastClaim,
+    /// A late request is served although its agent has reported the end of its grants.
+    OwnerReturnsLate,
     /// After `unmanage`, a holder turns its fence off without pinning its lease.
     PinSkipped,
     /// Supervisors ignore drains and moves.

@@ -13,13 +13,13 @@ use quorumd_engine::state::{Candidacy, Lease};
 
 use crate::clocks::{Clock, DRIFT_PPM_MAX};
 use crate::cluster::{Cluster, SimEvent};
+use crate::inherited::{owner, process_name};
 use crate::lead_requests::{LeadRequest, Method};
 use crate::workload::read;
 
 const SECOND: u64 = 1_000_000;
 /// All agents claim the same host, so only their identities tell them apart.
 const HOST: NodeId = NodeId(u64::MAX - 7);
-const WORKER: Worker = Worker(0);
 
 #[derive(Debug, Default)]
 pub struct Agents {
@@ -35,6 +35,8 @@ struct Agent {
     clock: Clock,
     member: usize,
     identities: u64,
+    start: u64,
+    worker: Worker,
     candidate: AgentCandidate,
     stored: Kept,
     /// The true time and the step of each request that the program still waits for.
@@ -45,11 +47,14 @@ struct Agent {
 
 impl Cluster {
     pub(crate) fn begin_agents(&mut self) {
+        self.begin_agent_locks();
         for agent in 0..2 {
             self.candidates.agents.all.push(Agent {
                 clock: Clock::new(DRIFT_PPM_MAX, &mut self.rng),
                 member: 0,
                 identities: 0,
+                start: 0,
+                worker: Worker(self.rng.next_u64()),
                 candidate: AgentCandidate::default(),
                 stored: Kept::default(),
                 open: BTreeMap::new(),
@@ -68,11 +73,12 @@ impl Cluster {
         let agent = &mut self.candidates.agents.all[index];
         let now = agent.clock.instant(self.now);
         for (_, step) in agent.open.extract_if(.., |&sent, _| sent + SECOND < self.now) {
-            agent.candidate.finish(Some(WORKER), step, now);
+            agent.candidate.finish(step, now);
         }
         match self.rng.below(24 * self.candidates.steadiness) {
             0 | 1 => {
                 agent.candidate = AgentCandidate::resume(agent.stored, now);
+                agent.start += 1;
                 agent.open.clear();
             }
             2 | 3 => agent.candidate.refused(true),
@@ -81,7 +87,9 @@ impl Cluster {
                 self.give_up_identity(index);
             }
             5 => {
-                agent.candidate.worker_exited(WORKER);
+                agent.candidate.worker_exited(agent.worker);
+                self.candidates.exits.insert(process_name(agent.worker), self.now);
+                agent.worker = Worker(self.rng.next_u64());
                 self.stop_agents_program(index);
             }
             _ => {}
@@ -90,6 +98,8 @@ impl Cluster {
         if let AgentDuty::Leave(_) = self.candidates.agents.all[index].candidate.duty(now) {
             self.give_up_identity(index);
         }
+        let agent = &self.candidates.agents.all[index];
+        self.inherit(agent.member, HOST, &agent.clock.clone(), agent.start);
         self.request_through_agent(index, now);
         let pause_max = if self.rng.chance(1, 20) { 6 * SECOND } else { SECOND / 2 };
         let pause = self.rng.between(1_000, pause_max);
@@ -100,7 +110,7 @@ impl Cluster {
         self.oracle.steps.leaves(&self.identity_at(index));
         let agent = &mut self.candidates.agents.all[index];
         for step in std::mem::take(&mut agent.open).into_values() {
-            agent.candidate.finish(Some(WORKER), step, agent.clock.instant(self.now));
+            agent.candidate.finish(step, agent.clock.instant(self.now));
         }
         if let Some((lease, _)) = agent.last_grant {
             self.oracle.holders.forget_promise(lease);
@@ -120,7 +130,7 @@ impl Cluster {
         let millis_max = if self.rng.chance(1, 8) { 8_000 } else { 1_000 };
         let step = Span::from_millis(self.rng.between(1, millis_max));
         let agent = &mut self.candidates.agents.all[index];
-        let shorten = agent.candidate.begin(Some(WORKER), step, now);
+        let shorten = agent.candidate.begin(Some(agent.worker), step, now);
         agent.stored = agent.candidate.kept();
         agent.open.insert(self.now, step);
 
@@ -140,6 +150,7 @@ impl Cluster {
         step: Span,
         shorten: Option<CandidateLease>,
     ) {
+        let agent = &self.candidates.agents.all[index];
         let candidacy = Candidacy {
             name: Bytes::from("steps"),
             identity: self.identity_at(index),
@@ -148,6 +159,7 @@ impl Cluster {
             uid: 8,
             info: String::new(),
             value: Bytes::new(),
+            owner: Some(Box::new(owner(&agent.clock, agent.start, Some(agent.worker)))),
         };
         let request = LeadRequest {
             program: index,
@@ -201,8 +213,8 @@ impl Cluster {
         let agent = &mut self.candidates.agents.all[request.program];
         let Some(step) = agent.open.remove(&request.sent) else { return };
         let now = agent.clock.instant(self.now);
-        agent.candidate.granted(Some(WORKER), step, CandidateLease::of(token, lease), now);
-        agent.candidate.finish(Some(WORKER), step, now);
+        agent.candidate.granted(Some(agent.worker), step, CandidateLease::of(token, lease), now);
+        agent.candidate.finish(step, now);
 
         let until =
             agent.clock.truth_of_boottime(agent.clock.boottime(request.sent) + step.as_duration());

@@ -8,8 +8,10 @@ use quorumd_base::{LeaseId, Span, Token};
 use quorumd_engine::replica::{StepRequest, Ticket, Worker, ttl_for_step};
 use quorumd_engine::state::Candidacy;
 
+use crate::agent_locks::AgentLocks;
 use crate::agents::Agents;
 use crate::cluster::{Cluster, SimEvent};
+use crate::inherited::{owner, process_name};
 use crate::invariants::grants_end::{Grant, GrantsEnd};
 use crate::invariants::steps_exclusive::keeps_entry_for;
 use crate::lead_requests::{LeadRequest, Method, Submitted};
@@ -33,6 +35,9 @@ pub struct Candidates {
     /// The callers of timed locks, which join the same runs.
     pub timed: TimedCallers,
     pub agents: Agents,
+    pub agent_locks: AgentLocks,
+    /// The true time at which each process has exited.
+    pub exits: BTreeMap<String, u64>,
     pub grants: GrantsEnd,
     /// How often each case was reached.
     pub counts: BTreeMap<&'static str, u64>,
@@ -104,10 +109,12 @@ impl Cluster {
         self.workload.is_stopped = false;
         self.candidates.are_slow = true;
         self.begin_candidates();
+        self.begin_agent_locks();
 
         while self.now < 130 * SECOND {
             self.run_until(self.now + SECOND / 10);
             self.oracle.steps.check_served(self.now);
+            self.check_agent_locks();
             self.candidates.grants.check_gone(self.now, self.oracle.truth.machine());
         }
         crate::ensure!(self.oracle.steps.leaders > 0, "converges", "no step was granted");
@@ -169,6 +176,7 @@ impl Cluster {
             self.candidates.programs[program];
         let step = Span::from_millis(self.rng.between(1, step_millis_max));
         let value = self.rng.chance(1, 8).then(|| Bytes::from(format!("v{}", self.now)));
+        let node = &self.nodes[host];
         let candidacy = Candidacy {
             name: Bytes::from("steps"),
             identity: format!("p{program}.{starts}"),
@@ -177,6 +185,7 @@ impl Cluster {
             uid: 7,
             info: String::new(),
             value: value.clone().unwrap_or_default(),
+            owner: worker.map(|_| Box::new(owner(&node.clock, node.boot, worker))),
         };
         StepRequest {
             candidacy,
@@ -196,6 +205,7 @@ impl Cluster {
     /// work under the same leases.
     pub(crate) fn exit_worker(&mut self, host: usize, worker: Worker) -> u64 {
         self.log(|| format!("{worker:?} exits"));
+        self.candidates.exits.insert(process_name(worker), self.now);
         let left = self.candidates.grants.exited(self.now, worker);
         for &(lease, until) in &left {
             self.oracle.holders.shorten_promise(lease, until);

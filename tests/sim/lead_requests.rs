@@ -120,7 +120,7 @@ impl Cluster {
                 self.oracle.steps.refused(self.now);
                 self.not_granted(&request);
             }
-            StepAction::Outdated(_) => self.not_granted(&request),
+            StepAction::Outdated(_) | StepAction::Left => self.not_granted(&request),
             _ if now >= request.deadline => self.not_granted(&request),
             StepAction::Renew(lease) => self.submit_work(host, Work::Renew(lease), Some(request)),
             StepAction::Submit(write) => self.submit_work(host, Work::Write(write), Some(request)),

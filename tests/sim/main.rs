@@ -11,6 +11,7 @@
 )]
 
 mod adoption;
+mod agent_locks;
 mod agents;
 mod bulk;
 mod candidates;
@@ -24,6 +25,7 @@ mod expected_log;
 mod failover;
 mod faults;
 mod flood;
+mod inherited;
 mod invariants;
 mod lead_requests;
 mod links;
@@ -179,6 +181,9 @@ fn candidates_reach_their_cases() {
         ("leaders kept at another member", 1),
         ("silences timed", 1),
         ("slow callers served", 1),
+        ("inherited grants ended", 1),
+        ("locks passed on by agents", 5),
+        ("lost grants ended by agents", 1),
         ("timed locks granted", 20),
         ("timed locks ended by their daemons", 3),
         ("timed locks kept alive", 1),

@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use quorumd_base::{Feature, LeaseId, Priority, Span, Token};
 use quorumd_engine::replica::{Event, RequestError, Ticket, TimedAction, TimedRequest, Worker};
 use quorumd_engine::state::{
-    Bind, Holder, IdempotencyKey, Operation, Outcome, Refusal, WaitPolicy,
+    Bind, Holder, IdempotencyKey, Operation, Outcome, Owner, Refusal, WaitPolicy,
 };
 
+use crate::agent_locks;
 use crate::cluster::{Cluster, SimEvent};
+use crate::inherited::owner;
 use crate::invariants::grants_end::Grant;
 use crate::lockers::{Lock, enter, lock, new_lease};
 use crate::workload::read;
@@ -30,7 +32,9 @@ pub struct TimedCallers {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Submitted {
+pub enum Submitted {
+    /// This message of `agent_locks.rs` waits for the outcome.
+    ForAgent(u64),
     Removal,
     Renewal(LeaseId),
     /// The request of this caller waits for the outcome.
@@ -85,7 +89,12 @@ impl Cluster {
 
     pub(crate) fn release_timed_locks(&mut self) {
         self.plan(LOOK_EVERY, SimEvent::TimedReleases);
+        self.serve_agent_locks();
         for host in 0..self.nodes.len() {
+            if self.rng.chance(1, 6) {
+                let node = &self.nodes[host];
+                self.inherit(host, node.id, &node.clock.clone(), node.boot);
+            }
             if !self.serves_timed_locks(host) {
                 continue;
             }
@@ -181,6 +190,8 @@ impl Cluster {
             Some((_, token)) => request = request.extending(token),
             None => {}
         }
+        let owner = owner(&self.nodes[host].clock, self.nodes[host].boot, request.worker);
+        request.owner = Some(Owner { deadline: Some(arrived.into()), ..owner });
         self.log(|| format!("t{caller} asks n{}: {request:?}", self.nodes[host].id));
 
         let lease = extended.map(|(lease, _)| lease);
@@ -271,6 +282,10 @@ impl Cluster {
 
     fn finish_timed(&mut self, caller: usize, Open { host, boot, request, .. }: Open) {
         self.pause_timed(caller);
+        self.finish_on_daemon(host, boot, request);
+    }
+
+    pub(crate) fn finish_on_daemon(&mut self, host: usize, boot: u64, request: TimedRequest) {
         let node = &mut self.nodes[host];
         let Some(process) = node.process.as_mut().filter(|_| node.boot == boot) else { return };
         let now = node.clock.moment(self.now);
@@ -285,6 +300,7 @@ impl Cluster {
         let (_, submitted) =
             self.candidates.timed.submitted.remove(&ticket).expect("it is awaited");
         match (submitted, result) {
+            (Submitted::ForAgent(id), result) => self.continue_for_agent(id, result),
             (Submitted::Removal, _) => {}
             (Submitted::Renewal(lease), _) => self.oracle.lease_ends.renewed(lease),
             (Submitted::Write(caller), Ok(Outcome::Refused(refusal)))
@@ -309,6 +325,9 @@ impl Cluster {
         let lost = self.candidates.timed.submitted.extract_if(.., |_, (at, _)| *at == host);
         for (_, (_, submitted)) in Vec::from_iter(lost) {
             match submitted {
+                Submitted::ForAgent(id) => {
+                    self.continue_for_agent(id, Err(RequestError::OutcomeUnknown))
+                }
                 Submitted::Removal => {}
                 Submitted::Renewal(lease) => self.oracle.lease_ends.renewed(lease),
                 Submitted::Write(caller) => {
@@ -319,7 +338,7 @@ impl Cluster {
         }
     }
 
-    fn submit_timed(
+    pub(crate) fn submit_timed(
         &mut self,
         host: usize,
         submitted: Submitted,
@@ -335,7 +354,7 @@ impl Cluster {
                 ticket,
                 operation,
                 idempotency,
-                agent: None,
+                agent: matches!(submitted, Submitted::ForAgent(_)).then_some(agent_locks::HOST),
                 uid: None,
                 priority,
                 deadline,
@@ -351,7 +370,7 @@ impl Cluster {
         ticket
     }
 
-    fn serves_timed_locks(&self, host: usize) -> bool {
+    pub(crate) fn serves_timed_locks(&self, host: usize) -> bool {
         let process = self.nodes[host].process.as_ref().filter(|_| self.serves_steps(host));
         process.is_some_and(|process| Feature::Claims.is_in(read(&process.view).machine.format()))
     }

@@ -179,7 +179,7 @@ impl Replica {
 
         // Nobody was told of this timed lock. Before format 6, it must stay for a retry, which
         // could not make a new attempt under the same idempotency key.
-        if let Operation::AcquireTimed(acquire) = &command.operation
+        if let Operation::AcquireTimed { acquire, .. } = &command.operation
             && let Outcome::Acquired { token, .. } = applied.outcome
             && !caller_waits
             && let Some(lease) = new_lease.and_then(|id| view.machine.lease(id))

@@ -83,7 +83,9 @@ pub use divergence::Divergence;
 pub use event::{Event, Now, Ticket};
 pub use history::epoch::CONTACT_INTERVAL;
 pub use leases::agents::candidate::{AgentCandidate, AgentDeparture, AgentDuty, Kept};
+pub use leases::agents::lock::{AgentLock, LockDuty};
 pub use leases::agents::member::{AgentStep, CandidateLease};
+pub use leases::ends::proofs::{GivenUp, Inheritance, Survey, with_tombstone};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
@@ -91,7 +93,7 @@ pub use leases::steps::{
     Departure, Handover, StepAction, StepRequest, Steps, Worker, ttl_for_step,
 };
 pub use leases::timed::Moment;
-pub use leases::timed::grants::{GRACE as TIMED_GRACE, TimedGrants};
+pub use leases::timed::grants::TimedGrants;
 pub use leases::timed::request::{TimedAction, TimedRequest};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::addresses::AddressChange;

@@ -8,7 +8,7 @@ use quorumd_base::Feature::{
 };
 use quorumd_base::{LeaseId, Token};
 
-use super::{Acquire, Candidacy, Operation, QueueName, Txn};
+use super::{Acquire, Candidacy, Claim, Operation, QueueName, Txn};
 
 /// How an operation is treated on its way to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,7 @@ operations! {
     Compact           None,                   Waits;
     Delete            None,                   Waits;
     DeleteRest        None,                   Waits;
+    End               Some(Feature::Owners),  Releases;
     ExpireLeases      None,                   Overtakes;
     FinishRestore     None,                   Waits;
     Forget            None,                   Waits;
@@ -100,11 +101,22 @@ pub enum LeaseUse<'a> {
 }
 
 impl Operation {
+    /// Returns true if this operation names who relies on a grant.
+    pub(crate) fn has_owner(&self) -> bool {
+        matches!(
+            self,
+            Self::AcquireTimed { owner: Some(_), .. }
+                | Self::Claim(Claim { owner: Some(_), .. })
+                | Self::Lead(Candidacy { owner: Some(_), .. })
+        )
+    }
+
     /// Returns what this operation does with leases.
     pub fn lease_use(&self) -> LeaseUse<'_> {
         match self {
-            Self::Acquire(acquire) | Self::AcquireTimed(acquire) => LeaseUse::Enter(acquire),
+            Self::Acquire(acquire) | Self::AcquireTimed { acquire, .. } => LeaseUse::Enter(acquire),
             Self::CancelWait { queue, token }
+            | Self::End { queue, token, .. }
             | Self::Forgo { queue, token, .. }
             | Self::Lapse { queue, token, .. }
             | Self::Release { queue, token, .. }

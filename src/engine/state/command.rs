@@ -7,7 +7,7 @@ use quorumd_base::{
 };
 
 use super::digest::name_hash;
-use super::{Candidacy, Claim, EpochStart, ManageRequest};
+use super::{Candidacy, Claim, EpochStart, ManageRequest, Owner, OwnerEnd};
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,12 @@ pub enum Operation {
     Acquire(Acquire),
     /// Enter the queue of a lock under a new, unbound lease. The lease has the requested time to
     /// live only if the lock is granted at once: see `timed.rs`. Format 5.
-    AcquireTimed(Acquire),
+    AcquireTimed {
+        /// The queue entry.
+        acquire: Acquire,
+        /// Who will rely on it. Format 7.
+        owner: Option<Box<Owner>>,
+    },
     /// Continue leases that earlier boots of the request's node bound to processes. They belong to
     /// the request's boot from now on, and have their full time to live again. Leases that no
     /// longer exist are skipped.
@@ -150,6 +155,17 @@ pub enum Operation {
         after: Bytes,
         /// The number of keys that earlier entries of this request deleted.
         deleted: u64,
+    },
+    /// Release a queue entry whose owner no longer relies on it: see `owner.rs`. Format 7.
+    End {
+        /// The lock or election.
+        queue: QueueName,
+        /// The token of the queue entry.
+        token: Token,
+        /// The generation in which the sender has read the owner. In another one, nothing ends.
+        generation: u64,
+        /// Why the grants are over.
+        reason: OwnerEnd,
     },
     /// End leases whose time to live has passed, in parts as `RevokeLeases` does. Does nothing if
     /// `term` is not the term of the entry: a deposed leader must not end leases that its successor

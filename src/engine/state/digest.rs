@@ -236,6 +236,12 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
             .word(claim.follows_others.into()),
         None => hash,
     };
+    let hash = lease.owner.iter().fold(hash, |hash, owner| {
+        let hash = hash.word(3).word(owner.sidecar.kernel).word(owner.sidecar.start);
+        let hash = owner.number.into_iter().fold(hash, |hash, number| hash.word(4).word(number));
+        let hash = owner.process.iter().fold(hash, |hash, it| hash.word(5).bytes(it.as_bytes()));
+        owner.deadline.iter().fold(hash, |hash, it| hash.word(6).word(it.raw_us).word(it.slewed_us))
+    });
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),

@@ -17,7 +17,7 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
     let kind = Hash::new;
     let hash = match operation {
         // Only the lease of a timed lock is both new and unbound.
-        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+        Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
             let hash = kind(1).queue(&acquire.queue).bytes(&acquire.value);
             let hash = hash.word(acquire.slots.into()).word((acquire.mode == Mode::Shared).into());
             match &acquire.holder {
@@ -43,6 +43,8 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         Operation::RevokeWithCause { lease, .. } => kind(8).lease(Some(*lease)),
         Operation::Txn(txn) => transaction(kind(9), txn),
         Operation::FinishRestore { keys, .. } => kind(10).word(*keys),
+        // Its key is a tombstone, which an empty transaction stores if there is nothing to end.
+        Operation::End { .. } => transaction(kind(9), &Txn::default()),
         // These never carry an idempotency key.
         Operation::AbortRestore { .. }
         | Operation::AdoptLeases { .. }

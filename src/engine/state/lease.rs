@@ -33,6 +33,7 @@ use super::{
 /// - `hosts` has exactly the leases with `Bind::Node`: at most one for each boot of a node.
 /// - `restarts` has exactly the leases with `Bind::Restart`.
 /// - `candidates` has exactly the leases of candidates, each after its node and its identity.
+/// - `owned` has exactly the leases with an owner, each after its node and its owner's number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leases {
     map: BTreeMap<LeaseId, Lease>,
@@ -40,6 +41,7 @@ pub(super) struct Leases {
     hosts: BTreeMap<(NodeId, Boot), LeaseId>,
     restarts: BTreeSet<(NodeId, LeaseId)>,
     candidates: BTreeSet<(NodeId, String, LeaseId)>,
+    pub(super) owned: BTreeSet<(NodeId, Option<u64>, LeaseId)>,
     pub(super) by_user: UserTotals,
 }
 
@@ -72,6 +74,10 @@ impl Lease {
         let is_entry =
             |key: &Bytes| parse_queue_key(key).is_some() || key.ends_with(etcd_suffix.as_bytes());
         self.keys.iter().any(is_entry)
+    }
+
+    fn owner_key(&self) -> Option<(NodeId, Option<u64>, LeaseId)> {
+        Some((self.node, self.owner.as_ref()?.number, self.id))
     }
 
     fn candidate_key(&self) -> Option<(NodeId, String, LeaseId)> {
@@ -163,6 +169,7 @@ impl Leases {
             self.restarts.insert((lease.node, id));
         }
         self.candidates.extend(lease.candidate_key());
+        self.owned.extend(lease.owner_key());
         self.by_user.add_lease(&lease);
 
         let other = self.map.insert(id, lease);
@@ -185,6 +192,10 @@ impl Leases {
         assert!(lease.id == id, "lease {id} became {}", lease.id);
 
         self.candidates.extend(lease.candidate_key());
+        if let Some(key) = before.owner_key() {
+            self.owned.remove(&key);
+        }
+        self.owned.extend(lease.owner_key());
         if before.parent != lease.parent {
             self.children.extend(lease.parent.map(|parent| (parent, id)));
             if let Some(parent) = before.parent {
@@ -203,6 +214,9 @@ impl Leases {
         }
         if lease.bind == Bind::Node {
             self.hosts.remove(&(lease.node, lease.boot));
+        }
+        if let Some(key) = lease.owner_key() {
+            self.owned.remove(&key);
         }
         self.by_user.remove_lease(&lease);
         self.restarts.remove(&(lease.node, id));
@@ -608,6 +622,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         is_timed: false,
         idempotency: None,
         last_claim: None,
+        owner: None,
         process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }

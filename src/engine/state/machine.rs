@@ -228,7 +228,9 @@ impl StateMachine {
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(command.owner(), acquire, effects),
-            Operation::AcquireTimed(acquire) => self.acquire_timed(command, acquire, effects),
+            Operation::AcquireTimed { acquire, owner } => {
+                self.acquire_timed(command, acquire, owner.as_deref(), effects)
+            }
             Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
             Operation::Audit { .. } => Outcome::Done { revision: self.revision },
             Operation::BeginRestore { id } => {
@@ -237,13 +239,16 @@ impl StateMachine {
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
             Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),
-            Operation::Claim(claim) => self.claim(request, claim, effects),
+            Operation::Claim(claim) => self.claim(command, claim, effects),
             Operation::Compact { revision } => self.compact(*revision, effects),
             Operation::Delete { selection, condition } => {
                 self.delete(selection, *condition, effects)
             }
             Operation::DeleteRest { selection, after, deleted } => {
                 self.delete_several(selection, Some(after), *deleted, effects)
+            }
+            Operation::End { queue, token, generation, reason } => {
+                self.end_owned(queue, *token, *generation, *reason, effects)
             }
             Operation::ExpireLeases { term, leases } => self.expire(*term, leases, effects),
             Operation::FinishRestore { id, keys, epoch } => {
@@ -259,7 +264,6 @@ impl StateMachine {
             Operation::GrantLease(lease) => self.grant(command.owner(), lease, effects),
             Operation::Jump { start, has_lost_writes } => self.jump(*start, *has_lost_writes),
             Operation::Lapse { queue, token, generation, .. } => {
-                effects.stated_end = Some((EndReason::Expired, "ended on time".to_owned()));
                 self.lapse(queue, *token, *generation, effects)
             }
             Operation::Lead(candidacy) => self.lead(command.owner(), candidacy, effects),
@@ -271,14 +275,7 @@ impl StateMachine {
             Operation::Put { key, value, lease, condition } => {
                 self.put(key, value, *lease, *condition, effects)
             }
-            Operation::RaiseFormat { term, format } => {
-                if *term == self.applied_term && *format > self.format {
-                    // The last change of the members may no longer be in any log.
-                    self.members_index = self.applied_index;
-                    self.format = *format;
-                }
-                Outcome::Done { revision: self.revision }
-            }
+            Operation::RaiseFormat { term, format } => self.raise_format(*term, *format),
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
             Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, effects),
@@ -292,6 +289,15 @@ impl StateMachine {
             Operation::Txn(txn) => self.txn(txn, effects),
             Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),
         }
+    }
+
+    fn raise_format(&mut self, term: Term, format: u32) -> Outcome {
+        if term == self.applied_term && format > self.format {
+            // The last change of the members may no longer be in any log.
+            self.members_index = self.applied_index;
+            self.format = format;
+        }
+        Outcome::Done { revision: self.revision }
     }
 
     /// Makes a new revision if any key changed.

@@ -106,6 +106,8 @@ pub use queue::claim::Claim;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::history::{EndReason, Hold, HoldEnd};
 pub use queue::maintenance::ManageRequest;
+pub(crate) use queue::owner::LEADER_EXITED;
+pub use queue::owner::{ClockReading, Owner, OwnerEnd, Sidecar};
 pub use queue::timed::{LastClaim, TimedEnd};
 pub use records::{Lease, LeaseKind, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorumd_base::{Boot, LeaseId, NodeId, Revision, SERVICE_REPORT_PREFIX, Span, Token};
 
-use super::{Bind, IdempotencyKey, LastClaim, Mode, QueueName};
+use super::{Bind, IdempotencyKey, LastClaim, Mode, Owner, QueueName};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct Lease {
     pub idempotency: Option<IdempotencyKey>,
     /// The last claim of a timed lock. Format 6.
     pub last_claim: Option<LastClaim>,
+    /// What is true of all grants to a candidate, or of a timed lock. Format 7.
+    pub owner: Option<Box<Owner>>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

@@ -207,6 +207,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         is_timed: lease.is_timed,
         idempotency: lease.idempotency.clone(),
         last_claim: lease.last_claim,
+        owner: lease.owner.clone(),
         process: lease.process.clone(),
     })
 }

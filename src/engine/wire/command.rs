@@ -8,10 +8,12 @@ use quorumd_base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits
 
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
+use super::values::Fixed;
 use crate::state::{
-    Acquire, BackupRecord, Bind, Candidacy, Claim, Command, Compare, CompareField, CompareOp,
-    Condition, EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease, Operation,
-    QueueKind, QueueName, Selection, Stamp, Txn, TxnOperation, WaitPolicy,
+    Acquire, BackupRecord, Bind, Candidacy, Claim, ClockReading, Command, Compare, CompareField,
+    CompareOp, Condition, EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease,
+    Operation, Owner, OwnerEnd, QueueKind, QueueName, Selection, Sidecar, Stamp, Txn, TxnOperation,
+    WaitPolicy,
 };
 
 const COMMAND_VERSION: u8 = 1;
@@ -134,13 +136,14 @@ one_of! {
         41 RevokeWithCause { 1 lease, 2 by, 3 cause: 0..=limits::INFO_BYTES_MAX, 4 has_failed },
         42 Lead(0),
         43 Manage(0),
-        44 AcquireTimed(0),
+        44 AcquireTimed { .. acquire, 8 owner },
         45 Claim(0),
         46 Forgo { 1 queue, 2 token, 3 generation },
         47 RevokeIdle { 1 leases: 0..=limits::LEASES_MAX, 2 by },
         48 Lapse { 1 queue, 2 token, 3 generation, 4 has_exited },
         55 Audit { 1 action: 0..=limits::INFO_BYTES_MAX },
         60 Jump { 1 start, 2 has_lost_writes },
+        61 End { 1 queue, 2 token, 3 generation, 4 reason },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -166,10 +169,14 @@ fn check_record(record: BackupRecord) -> Result<BackupRecord, WireError> {
 
 fn check_operation(operation: Operation) -> Result<Operation, WireError> {
     match operation {
-        Operation::AcquireTimed(ref acquire) => match (acquire.queue.kind, &acquire.holder) {
-            (QueueKind::Lock, Holder::New(NewLease { bind: Bind::None, .. })) => Ok(operation),
-            _ => Err(WireError::Malformed("a timed entry outside a lock, or with another lease")),
-        },
+        Operation::AcquireTimed { ref acquire, .. } => {
+            match (acquire.queue.kind, &acquire.holder) {
+                (QueueKind::Lock, Holder::New(NewLease { bind: Bind::None, .. })) => Ok(operation),
+                _ => {
+                    Err(WireError::Malformed("a timed entry outside a lock, or with another lease"))
+                }
+            }
+        }
         Operation::Delete { selection: Selection::Key(_), .. } => Ok(operation),
         Operation::Delete { condition, .. } if condition != Condition::None => {
             Err(WireError::Malformed("a condition on several keys"))
@@ -214,8 +221,10 @@ message! {
         5 uid,
         6 info: 0..=limits::INFO_BYTES_MAX,
         7 value: 0..=limits::VALUE_BYTES_MAX,
+        8 owner,
     }
-    Claim { 1 queue, 2 token, 3 generation, 4 ttl: limits::TTL_MIN..=limits::TTL_MAX }
+    Claim { 1 queue, 2 token, 3 generation, 4 ttl: limits::TTL_MIN..=limits::TTL_MAX, 5 owner }
+    ClockReading { 1 raw_us, 2 slewed_us }
     ManageRequest {
         1 name: 1..=limits::NAME_BYTES_MAX,
         2 step,
@@ -223,6 +232,13 @@ message! {
         4 by,
         5 note: 0..=limits::INFO_BYTES_MAX,
     }
+    Owner {
+        1 sidecar,
+        2 number: Fixed::<64>,
+        3 process: 1..=limits::PROCESS_IDENTITY_BYTES_MAX,
+        4 deadline,
+    }
+    Sidecar { 1 kernel: Fixed::<64>, 2 start: Fixed::<64> }
     QueueName { 1 kind, 2 name: 1..=limits::NAME_BYTES_MAX }
     NewLease, checked by check_new_lease {
         1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
@@ -234,6 +250,16 @@ message! {
     }
 }
 
+impl Value for Box<Owner> {
+    fn write(&self, out: &mut Writer) {
+        Owner::write(self, out);
+    }
+
+    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
+        Owner::read(reader, rule).map(Box::new)
+    }
+}
+
 one_of! {
     Holder { 2 Existing(0), 3 New(0) }
 }
@@ -242,6 +268,7 @@ codes! {
     Bind { 1 Connection, 2 Node, 3 None, 4 Process, 5 Restart }
     ManageStep { 1 Unmanage, 2 Block, 3 Confirm, 4 Manage, 5 Resume, 6 Force }
     Mode { 0 Exclusive, 1 Shared }
+    OwnerEnd { 1 Exited, 2 OnTime, 3 Unused }
     QueueKind { 1 Election, 2 Lock, 3 Barrier }
     WaitPolicy { 1 Try, 2 Wait }
 }

@@ -221,6 +221,7 @@ message! {
         12 is_timed,
         13 idempotency,
         14 last_claim,
+        15 owner,
         _ keys,
     }
     Meta {

@@ -429,6 +429,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 is_timed: false,
                 idempotency: None,
                 last_claim: None,
+                owner: None,
                 process: None,
                 keys: BTreeSet::new(),
             };

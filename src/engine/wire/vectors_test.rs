@@ -122,6 +122,7 @@ fn generated() -> String {
     wait_for_restore(&mut line);
     returning_members(&mut line);
     jumps(&mut line);
+    owners(&mut line);
     lines
 }
 
@@ -274,6 +275,7 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
         uid: 5,
         info: "id=a".to_owned(),
         value: "v".into(),
+        owner: None,
     };
     let operation = Operation::Lead(candidacy);
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
@@ -298,8 +300,8 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
     let mut lease = lease_record(3, ttl, Bind::None, None);
     lease.is_timed = true;
     for operation in [
-        Operation::AcquireTimed(acquire),
-        Operation::Claim(Claim { queue: queue.clone(), token, generation: 2, ttl }),
+        Operation::AcquireTimed { acquire, owner: None },
+        Operation::Claim(Claim { queue: queue.clone(), token, generation: 2, ttl, owner: None }),
         Operation::Forgo { queue, token, generation: 1 },
         Operation::RevokeIdle { leases: vec![lease.id], by: 5 },
     ] {
@@ -401,6 +403,46 @@ fn jumps(line: &mut impl FnMut(&str, &[u8])) {
     };
     let key = encode_row_key(&RowKey::Gap(gap.to));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Gap(gap)));
+}
+
+fn owners(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::{lease_record, timed_lock};
+    use crate::state::{
+        Bind, Claim, ClockReading, IdempotencyKey, Owner, OwnerEnd, Row, RowKey, Sidecar,
+    };
+
+    let acquire = timed_lock("l");
+    let (queue, token, ttl) = (acquire.queue.clone(), quorumd_base::Token(7), Span::from_secs(9));
+    let owner = Some(Box::new(Owner {
+        sidecar: Sidecar { kernel: 1, start: 2 },
+        number: Some(3),
+        process: Some("p".to_owned()),
+        deadline: Some(ClockReading { raw_us: 4, slewed_us: 5 }),
+    }));
+    let (name, identity, info, value) = ("e".into(), "a".into(), String::new(), "v".into());
+    let candidacy =
+        Candidacy { name, identity, ttl, pid: None, uid: 5, info, value, owner: owner.clone() };
+    for operation in [
+        Operation::AcquireTimed { acquire, owner: owner.clone() },
+        Operation::Claim(Claim {
+            queue: queue.clone(),
+            token,
+            generation: 2,
+            ttl,
+            owner: owner.clone(),
+        }),
+        Operation::Lead(candidacy),
+        Operation::End { queue, token, generation: 2, reason: OwnerEnd::Unused },
+    ] {
+        let idempotency = Some(IdempotencyKey::tombstone(5, NodeId(77), 3));
+        let command = Command { operation, idempotency, ..samples::command(&mut Rng::new(3)) };
+        line("command-v1", &encode_command(&command));
+    }
+
+    let mut lease = lease_record(3, ttl, Bind::None, None);
+    lease.owner = owner;
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {

@@ -11,13 +11,15 @@ use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body::Incoming;
 use quorumd_base::{Span, limits};
-use quorumd_engine::replica::Moment;
+use quorumd_client::messages::{Code, Problem};
+use quorumd_engine::replica::{Inheritance, Moment, Survey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
+use crate::api::for_agent::protocol::{GRANTS_PATH, SURVEY_HEADER, write_header};
 use crate::api::for_agent::{ApiError, Body, Params, Relay, Usage, encode, find_route};
 use crate::node::Clock;
 
@@ -142,7 +144,7 @@ impl Call {
     }
 
     /// Returns the same request with what is left of its times.
-    fn repeated(&self) -> Result<Self, ApiError> {
+    pub(super) fn repeated(&self) -> Result<Self, ApiError> {
         let wait_left = self.wait().less(Clock.moment().since(self.arrived));
         let mut call = self.clone();
         for (name, left) in [("timeout", self.timeout_left()?), ("wait", wait_left)] {
@@ -164,11 +166,21 @@ impl Call {
 impl Uplink {
     /// Returns the member's response, and when the request was last sent.
     pub(super) async fn forward(&self, call: &Call) -> Result<(Reply, Moment), ApiError> {
+        self.forward_with(call, |_, _| {}).await
+    }
+
+    /// Like [`forward`](Self::forward). `sending` gets the headers and the time of each attempt.
+    pub(super) async fn forward_with(
+        &self,
+        call: &Call,
+        sending: impl Fn(&mut HeaderMap, Moment),
+    ) -> Result<(Reply, Moment), ApiError> {
         let is_repeatable = call.is_repeatable();
         // A member that is not ready may still renew leases.
         let least =
             if is_repeatable && !call.is_timed_waiter() { Health::Unready } else { Health::Ready };
 
+        let mut first_refusal = None;
         for attempt in 0..ATTEMPTS_MAX {
             let patience = call.timeout_left()?.min(MEMBER_WAIT_MAX);
             let link = match self.link(least, patience.as_duration()).await {
@@ -178,7 +190,10 @@ impl Uplink {
             };
 
             let sent = Clock.moment();
-            let request = if attempt == 0 { call.request() } else { call.repeated()?.request() };
+            let mut request =
+                if attempt == 0 { call.request() } else { call.repeated()?.request() }?;
+            sending(request.headers_mut(), sent);
+            first_refusal = None;
             let left = call.timeout_left()?;
             let overdue = async {
                 sleep(left.as_duration()).await;
@@ -186,7 +201,12 @@ impl Uplink {
             };
             tokio::select! {
                 biased;
-                result = exchange(&link, request?) => match result {
+                result = exchange(&link, request) => match result {
+                    Ok(reply) if is_repeatable && is_stopping(&reply) => {
+                        first_refusal = (attempt == 0).then_some((reply, sent));
+                        let replaced = self.until_lost(&link, Health::Silent);
+                        let _ = tokio::time::timeout(patience.as_duration(), replaced).await;
+                    }
                     Ok(reply) if attempt > 0 && call.misleads_if_repeated(reply.status()) => break,
                     Ok(reply) => return Ok((reply, sent)),
                     // The session learns of a broken connection a moment later.
@@ -200,21 +220,48 @@ impl Uplink {
             }
         }
 
-        Err(match call.method.is_safe() {
+        first_refusal.ok_or_else(|| match call.method.is_safe() {
             true => self.unavailable(),
             false => ApiError::outcome_unknown("the agent has lost its member during this request"),
         })
     }
 
-    /// Sends a release until a member has decided it, or until the lease has expired anyway.
+    /// Sends a release until a member has decided it, or until the lease has expired anyway. A
+    /// cluster that was down starts its leases again, so that time does not count.
     pub(super) async fn release(self: Arc<Self>, call: Call, ttl: Span) {
         let _pending = self.releases.read().await;
-        while Clock.moment().since(call.arrived) <= ttl {
-            if self.forward(&call).await.is_ok_and(|(reply, _)| is_decided(reply.status())) {
-                return;
-            }
+        let mut left = ttl;
+        while left > Span::ZERO && !self.is_confirmed(&call).await {
             sleep(jittered(RELEASE_PAUSE)).await;
+            if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
+                left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
+            }
         }
+    }
+
+    /// Sends a release once, and returns true if a member has decided it.
+    pub(super) async fn is_confirmed(&self, call: &Call) -> bool {
+        let call = Call { arrived: Clock.moment(), ..call.clone() };
+        self.forward(&call).await.is_ok_and(|(reply, _)| is_decided(reply.status()))
+    }
+
+    /// Lets a member serve a survey. One that refuses it is too old to know owners.
+    pub(super) async fn survey(self: Arc<Self>, survey: Survey) -> Option<Inheritance> {
+        let _pending = survey.exited.as_ref().and_then(|_| self.releases.try_read().ok());
+        let mut call = Call::delete(format!("{GRANTS_PATH}/"));
+        write_header(&mut call.headers, SURVEY_HEADER, &survey);
+        let (reply, _) = self.forward(&call).await.ok()?;
+        is_decided(reply.status()).then(|| granted(&reply).unwrap_or_default())
+    }
+}
+
+/// Returns true if the member has ended a wait because it stops.
+fn is_stopping(reply: &Reply) -> bool {
+    match reply.body() {
+        Either::Left(Body::Full(json)) if reply.status() == StatusCode::SERVICE_UNAVAILABLE => {
+            serde_json::from_slice(json).is_ok_and(|it: Problem| it.code == Code::ShuttingDown)
+        }
+        _ => false,
     }
 }
 

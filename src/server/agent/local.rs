@@ -35,8 +35,8 @@ use crate::host::{AccessRules, Caller, Subject};
 
 /// The time that requests get when the agent stops. No step is served meanwhile.
 const REQUESTS_GRACE: Duration = Duration::from_millis(200);
-/// The time that the agent's own releases get after that.
-const RELEASES_GRACE: Duration = Duration::from_secs(1);
+/// The time that the agent's own releases get after that. It covers a change of members.
+const RELEASES_GRACE: Duration = Duration::from_secs(5);
 /// A pod's application exits just before its sidecar is stopped, which must still see that.
 const EXIT_NOTICE: Duration = Duration::from_millis(20);
 /// For how long a user without rights may occupy a connection.

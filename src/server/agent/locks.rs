@@ -1,36 +1,37 @@
-//! Forwards the requests for timed locks, and tells the member when their grants are over.
-//!
-//! Each lock has a random number, under which the member makes its grants. The agent gives the
-//! number up before it reports their end, so a late report ends no later grant. Nothing here is
-//! stored: after a restart, the earlier grants last as long as their lease.
+//! Forwards the requests for timed locks, and tells a member when their grants are over.
+//! `replica/leases/agents/lock.rs` makes the decisions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method};
-use quorumd_base::{Span, limits};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http_body_util::Either;
+use quorumd_base::{Instant, Span, Token, limits};
 use quorumd_client::messages::TimedLockAnswer;
-use quorumd_engine::replica::{Moment, TIMED_GRACE, Worker};
+use quorumd_engine::replica::{AgentLock, GivenUp, LockDuty, Moment, Worker};
 use quorumd_support::os::{random_bytes, random_u64};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Grants;
 use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
 use super::uplink::Uplink;
 use crate::api::for_agent::protocol::{
-    GENERATION_HEADER, GRANT_HEADER, GRANTS_PATH, UNCLAIMED, read_header, write_header,
+    ALIVE_EVERY, ALIVE_PATH, GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER,
+    GRANTS_PATH, OWNER_HEADER, Owner, OwnerEnd, read_header, write_header,
 };
-use crate::api::for_agent::{ApiError, Params, Workers};
+use crate::api::for_agent::{ApiError, NamedPid, Params, Workers};
 use crate::host::Caller;
 use crate::node::Clock;
 
 /// After a wait or a retry, a member grants only seconds, less a margin for the time of the wait.
 /// If more than this is missing from `for`, the agent extends the lock before it responds.
 const SHORTFALL_MAX: Span = Span::from_millis(20);
-/// The two clocks can run apart, so a long time is approached in steps.
-const LOOK_EVERY: Span = Span::from_secs(1);
+/// A waiter queues again only if it has waited this long. A quicker refusal would just recur.
+const WAITED_MIN: Span = Span::from_secs(1);
+const TOO_SHORT: &str = "the lock was granted, but not for all its time";
 
 /// The timed locks of this agent's callers.
 pub(super) struct Locks {
@@ -38,26 +39,26 @@ pub(super) struct Locks {
     uplink: Arc<Uplink>,
 }
 
-/// Each number in `by_token` is that of a record with this token.
+/// The name of a lock, as it is in a path, and a caller's own idempotency key.
+type Attempt = (String, HeaderValue);
+
+/// Each number in `by_token` and `by_attempt` is that of a record with this token or attempt.
 #[derive(Default)]
 struct Table {
     by_number: HashMap<u64, Record>,
-    by_token: HashMap<u64, u64>,
+    by_token: HashMap<Token, u64>,
+    by_attempt: HashMap<Attempt, u64>,
+    /// The reports that no member has confirmed yet, with their numbers.
+    owed: HashMap<Attempt, (u64, Call)>,
+    last_sign_of_life: Instant,
 }
 
 #[derive(Default)]
 struct Record {
+    lock: AgentLock,
     /// The name of the lock, as it is in a path.
     name: String,
-    /// `None` before the first grant.
-    token: Option<u64>,
-    /// The generation of the lease, as long as each one has come from a grant under this number.
-    /// Nobody else relies on the lock then, so any member may end it.
-    generation: Option<u64>,
-    open_requests: usize,
-    /// When the grants of each named process are over. `None` stands for all other callers.
-    ends: BTreeMap<Option<Worker>, Moment>,
-    has_exited: bool,
+    attempt: Option<Attempt>,
     /// Wakes the task that reports the end.
     changed: Arc<Notify>,
 }
@@ -66,16 +67,25 @@ struct Record {
 struct OpenRequest<'a> {
     locks: &'a Locks,
     number: u64,
-    worker: Option<Worker>,
+    pid: &'a NamedPid,
     arrived: Moment,
+}
+
+/// What a member has responded.
+enum Verdict {
+    /// The time counts from the arrival of the caller's request.
+    Granted(TimedLockAnswer),
+    /// The lock of this token or idempotency key has ended.
+    Gone,
+    Refused,
 }
 
 impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
-        if let Some(record) = self.locks.table().by_number.get_mut(&self.number) {
-            record.open_requests -= 1;
+        self.update(|record| {
+            record.lock.finish();
             record.changed.notify_one();
-        }
+        });
     }
 }
 
@@ -88,7 +98,7 @@ pub(super) async fn respond(
     mut call: Call,
 ) -> Result<Reply, ApiError> {
     let locks = &grants.locks;
-    let token = Params::parse(call.param("token"), &["token"])?.number("token")?;
+    let token = Params::parse(call.param("token"), &["token"])?.number("token")?.map(Token);
     if call.method == Method::DELETE {
         let (reply, _) = locks.uplink.forward(&call).await?;
         if let Some(token) = token.filter(|_| reply.status().is_success()) {
@@ -97,45 +107,37 @@ pub(super) async fn respond(
         return Ok(reply);
     }
 
-    let pid = workers.named_by(caller, &Params::parse(call.param("pid"), &["pid"])?)?;
+    let pid = &workers.named_by(caller, &Params::parse(call.param("pid"), &["pid"])?)?;
     call.set_param("pid", None);
-    let request = OpenRequest {
-        locks,
-        number: locks.begin(name, token),
-        worker: pid.worker(),
-        arrived: call.arrived,
+    let key = call.headers.get(IDEMPOTENCY_KEY).filter(|_| token.is_none());
+    let attempt = key.map(|key| (name.to_owned(), key.clone()));
+    let (number, owed) = locks.begin(name, token, attempt);
+    let request = OpenRequest { locks, number, pid, arrived: call.arrived };
+
+    // A retry that overtook this report would share the lock, which neither number could then end.
+    if let Some(report) = owed
+        && !locks.uplink.is_confirmed(&report).await
+    {
+        return Err(ApiError::outcome_unknown("no member has settled the earlier attempt yet"));
+    }
+
+    let (mut reply, verdict) = if call.is_timed_waiter() {
+        tokio::select! {
+            result = request.wait(call) => result?,
+            never = locks.show_life() => match never {},
+        }
+    } else {
+        request.acquire(&call).await?
     };
-
-    // With a key, the next member finds the waiter's entry, or a grant whose response was lost.
-    if call.is_timed_waiter() && !call.headers.contains_key(IDEMPOTENCY_KEY) {
-        write_header(&mut call.headers, IDEMPOTENCY_KEY, &u128::from_be_bytes(random_bytes()));
-    }
-    let (mut reply, answer) = request.send(&mut call).await?;
-    let Some(mut answer) = answer else { return Ok(reply) };
-    pid.check_alive(grants)?;
-
-    let now = Clock.moment();
-    let length = call.duration("for")?.unwrap_or_default();
-    let is_short =
-        Span::from_millis(answer.until_ms) + SHORTFALL_MAX < now.since(call.arrived) + length;
-    if is_short && token.is_none() && call.headers.contains_key(IDEMPOTENCY_KEY) {
-        let mut extension =
-            Call { headers: HeaderMap::new(), body: Bytes::new(), arrived: now, ..call };
-        extension.set_param("wait", None);
-        extension.set_param("token", Some(answer.token.to_string()));
-        let Ok((_, Some(extended))) = request.send(&mut extension).await else {
-            return Err(ApiError::outcome_unknown(
-                "the lock was granted, but not for all its time",
-            ));
-        };
-        answer.until_ms = answer.until_ms.max(extended.until_ms);
-        pid.check_alive(grants)?;
-    }
-    if Clock.moment().since(request.arrived).as_millis() >= answer.until_ms {
+    let Verdict::Granted(mut answer) = verdict else { return Ok(reply) };
+    let until = Span::from_millis(answer.until_ms);
+    if Clock.moment().since(request.arrived) >= until {
         return Err(ApiError::outcome_unknown(
             "the lock was granted, but its time is over already",
         ));
     }
+    request.update(|record| record.lock.pass_on(pid.worker(), request.arrived.after(until)));
+    pid.check_alive(grants)?;
 
     (answer.watches_pid, answer.pid_ignored) = pid.fields();
     replace_json(&mut reply, &answer);
@@ -143,30 +145,100 @@ pub(super) async fn respond(
 }
 
 impl OpenRequest<'_> {
-    /// Returns the member's response, and its grant as counted from the arrival of this request.
-    async fn send(&self, call: &mut Call) -> Result<(Reply, Option<TimedLockAnswer>), ApiError> {
-        write_header(&mut call.headers, GRANT_HEADER, &self.number);
-        let (mut reply, sent) = self.locks.uplink.forward(call).await?;
-        if !reply.status().is_success() {
-            return Ok((reply, None));
+    /// Serves a waiter, which queues again if it has lost its entry while the agent was cut off.
+    async fn wait(&self, mut call: Call) -> Result<(Reply, Verdict), ApiError> {
+        let has_callers_key = call.headers.contains_key(IDEMPOTENCY_KEY);
+        loop {
+            // With a key, the next member finds the entry, or a grant whose response was lost.
+            if !call.headers.contains_key(IDEMPOTENCY_KEY) {
+                let key = u128::from_be_bytes(random_bytes());
+                write_header(&mut call.headers, IDEMPOTENCY_KEY, &key);
+            }
+            let (reply, verdict) = self.acquire(&call).await?;
+
+            let now = Clock.moment();
+            let has_waited = call.is_timed_waiter() && now.since(call.arrived) >= WAITED_MIN;
+            match verdict {
+                Verdict::Gone if has_waited && !has_callers_key => {
+                    call.headers.remove(IDEMPOTENCY_KEY);
+                }
+                Verdict::Gone if !has_callers_key => {
+                    return Err(ApiError::unavailable(
+                        "the queue entry has ended: send the request again",
+                    ));
+                }
+                _ if has_waited && reply.status() == StatusCode::SERVICE_UNAVAILABLE => {}
+                _ => return Ok((reply, verdict)),
+            }
+            call = Call { arrived: now, ..call.repeated()? };
         }
+    }
+
+    /// Sends a request, and extends the lock if the member has granted only a part of its time.
+    async fn acquire(&self, call: &Call) -> Result<(Reply, Verdict), ApiError> {
+        let may_be_short =
+            call.param("token").is_none() && call.headers.contains_key(IDEMPOTENCY_KEY);
+        let (reply, mut answer) = match self.send(call).await? {
+            (reply, Verdict::Granted(answer)) if may_be_short => (reply, answer),
+            other => return Ok(other),
+        };
+
+        let now = Clock.moment();
+        let length = call.duration("for")?.unwrap_or_default();
+        if Span::from_millis(answer.until_ms) + SHORTFALL_MAX < now.since(self.arrived) + length {
+            let mut extension = Call {
+                headers: HeaderMap::new(),
+                body: Bytes::new(),
+                arrived: now,
+                ..call.clone()
+            };
+            extension.set_param("wait", None);
+            extension.set_param("token", Some(answer.token.to_string()));
+            match self.send(&extension).await {
+                Ok((_, Verdict::Granted(longer))) => {
+                    answer.until_ms = answer.until_ms.max(longer.until_ms)
+                }
+                Ok((refusal, _)) if refusal.status() == StatusCode::NOT_FOUND => {
+                    self.locks.released(Token(answer.token));
+                    let reply = ApiError::outcome_unknown(TOO_SHORT).with_applied().into_response();
+                    return Ok((reply.map(Either::Left), Verdict::Gone));
+                }
+                _ => return Err(ApiError::outcome_unknown(TOO_SHORT)),
+            }
+        }
+        Ok((reply, Verdict::Granted(answer)))
+    }
+
+    async fn send(&self, call: &Call) -> Result<(Reply, Verdict), ApiError> {
+        let sending = |headers: &mut HeaderMap, now: Moment| {
+            let (number, deadline) = (Some(self.number), Some(now.into()));
+            write_header(headers, OWNER_HEADER, &Owner { number, deadline, ..self.pid.owner() });
+            write_header(headers, GRANT_HEADER, &self.number);
+            self.update(|record| record.lock.sending());
+        };
+        let (mut reply, sent) = self.locks.uplink.forward_with(call, sending).await?;
+        if !reply.status().is_success() {
+            if reply.status() != StatusCode::GATEWAY_TIMEOUT {
+                self.update(|record| record.lock.refused());
+            }
+            let is_gone = reply.headers_mut().remove(GONE_HEADER).is_some();
+            return Ok((reply, if is_gone { Verdict::Gone } else { Verdict::Refused }));
+        }
+
         let mut answer: TimedLockAnswer = granted(&reply)
             .ok_or_else(|| ApiError::outcome_unknown("the member's response cannot be read"))?;
         answer.until_ms += sent.since(self.arrived).as_millis();
         let generation = read_header(reply.headers(), GENERATION_HEADER);
         reply.headers_mut().remove(GENERATION_HEADER);
 
-        let Table { by_number, by_token } = &mut *self.locks.table();
-        if let Some(record) = by_number.get_mut(&self.number) {
-            let end = self.arrived.after(Span::from_millis(answer.until_ms) + TIMED_GRACE);
-            record.ends.entry(self.worker).and_modify(|it| *it = it.or_later(end)).or_insert(end);
-            record.token = Some(answer.token);
-            record.generation =
-                record.generation.map(|last| last + 1).filter(|&next| Some(next) == generation);
-            record.has_exited = false;
-            by_token.insert(answer.token, self.number);
-        }
-        Ok((reply, Some(answer)))
+        self.update(|record| record.lock.received(Token(answer.token), generation));
+        self.locks.table().by_token.insert(Token(answer.token), self.number);
+        Ok((reply, Verdict::Granted(answer)))
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Record)) {
+        let mut table = self.locks.table();
+        change(table.by_number.get_mut(&self.number).expect("an open request keeps its record"));
     }
 }
 
@@ -176,43 +248,63 @@ impl Locks {
     }
 
     pub(super) fn worker_exited(&self, worker: Worker) {
-        for record in self.table().by_number.values_mut() {
-            if record.ends.remove(&Some(worker)).is_some() {
-                record.has_exited = true;
-                record.changed.notify_one();
-            }
+        for record in self.table().by_number.values_mut().filter(|it| it.lock.depends_on(worker)) {
+            record.lock.worker_exited(worker);
+            record.changed.notify_one();
         }
     }
 
     pub(super) fn depends_on(&self, worker: Worker) -> bool {
-        self.table().by_number.values().any(|record| record.ends.contains_key(&Some(worker)))
+        self.table().by_number.values().any(|record| record.lock.depends_on(worker))
     }
 
     pub(super) fn has_holder(&self) -> bool {
         !self.table().by_token.is_empty()
     }
 
-    /// Counts a request among the open ones of its lock, and returns the lock's number.
-    fn begin(self: &Arc<Self>, name: &str, token: Option<u64>) -> u64 {
-        let mut table = self.table();
-        let number =
-            token.and_then(|it| table.by_token.get(&it).copied()).unwrap_or_else(random_u64);
-        let record = table.by_number.entry(number).or_insert_with(|| {
-            let generation = Some(UNCLAIMED);
-            let record = Record { name: name.to_owned(), generation, ..Record::default() };
+    /// Counts a request among the open ones of its lock. Returns the lock's number, and the report
+    /// that is still owed for the attempt which the request repeats.
+    fn begin(
+        self: &Arc<Self>,
+        name: &str,
+        token: Option<Token>,
+        attempt: Option<Attempt>,
+    ) -> (u64, Option<Call>) {
+        let Table { by_number, by_token, by_attempt, owed, .. } = &mut *self.table();
+        let owed = attempt.as_ref().and_then(|it| owed.get(it)).map(|(_, report)| report.clone());
+        let number = match &attempt {
+            Some(attempt) => *by_attempt.entry(attempt.clone()).or_insert_with(random_u64),
+            None => token.and_then(|it| by_token.get(&it).copied()).unwrap_or_else(random_u64),
+        };
+        let record = by_number.entry(number).or_insert_with(|| {
+            let record = Record { name: name.to_owned(), attempt, ..Record::default() };
             tokio::spawn(self.clone().attend(number, record.changed.clone()));
             record
         });
-        record.open_requests += 1;
-        number
+        record.lock.begin();
+        (number, owed)
     }
 
-    fn released(&self, token: u64) {
-        let mut table = self.table();
-        if let Some(record) =
-            table.by_token.remove(&token).and_then(|it| table.by_number.remove(&it))
-        {
+    fn released(&self, token: Token) {
+        let Table { by_number, by_token, .. } = &mut *self.table();
+        if let Some(record) = by_token.remove(&token).and_then(|it| by_number.get_mut(&it)) {
+            record.lock.released(token);
             record.changed.notify_one();
+        }
+    }
+
+    /// Keeps the member from taking the waiters of this host for dead. One request serves them all.
+    async fn show_life(&self) -> Infallible {
+        loop {
+            sleep(ALIVE_EVERY).await;
+            let now = Clock.instant();
+            let last = &mut self.table().last_sign_of_life;
+            if now.since(*last).as_duration() >= ALIVE_EVERY / 2 {
+                *last = now;
+                let call = Call { method: Method::GET, ..Call::delete(ALIVE_PATH.to_owned()) };
+                let uplink = self.uplink.clone();
+                tokio::spawn(async move { drop(uplink.forward(&call).await) });
+            }
         }
     }
 
@@ -223,35 +315,61 @@ impl Locks {
         }
     }
 
-    /// Returns when to look again, or `None` if the lock has ended.
-    fn do_duty(&self, number: u64) -> Option<Span> {
+    /// Returns when to look again, or `None` if the number was given up.
+    fn do_duty(self: &Arc<Self>, number: u64) -> Option<Span> {
         let mut table = self.table();
-        let record = table.by_number.get_mut(&number)?;
-        let now = Clock.moment();
-        record.ends.retain(|_, end| now.until(*end) > Span::ZERO);
-        if let Some(left) = record.ends.values().map(|end| now.until(*end)).max() {
-            return Some(left.min(left.divided_by(2) + LOOK_EVERY));
-        }
-        if record.open_requests > 0 {
-            return Some(limits::TIMED_WAIT_MAX);
-        }
+        let given_up = match table.by_number.get(&number)?.lock.duty(number, Clock.moment()) {
+            LockDuty::Stay(pause) => return Some(pause.unwrap_or(limits::TIMED_WAIT_MAX)),
+            LockDuty::Forget => None,
+            LockDuty::Report(given_up) => Some(given_up),
+        };
+        let record = table.remove(number)?;
+        let report = record.report(given_up?);
+        table.owed.extend(record.attempt.clone().map(|it| (it, (number, report.clone()))));
 
-        // A grant whose response was lost stays, because a retry with its idempotency key finds it.
-        let Record { name, token, generation, has_exited, .. } = table.by_number.remove(&number)?;
-        let token = token?;
-        if table.by_token.get(&token) == Some(&number) {
-            table.by_token.remove(&token);
-        }
-        let mut call = Call::delete(format!("{GRANTS_PATH}/{name}"));
-        write_header(&mut call.headers, GRANT_HEADER, &number);
-        call.set_param("token", Some(token.to_string()));
-        call.set_param("generation", generation.map(|it| it.to_string()));
-        call.set_param("exited", Some(has_exited.to_string()));
-        tokio::spawn(self.uplink.clone().release(call, limits::TIMEOUT_MAX));
+        let locks = self.clone();
+        tokio::spawn(async move {
+            locks.uplink.clone().release(report, limits::TTL_MAX).await;
+            let owed = &mut locks.table().owed;
+            if let Some(attempt) = record.attempt
+                && owed.get(&attempt).is_some_and(|(of, _)| *of == number)
+            {
+                owed.remove(&attempt);
+            }
+        });
         None
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    fn remove(&mut self, number: u64) -> Option<Record> {
+        let record = self.by_number.remove(&number)?;
+        for token in record.lock.tokens() {
+            if self.by_token.get(&token) == Some(&number) {
+                self.by_token.remove(&token);
+            }
+        }
+        if let Some(attempt) = &record.attempt {
+            self.by_attempt.remove(attempt);
+        }
+        Some(record)
+    }
+}
+
+impl Record {
+    fn report(&self, given_up: GivenUp) -> Call {
+        let mut call = Call::delete(format!("{GRANTS_PATH}/{}", self.name));
+        write_header(&mut call.headers, GIVEN_UP_HEADER, &given_up);
+        write_header(&mut call.headers, GRANT_HEADER, &given_up.number);
+        call.set_param("exited", Some((given_up.reason == OwnerEnd::Exited).to_string()));
+        if let Some((token, generation)) = self.lock.last_grant() {
+            call.set_param("token", Some(token.get().to_string()));
+            call.set_param("generation", generation.map(|it| it.to_string()));
+        }
+        call
     }
 }

@@ -36,7 +36,7 @@ use self::search::Dialer;
 use self::step_files::StepFiles;
 use self::steps::Candidates;
 use self::uplink::Uplink;
-use crate::api::for_agent::Dependents;
+use crate::api::for_agent::{Dependents, inherited};
 use crate::pki::AgentToken;
 
 /// The settings of an agent.
@@ -90,8 +90,10 @@ pub async fn serve(
     let candidates = Candidates::resume(StepFiles::open(&options.directory)?, uplink.clone())?;
     let grants = Grants { candidates, locks: Locks::new(uplink.clone()) };
 
+    let surveying = uplink.clone();
     tokio::select! {
         () = local::serve(uplink.clone(), grants, sockets, options.linger, stop_signal) => Ok(()),
+        never = inherited::end_grants(move |it| surveying.clone().survey(it)) => match never {},
         never = uplink.maintain(Dialer::new(options)) => match never {},
     }
 }

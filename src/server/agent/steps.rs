@@ -20,9 +20,12 @@ use super::forward::{Call, Reply, granted, is_decided, replace_json};
 use super::step_files::{Found, Names, StepFiles};
 use super::uplink::Uplink;
 use crate::api::for_agent::protocol::{
-    STEP_HEADER, StepNote, StepOrder, read_header, write_header,
+    OWNER_HEADER, Owner, STEP_HEADER, StepNote, StepOrder, read_header, write_header,
 };
-use crate::api::for_agent::{ApiError, LEAD_PARAMETERS, Params, Workers, identity, path_bytes};
+use crate::api::for_agent::{
+    ApiError, LEAD_PARAMETERS, NamedPid, Params, STEP_WITH_TTL, Workers, identity, inherited,
+    path_bytes, short_hash,
+};
 use crate::host::Caller;
 use crate::node::Clock;
 
@@ -41,6 +44,10 @@ struct Entry {
     candidate: AgentCandidate,
     /// True from a granted step until another candidate leads. Assumed after a restart.
     leads: bool,
+    /// The process that was named last, also as its lease would name it.
+    process: Option<(Worker, String)>,
+    /// True if a member may know the identity.
+    was_sent: bool,
     /// What its file says.
     stored: Option<Kept>,
     /// Wakes the task that lets it leave.
@@ -61,7 +68,7 @@ struct OpenRequest<'a> {
 impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         let finished = self.candidates.update(&self.names, |entry| {
-            entry.candidate.finish(self.worker, self.step, Clock.instant());
+            entry.candidate.finish(self.step, Clock.instant());
             entry.changed.notify_one();
         });
         if finished.is_none() {
@@ -81,6 +88,9 @@ pub(super) async fn respond(
     mut call: Call,
 ) -> Result<Reply, ApiError> {
     let candidates = &grants.candidates;
+    if call.method == Method::POST && call.param("ttl").is_some() {
+        return Err(ApiError::invalid(STEP_WITH_TTL));
+    }
     let query = call.query.clone();
     call.set_param("pid", None);
     let params = Params::parse(Some(&query), LEAD_PARAMETERS)?;
@@ -99,11 +109,15 @@ pub(super) async fn respond(
         ApiError::invalid("the query must give the length of a step, as in ?for=5s")
     })?;
     let pid = workers.named_by(caller, &params)?;
-    let request = candidates.begin(local, &mut call, pid.worker(), step)?;
+    let request = candidates.begin(local, &mut call, &pid, step)?;
     pid.check_alive(grants)?;
 
-    let (mut reply, _) = candidates.uplink.forward(&call).await?;
+    let sending = |_: &mut _, _| _ = candidates.update(&request.names, |it| it.was_sent = true);
+    let (mut reply, _) = candidates.uplink.forward_with(&call, sending).await?;
     let note = take_note(&mut reply);
+    if note.has_not_led {
+        candidates.update(&request.names, |entry| entry.candidate.has_not_led());
+    }
     let recorded = candidates.update(&request.names, |Entry { candidate, leads, .. }| match reply
         .status()
     {
@@ -143,7 +157,7 @@ impl Candidates {
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
             table.insert(
                 entry.names.local.clone(),
-                Entry { leads: true, stored: Some(kept), ..entry },
+                Entry { leads: true, was_sent: true, stored: Some(kept), ..entry },
             );
         }
         Ok(candidates)
@@ -153,6 +167,14 @@ impl Candidates {
         for entry in self.table().values_mut().filter(|it| it.candidate.depends_on(worker)) {
             entry.candidate.worker_exited(worker);
             entry.changed.notify_one();
+
+            // The log may show that no earlier step relies on the entry, as after a restart.
+            if let AgentDuty::Stay(_) = entry.candidate.duty(Clock.instant())
+                && let Some((_, process)) = entry.process.take_if(|(named, _)| *named == worker)
+            {
+                let uplink = self.uplink.clone();
+                tokio::spawn(inherited::survey(move |it| uplink.clone().survey(it), Some(process)));
+            }
         }
     }
 
@@ -185,7 +207,7 @@ impl Candidates {
         self: &Arc<Self>,
         local: String,
         call: &mut Call,
-        worker: Option<Worker>,
+        pid: &NamedPid,
         step: Span,
     ) -> Result<OpenRequest<'_>, ApiError> {
         let mut table = self.table();
@@ -197,13 +219,18 @@ impl Candidates {
             self.new_entry(names, AgentCandidate::default())
         });
 
+        let (worker, owner) = (pid.worker(), owner(&entry.names, pid));
+        write_header(&mut call.headers, OWNER_HEADER, &owner);
+        entry.process = worker.zip(owner.process).or(entry.process.take());
+        let is_resumed = entry.candidate.is_resumed();
         let shorten = entry.candidate.begin(worker, step, Clock.instant()).map(Into::into);
         let stored = self.store(entry);
         let names = entry.names.clone();
         let departure = entry.departure.clone();
         drop(table);
 
-        let order = StepOrder { identity: names.identity.clone(), shorten, departure: None };
+        let order =
+            StepOrder { identity: names.identity.clone(), shorten, departure: None, is_resumed };
         write_header(&mut call.headers, STEP_HEADER, &order);
         let request = OpenRequest { candidates: self, names, departure, worker, step };
         stored.map(|()| request).map_err(file_error)
@@ -236,6 +263,7 @@ impl Candidates {
             return Ok(self.uplink.forward(&call).await?.0);
         };
 
+        write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
         let candidates = self.clone();
         let sending = tokio::spawn(async move {
             let reply = candidates.uplink.forward(&call).await.ok().map(|(reply, _)| reply);
@@ -253,7 +281,9 @@ impl Candidates {
     /// Begins to release the queue entry of an identity that was given up.
     fn release(self: &Arc<Self>, names: Names, departure: Option<AgentDeparture>, ttl: Span) {
         let mut call = Call::delete(names.path.clone());
-        let order = StepOrder { identity: names.identity.clone(), shorten: None, departure };
+        let order =
+            StepOrder { identity: names.identity.clone(), departure, ..StepOrder::default() };
+        write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
         write_header(&mut call.headers, STEP_HEADER, &order);
 
         let candidates = self.clone();
@@ -285,7 +315,16 @@ impl Candidates {
     fn new_entry(self: &Arc<Self>, names: Names, candidate: AgentCandidate) -> Entry {
         let changed = Arc::new(Notify::new());
         tokio::spawn(self.clone().attend(names.clone(), changed.clone()));
-        Entry { names, candidate, leads: false, stored: None, changed, departure: Arc::default() }
+        Entry {
+            names,
+            candidate,
+            leads: false,
+            process: None,
+            was_sent: false,
+            stored: None,
+            changed,
+            departure: Arc::default(),
+        }
     }
 
     /// Runs as long as a candidate has this identity.
@@ -299,7 +338,7 @@ impl Candidates {
     fn do_duty(self: &Arc<Self>, names: &Names) -> Option<Span> {
         let mut table = self.table();
         let entry = table.get(&names.local).filter(|it| it.names.identity == names.identity)?;
-        let ttl = entry.candidate.kept().ttl;
+        let (ttl, was_sent) = (entry.candidate.kept().ttl, entry.was_sent);
         let now = Clock.instant();
         let departure = match entry.candidate.duty(now) {
             AgentDuty::Leave(departure) => *entry.departure.get_or_init(|| departure),
@@ -310,7 +349,12 @@ impl Candidates {
             log::warn!(%error, "cannot remove the file of a candidate, whose lease will expire");
             return Some(ttl);
         }
-        self.release(names.clone(), Some(departure), ttl);
+        // Releases must not pile up while no member can be reached.
+        if was_sent {
+            self.release(names.clone(), Some(departure), ttl);
+        } else {
+            self.forget(names);
+        }
         None
     }
 
@@ -330,6 +374,11 @@ fn local_name(caller: &Caller, name: &str, params: &Params<'_>) -> Result<String
     let text = |bytes: bytes::Bytes| bytes.escape_ascii().to_string();
     let id = params.bytes("id").map(text);
     identity(caller, &text(path_bytes(name, "name")?), id.as_deref())
+}
+
+/// The number follows from the identity, so that a restarted agent can give it up.
+fn owner(names: &Names, pid: &NamedPid) -> Owner {
+    Owner { number: Some(short_hash(&names.identity)), ..pid.owner() }
 }
 
 fn new_identity() -> String {

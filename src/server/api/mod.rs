@@ -86,6 +86,8 @@ pub(crate) mod for_agent {
     pub(crate) use crate::api::http::response::{encode, text};
     pub(crate) use crate::api::http::route::{Relay, Usage, find as find_route};
     pub(crate) use crate::api::http::stream::Body;
-    pub(crate) use crate::api::lead::{PARAMETERS as LEAD_PARAMETERS, identity};
-    pub(crate) use crate::api::shared::workers::{Dependents, Workers};
+    pub(crate) use crate::api::lead::{PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity};
+    pub(crate) use crate::api::shared::agent::short_hash;
+    pub(crate) use crate::api::shared::inherited;
+    pub(crate) use crate::api::shared::workers::{Dependents, NamedPid, Workers};
 }

@@ -13,7 +13,7 @@ use quorumd_engine::state::{
     Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
 
-use super::agents::grants::{refuse_pid, with_generation, worker_of};
+use super::agents::grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
 use super::http::body;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
@@ -46,6 +46,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     refuse_pid(context, &request)?;
     let agents_worker = worker_of(context, &request);
+    let agents_owner = owner_of(context, &request);
     let mut pid = context.workers.named_by(&request.caller, &params)?;
 
     let account = request.account();
@@ -54,6 +55,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let entry = queue_entry(&request.caller, queue.clone(), payload)?;
     let mut timed = TimedRequest::new(entry, idempotency.clone(), length, wait, arrived);
     timed.worker = agents_worker;
+    timed.owner = agents_owner;
 
     check_not_split(context).await?;
     context.require(Feature::Claims, "a lock with \"for\"", timeout).await?;
@@ -70,7 +72,9 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
 
     let granted = serve(context, timed, pid.clone(), permit, timeout).await;
     let granted = granted.map_err(|error| name_service(&context.node, &queue, error))?;
-    let (token, until) = granted.ok_or_else(|| gone(extended, idempotency.as_ref()))?;
+    let Some((token, until)) = granted else {
+        return entry_gone(context, gone(extended, idempotency.as_ref()));
+    };
     let version = StoreVersion::of(&context.node.view());
     let name = queue.name.clone();
     let mut answer =

@@ -83,9 +83,26 @@ impl ProcessIdentity {
         }
     }
 
+    /// Returns the text of this identity, unless another process could have the same.
+    pub(crate) fn unique_text(&self) -> Option<String> {
+        self.is_comparable().then(|| self.to_string())
+    }
+
     /// Returns a name for the current boot of the kernel.
     pub(crate) fn current_kernel() -> &'static str {
         &HostContext::now().kernel
+    }
+
+    /// Returns a name that two programs share only if they see the same monotonic clocks, and the
+    /// same start times of processes. `None` if that cannot be told.
+    pub(crate) fn current_clocks() -> Option<String> {
+        // The inode number of a time namespace is used again after its end, so it proves nothing.
+        let offsets = match std::fs::read_to_string("/proc/self/timens_offsets") {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            offsets => offsets.ok()?,
+        };
+        let HostContext { kernel, namespace } = HostContext::now();
+        (kernel != UNKNOWN_KERNEL && *namespace != 0).then(|| format!("{kernel} {offsets}"))
     }
 
     /// Returns true if a later daemon can compare another process with this one.

@@ -68,6 +68,7 @@ impl Scene {
             uid: 0,
             info: host.to_owned(),
             value: host.into(),
+            owner: None,
         }));
     }
 

@@ -20,7 +20,7 @@ fn token(socket: &Path, target: &str) -> Value {
 }
 
 /// Returns the member to which an agent has connected last.
-fn member_of(site: &AgentCluster, agent: &Agent) -> usize {
+pub fn member_of(site: &AgentCluster, agent: &Agent) -> usize {
     wait_until("the agent logs its member", || {
         let log = agent.log();
         let line = log.lines().rfind(|line| line.contains("connected to a member"))?;

@@ -12,7 +12,7 @@ use crate::support::harness::{Process, has, wait_until};
 use crate::support::http::{ask, get, post, put};
 
 /// Starts a process that lives on after its child has sent a request with its `pid`.
-fn caller(socket: &Path, target: &str) -> (Process, Value) {
+pub fn caller(socket: &Path, target: &str) -> (Process, Value) {
     let script = r#"curl -sX POST --unix-socket "$0" "http://q$1&pid=$$"; exec sleep 600"#;
     let mut command = Command::new("sh");
     command.args(["-c", script]).arg(socket).arg(target).stdout(Stdio::piped());
@@ -23,7 +23,7 @@ fn caller(socket: &Path, target: &str) -> (Process, Value) {
     (process, response["token"].clone())
 }
 
-fn until_granted(socket: &Path, target: &str) {
+pub fn until_granted(socket: &Path, target: &str) {
     let target = format!("{target}&wait=1s");
     wait_until("the next caller is granted", || {
         (post(socket, &target, "").status == 200).then_some(())

@@ -4,6 +4,7 @@ mod clients;
 mod failover;
 mod forwarding;
 mod grants;
+mod left_behind;
 mod limits;
 mod linger;
 mod port;

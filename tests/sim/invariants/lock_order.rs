@@ -98,7 +98,7 @@ impl LockOrder {
     ) {
         self.check_expiry(entry, command, applied);
         let joined = match &command.operation {
-            Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+            Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
                 Some((queue_prefix(&acquire.queue), acquire.slots))
             }
             Operation::Lead(candidacy) => Some((queue_prefix(&candidacy.queue()), 1)),

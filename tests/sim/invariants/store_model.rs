@@ -58,7 +58,7 @@ impl StoreModel {
         let known = command.idempotency.as_ref().and_then(|key| self.named.get(key)).cloned();
         // The retry of a timed lock that has ended may be new. `grants_end.rs` checks when.
         let known = known.filter(|first| match (&command.operation, first) {
-            (Operation::AcquireTimed(_), Outcome::Acquired { lease, .. }) => {
+            (Operation::AcquireTimed { .. }, Outcome::Acquired { lease, .. }) => {
                 *first == applied.outcome || machine.lease(*lease).is_some()
             }
             _ => true,

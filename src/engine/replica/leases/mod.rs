@@ -21,6 +21,7 @@ mod age_pages;
 mod age_pages_test;
 pub(super) mod agents;
 pub(super) mod elections;
+pub(super) mod ends;
 pub(super) mod entries;
 pub(super) mod expiry;
 #[cfg(test)]

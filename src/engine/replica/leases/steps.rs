@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
+use super::ends::{End, GrantEnds};
 use super::promises::{on_own_clock, ttl_covering};
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Claim, Lease, Operation, StateMachine, parse_queue_key};
+use crate::state::{Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Operation, StateMachine};
 
 /// The time that a leader has between the end of a step and the confirmation of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
 
 /// A lease that is longer than its steps need is shortened if that saves more than this.
 pub(super) const WORTH_SHORTENING: Span = Span::from_secs(5);
-const EXITED: &str = "its process has exited";
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
 
@@ -62,10 +62,107 @@ pub enum StepAction {
     Refuse(LeaseId, Token),
     /// Respond that the candidate needs a new token, which it gets when its steps end at this time.
     Outdated(Instant),
+    /// Respond that the candidate has left, because this request has arrived after its `DELETE`.
+    Left,
     /// Renew the lease, and decide again.
     Renew(LeaseId),
     /// Submit the operation, and decide again.
     Submit(Operation),
+}
+
+impl StepRequest {
+    /// Returns the write that enters the queue. Only a node that sees its candidate first requests
+    /// a long lease. One that applies no entries would block the election with that lease.
+    pub(super) fn join(&self, machine: &StateMachine) -> StepAction {
+        self.lead(self.waiting_ttl(), machine)
+    }
+
+    /// Decides the next action for a candidate in the queue, on a daemon's host or behind an agent.
+    /// With `new_ttl`, the lease's current generation must end first.
+    pub(super) fn next_action(
+        &mut self,
+        candidate: &Candidate<'_>,
+        new_ttl: Option<Span>,
+        view: &View,
+        now: Instant,
+    ) -> StepAction {
+        let (machine, candidacy) = (&view.machine, &self.candidacy);
+        let &Candidate { ref queue, token, lease, value: published } = candidate;
+        let claim = |ttl| {
+            let owner = machine.storable(candidacy.owner.as_deref().cloned());
+            let (queue, generation) = (queue.clone(), lease.generation);
+            StepAction::Submit(Operation::Claim(Claim { queue, token, generation, ttl, owner }))
+        };
+
+        if machine.may_renew_token(queue, token) {
+            return claim(lease.ttl);
+        }
+        if machine.is_outdated(token) {
+            return StepAction::Outdated(now);
+        }
+        if let Some(value) = self.value.take().filter(|value| value != published) {
+            let name = queue.name.clone();
+            return StepAction::Submit(Operation::Proclaim { name, token, value });
+        }
+
+        // Nobody leads, and those ahead may not call again for minutes.
+        if machine.may_skip_waiters(queue, token) {
+            return claim(candidacy.ttl);
+        }
+
+        // An earlier renewal might cover the step, but would hide a forced takeover.
+        let deadline = view.promises.deadline_if_renewed_since(lease.id, self.arrived);
+        if machine.is_waiting(queue, token) {
+            return match deadline {
+                Some(_) => StepAction::Refuse(lease.id, token),
+                None => StepAction::Renew(lease.id),
+            };
+        }
+
+        if !lease.covers_steps(candidacy.ttl) {
+            return self.lead(candidacy.ttl, machine);
+        }
+        if new_ttl.is_some() || !lease.admits(candidacy.owner.as_deref()) {
+            return claim(new_ttl.unwrap_or(lease.ttl));
+        }
+
+        let end = self.end().max(now);
+        mutant!(StepWithoutRenewal, let deadline = Some(end));
+        if deadline.is_none_or(|deadline| deadline < end) {
+            return StepAction::Renew(lease.id);
+        }
+        StepAction::Grant(token)
+    }
+
+    fn lead(&self, ttl: Span, machine: &StateMachine) -> StepAction {
+        let owner = machine.storable(self.candidacy.owner.as_deref().cloned());
+        StepAction::Submit(Operation::Lead(Candidacy { ttl, owner, ..self.candidacy.clone() }))
+    }
+
+    fn waiting_ttl(&self) -> Span {
+        self.candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL)
+    }
+
+    fn end(&self) -> Instant {
+        self.arrived + on_own_clock(self.step)
+    }
+}
+
+/// The end of a step.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StepEnd {
+    /// When the work is over.
+    pub(super) work: Instant,
+    /// When the margins and the time until the next request are over too.
+    pub(super) stays_until: Instant,
+}
+
+impl End for StepEnd {
+    fn or_later(self, later: Self) -> Self {
+        let work = self.work.max(later.work);
+        mutant!(ShortStepEndsLongStep, let work = later.work);
+        Self { work, stays_until: self.stays_until.max(later.stays_until) }
+    }
 }
 
 /// What to do about a queue entry between requests.
@@ -89,12 +186,9 @@ pub struct Steps {
 
 #[derive(Debug)]
 struct StepRecord {
-    /// When all steps have ended. `None` if none was granted.
-    end: Option<Instant>,
+    ends: GrantEnds<StepEnd>,
     /// When the newest granted request arrived.
     last_granted: Option<Instant>,
-    /// When all granted steps, their margins and the time between steps are over.
-    stays_until: Instant,
     last_request: Instant,
     /// The time to live that the last request needed.
     needed_ttl: Span,
@@ -102,73 +196,43 @@ struct StepRecord {
     claimed: Option<u64>,
     /// The release that may have been submitted. It can be applied at any later time.
     release: Option<Operation>,
-    binding: Option<Binding>,
-}
-
-/// The process that the latest requests of a candidate have named.
-#[derive(Clone, Copy, Debug)]
-struct Binding {
-    worker: Worker,
-    /// Until then, the steps before these requests keep the queue entry.
-    others_stay_until: Instant,
-    /// When those steps end.
-    others_end: Option<Instant>,
-    has_exited: bool,
 }
 
 impl StepRecord {
-    fn worker(&self) -> Option<Worker> {
-        self.binding.map(|binding| binding.worker)
+    /// Returns when all steps have ended, if any was granted.
+    fn end(&self) -> Option<Instant> {
+        self.ends.end_without_exit().map(|end| end.work)
     }
 
-    fn bind(&mut self, worker: Option<Worker>) {
-        if self.worker() != worker {
-            if let Some(exited) = self.binding.filter(|binding| binding.has_exited) {
-                self.stays_until = exited.others_stay_until;
-                self.end = exited.others_end;
-            }
-            let others_stay_until = self.stays_until;
-            mutant!(ExitEndsAllGrants, let others_stay_until = Instant::ZERO);
-            self.binding = worker.map(|worker| Binding {
-                worker,
-                others_stay_until,
-                others_end: self.end,
-                has_exited: false,
-            });
-        }
+    fn stays_until(&self) -> Instant {
+        self.ends.end_without_exit().unwrap_or_default().stays_until
     }
 
-    /// Returns true if only a process that has exited still needs the lease. A further lock under
-    /// the same lease has named no process.
+    /// Returns true if only a process that has exited still needs the lease.
     fn has_exited(&self, lease: &Lease, now: Instant) -> bool {
-        self.binding.is_some_and(|binding| binding.has_exited && now >= binding.others_stay_until)
-            && lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() == 1
+        self.ends.has_exited()
+            && self.ends.end().is_none_or(|end| now >= end.stays_until)
+            && !lease.has_other_locks()
     }
 
     /// Returns true if the candidate has stopped calling, and its lease would outlast that. A lease
     /// that is no longer than its last request needed expires in time by itself.
     fn is_silent(&self, lease: &Lease, now: Instant) -> bool {
-        now >= self.stays_until.max(self.last_request + self.needed_ttl)
+        now >= self.stays_until().max(self.last_request + self.needed_ttl)
             && lease.ttl > self.needed_ttl
-    }
-
-    fn claim(&mut self, candidate: &Candidate<'_>, ttl: Span) -> StepAction {
-        let generation = candidate.lease.generation;
-        self.claimed = Some(generation);
-        let claim =
-            Claim { queue: candidate.queue.clone(), token: candidate.token, generation, ttl };
-        StepAction::Submit(Operation::Claim(claim))
     }
 
     /// Returns true if the lease is still long because of a step that has ended. It would delay the
     /// failover after the loss of this host.
     fn may_shorten(&self, candidate: &Candidate<'_>, ttl: Span, now: Instant) -> bool {
         let lease = candidate.lease;
-        self.stays_until <= now + ttl && lease.ttl > ttl + WORTH_SHORTENING && lease.keys.len() == 1
+        self.stays_until() <= now + ttl
+            && lease.ttl > ttl + WORTH_SHORTENING
+            && lease.keys.len() == 1
     }
 
     fn release(&mut self, candidate: &Candidate<'_>, reason: Departure<'_>) -> Operation {
-        let release = reason.revocation(candidate.lease, self.end.is_some());
+        let release = reason.revocation(candidate.lease, self.end().is_some());
         self.release.insert(release).clone()
     }
 }
@@ -190,7 +254,7 @@ impl Departure<'_> {
     /// Returns the write that ends the candidate's lease, and keeps this reason in the history.
     pub fn revocation(self, lease: &Lease, has_led: bool) -> Operation {
         let (cause, has_failed) = match self {
-            Self::Exited => (EXITED, has_led),
+            Self::Exited => (LEADER_EXITED, has_led),
             Self::Obstacle(obstacle) => (obstacle, false),
             Self::Outdated => (OUTDATED, false),
             Self::Silent => (SILENT, has_led),
@@ -210,84 +274,47 @@ impl Steps {
     pub fn decide(&mut self, request: &mut StepRequest, view: &View, now: Instant) -> StepAction {
         let candidacy = &request.candidacy;
         let machine = &view.machine;
-        let lead =
-            |ttl| StepAction::Submit(Operation::Lead(Candidacy { ttl, ..candidacy.clone() }));
-
-        // Only a node that sees its candidate first requests a long lease. One that applies no
-        // entries would block the election with that lease, and could not grant a step.
-        let short_ttl = candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL);
         let found = machine.candidate(self.node, &candidacy.queue(), &candidacy.identity);
-        let Some(candidate) = found else { return lead(short_ttl) };
-        if !self.has_written(machine) {
-            return lead(short_ttl);
-        }
+        let Some(candidate) = found.filter(|_| self.has_written(machine)) else {
+            return request.join(machine);
+        };
 
         let record = self.record(&candidate, now);
         record.last_request = now;
-        record.needed_ttl = short_ttl;
-        record.bind(request.worker);
+        record.needed_ttl = request.waiting_ttl();
+        record.ends.request(request.worker);
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
             return StepAction::Submit(release.clone());
         }
 
-        let Candidate { ref queue, token, lease, value: published } = candidate;
-        if machine.may_renew_token(queue, token) {
-            return record.claim(&candidate, lease.ttl);
-        }
-        if machine.is_outdated(token) {
-            return match record.end {
-                Some(end) if now < end => StepAction::Outdated(end),
-                _ => StepAction::Submit(record.release(&candidate, Departure::Outdated)),
-            };
-        }
-        if let Some(value) = request.value.take().filter(|value| value != published) {
-            return StepAction::Submit(Operation::Proclaim {
-                name: queue.name.clone(),
-                token,
-                value,
-            });
-        }
-
-        // Nobody leads, and those ahead may not call again for minutes.
-        if machine.may_skip_waiters(queue, token) {
-            return record.claim(&candidate, candidacy.ttl);
-        }
-
-        // An earlier renewal might cover the step, but would hide a forced takeover.
-        let deadline = view.promises.deadline_if_renewed_since(lease.id, request.arrived);
-        if machine.is_waiting(queue, token) {
-            return match deadline {
-                Some(_) => StepAction::Refuse(lease.id, token),
-                None => StepAction::Renew(lease.id),
-            };
-        }
-
-        if !lease.covers_steps(candidacy.ttl) {
-            return lead(candidacy.ttl);
-        }
-
         // A claim whose outcome is unknown could shorten the lease later. The next one voids it.
-        let is_claim_open = record.claimed == Some(lease.generation);
+        let is_claim_open = record.claimed == Some(candidate.lease.generation);
         mutant!(StepGrantedWhileShortening, let is_claim_open = false);
-        let is_too_long = Feature::Claims.is_in(machine.format())
-            && record.may_shorten(&candidate, candidacy.ttl, now);
-        if is_claim_open || is_too_long {
-            return record.claim(&candidate, candidacy.ttl.max(record.stays_until.since(now)));
-        }
+        let ttl = candidacy.ttl;
+        let is_too_long =
+            Feature::Claims.is_in(machine.format()) && record.may_shorten(&candidate, ttl, now);
+        let new_ttl =
+            (is_claim_open || is_too_long).then(|| ttl.max(record.stays_until().since(now)));
 
-        let end = request.arrived + on_own_clock(request.step);
-        mutant!(StepWithoutRenewal, let deadline = Some(end.max(now)));
-        if deadline.is_none_or(|deadline| deadline < end.max(now)) {
-            return StepAction::Renew(lease.id);
+        let action = request.next_action(&candidate, new_ttl, view, now);
+        match &action {
+            StepAction::Grant(_) => {
+                let end = StepEnd { work: request.end(), stays_until: now + ttl };
+                record.ends.grant(request.worker, end);
+                record.last_granted = record.last_granted.max(Some(request.arrived));
+                record.needed_ttl = ttl;
+            }
+            StepAction::Outdated(_) => {
+                return match record.end() {
+                    Some(end) if now < end => StepAction::Outdated(end),
+                    _ => StepAction::Submit(record.release(&candidate, Departure::Outdated)),
+                };
+            }
+            StepAction::Submit(Operation::Claim(claim)) => record.claimed = Some(claim.generation),
+            _ => {}
         }
-
-        mutant!(ShortStepEndsLongStep, record.end = None);
-        record.end = record.end.max(Some(end));
-        record.last_granted = record.last_granted.max(Some(request.arrived));
-        record.stays_until = record.stays_until.max(now + candidacy.ttl);
-        record.needed_ttl = candidacy.ttl;
-        StepAction::Grant(token)
+        action
     }
 
     /// Notes that a refused request is still open, so its candidate is not silent.
@@ -315,16 +342,15 @@ impl Steps {
 
     /// Notes that a process has exited. Returns true if a candidate may now have to be handed over.
     pub fn worker_exited(&mut self, worker: Worker) -> bool {
-        let bindings = self.records.values_mut().filter_map(|record| record.binding.as_mut());
-        for binding in bindings.filter(|binding| binding.worker == worker) {
-            binding.has_exited = true;
+        for record in self.records.values_mut() {
+            record.ends.exited(worker);
         }
         self.depends_on(worker)
     }
 
-    /// Returns true if the last request of a candidate has named this process.
+    /// Returns true if the exit of this process would end a step or a wait.
     pub fn depends_on(&self, worker: Worker) -> bool {
-        self.records.values().any(|record| record.worker() == Some(worker))
+        self.records.values().any(|record| record.ends.worker() == Some(worker))
     }
 
     /// Returns true if the release of this lease may have been submitted.
@@ -357,7 +383,7 @@ impl Steps {
         // A leader whose next request renews its token has the usual time between two steps.
         let is_outdated = machine.is_outdated(candidate.token);
         let keeps_turn =
-            record.end <= Some(now) && machine.may_renew_token(&candidate.queue, candidate.token);
+            record.end() <= Some(now) && machine.may_renew_token(&candidate.queue, candidate.token);
         let departure = match obstacle {
             Some(obstacle) => Departure::Obstacle(obstacle),
             None if is_outdated && !keeps_turn => Departure::Outdated,
@@ -365,7 +391,7 @@ impl Steps {
             None => return Handover::Stay,
         };
 
-        match record.end {
+        match record.end() {
             Some(end) if now < end => Handover::At(end),
             _ => Handover::Now(record.release(candidate, departure)),
         }
@@ -388,19 +414,20 @@ impl Steps {
             // An earlier boot may just have granted the longest step that the lease covers.
             let is_inherited = lease.boot != self.boot && !lease.awaits_first_step();
             mutant!(RestartForgetsStep, let is_inherited = false);
-            let end = is_inherited.then(|| now + lease.ttl.less(TIME_BETWEEN_STEPS));
+            let mut ends = GrantEnds::default();
+            if is_inherited {
+                let work = now + lease.ttl.less(TIME_BETWEEN_STEPS);
+                ends.grant(None, StepEnd { work, stays_until: now + lease.ttl });
+            }
             let needed_ttl =
                 if is_inherited { lease.ttl } else { lease.ttl.min(limits::WAITING_CANDIDATE_TTL) };
-            let stays_until = if is_inherited { now + lease.ttl } else { now };
             StepRecord {
-                end,
+                ends,
                 last_granted: None,
-                stays_until,
                 last_request: now,
                 needed_ttl,
                 claimed: None,
                 release: None,
-                binding: None,
             }
         });
 

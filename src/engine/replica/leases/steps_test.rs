@@ -61,7 +61,7 @@ impl Host {
         for _ in 0..4 {
             match self.decide(who, seconds) {
                 StepAction::Grant(token) => return Some(token),
-                StepAction::Refuse(..) | StepAction::Outdated(_) => return None,
+                StepAction::Refuse(..) | StepAction::Outdated(_) | StepAction::Left => return None,
                 StepAction::Submit(operation) => self.submit(operation),
                 StepAction::Renew(lease) => {
                     self.cluster.keepalive(self.node, lease, TIMEOUT);
@@ -96,6 +96,7 @@ fn candidacy(who: &str, seconds: u64) -> Candidacy {
         uid: 7,
         info: String::new(),
         value: Bytes::new(),
+        owner: None,
     }
 }
 

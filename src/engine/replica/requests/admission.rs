@@ -181,7 +181,11 @@ impl Admission {
         if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
             return Err(ForwardRefusal::Malformed);
         }
-        let needed = [command.operation.needed_feature(), command.agent.map(|_| Feature::Agents)];
+        let needed = [
+            command.operation.needed_feature(),
+            command.agent.map(|_| Feature::Agents),
+            command.operation.has_owner().then_some(Feature::Owners),
+        ];
         if needed.into_iter().flatten().any(|it| !it.is_in(machine.format())) {
             return Err(ForwardRefusal::Malformed);
         }

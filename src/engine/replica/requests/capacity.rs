@@ -33,7 +33,7 @@ impl Demand {
     pub(super) fn of(node: NodeId, operation: &Operation, machine: &StateMachine) -> Self {
         let mut demand = Self::default();
         match operation {
-            Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+            Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
                 match acquire.holder {
                     Holder::Existing(lease) => {
                         // A holder must find its own entry again, however full the queue is.
@@ -77,6 +77,7 @@ impl Demand {
             | Operation::ExpireLeases { .. }
             | Operation::FinishRestore { .. }
             | Operation::Forget { .. }
+            | Operation::End { .. }
             | Operation::Forgo { .. }
             | Operation::Jump { .. }
             | Operation::Lapse { .. }

@@ -59,7 +59,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
     let place = queue_key(&queue, lease, Mode::Exclusive);
     let at = Token(rng.between(1, machine.revision().get()));
     match &mut command.operation {
-        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+        Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
             acquire.queue.name = queue.name;
             acquire.slots = 1 + acquire.slots % 2;
             if let Holder::Existing(holder) = &mut acquire.holder {
@@ -82,6 +82,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         Operation::Put { key, lease: attached, .. } => (*key, *attached) = (place, Some(lease)),
         Operation::CancelWait { queue: named, token }
         | Operation::Claim(crate::state::Claim { queue: named, token, .. })
+        | Operation::End { queue: named, token, .. }
         | Operation::Lapse { queue: named, token, .. }
         | Operation::Forgo { queue: named, token, .. }
         | Operation::Withdraw { queue: named, token }

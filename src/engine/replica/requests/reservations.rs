@@ -197,7 +197,7 @@ fn needed_permissions(
     machine: &StateMachine,
 ) -> Vec<Permission> {
     match operation {
-        Operation::Acquire(acquire) | Operation::AcquireTimed(acquire) => {
+        Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
             vec![queue(&acquire.queue)]
         }
         Operation::Claim(claim) => vec![queue(&claim.queue)],
@@ -243,6 +243,7 @@ fn needed_permissions(
         Operation::Proclaim { name, .. } => vec![Permission::Campaign(name.clone())],
         Operation::Put { key, .. } => vec![write(&KeyRange::Key(key.clone()))],
         Operation::CancelWait { queue: name, token }
+        | Operation::End { queue: name, token, .. }
         | Operation::Forgo { queue: name, token, .. }
         | Operation::Lapse { queue: name, token, .. }
         | Operation::Release { queue: name, token, .. }

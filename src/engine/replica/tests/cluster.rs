@@ -577,6 +577,7 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         is_timed: false,
         idempotency: None,
         last_claim: None,
+        owner: None,
         process: None,
         keys: BTreeSet::new(),
     }

@@ -2,7 +2,7 @@
 
 use quorumd_base::{NodeId, WallMillis};
 
-use crate::state::{Command, Operation};
+use crate::state::{Command, Operation, OwnerEnd};
 
 /// The origin of a version. Versions that were written in format 1 have none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,9 +36,9 @@ impl Author {
     /// Returns the author of all versions that a command makes.
     pub(crate) fn of(command: &Command, at: WallMillis) -> Self {
         let (cause, uid) = match command.operation {
-            Operation::ExpireLeases { .. } | Operation::Lapse { has_exited: false, .. } => {
-                (Cause::LeaseExpired, None)
-            }
+            Operation::End { reason: OwnerEnd::OnTime, .. }
+            | Operation::ExpireLeases { .. }
+            | Operation::Lapse { has_exited: false, .. } => (Cause::LeaseExpired, None),
             Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
                 (Cause::LeaseEnded, by)
             }
@@ -48,6 +48,7 @@ impl Author {
             Operation::AdoptLeases { .. }
             | Operation::CancelWait { .. }
             | Operation::Claim(_)
+            | Operation::End { reason: OwnerEnd::Exited | OwnerEnd::Unused, .. }
             | Operation::Forgo { .. }
             | Operation::Lapse { has_exited: true, .. }
             | Operation::NodeBooted
@@ -56,7 +57,7 @@ impl Author {
             Operation::RestoreKeys { .. } => (Cause::Restore, command.uid),
             Operation::AbortRestore { .. }
             | Operation::Acquire(_)
-            | Operation::AcquireTimed(_)
+            | Operation::AcquireTimed { .. }
             | Operation::Audit { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }

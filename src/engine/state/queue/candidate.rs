@@ -9,8 +9,8 @@ use quorumd_base::{NodeId, RequestId, Span, Token, limits, mutant};
 
 use crate::state::machine::Effects;
 use crate::state::{
-    Acquire, Bind, Claim, Holder, Lease, Mode, NewLease, Outcome, QueueKind, QueueName,
-    StateMachine, WaitPolicy, parse_queue_key,
+    Acquire, Bind, Claim, Holder, Lease, Mode, NewLease, Outcome, Owner, QueueKind, QueueName,
+    Refusal, StateMachine, WaitPolicy, parse_queue_key,
 };
 
 /// A candidate that wants to lead an election.
@@ -30,6 +30,8 @@ pub struct Candidacy {
     pub info: String,
     /// The value of a new queue entry.
     pub value: Bytes,
+    /// Who will rely on the step. Format 7.
+    pub owner: Option<Box<Owner>>,
 }
 
 /// The queue entry of a candidate.
@@ -97,6 +99,11 @@ impl StateMachine {
         candidacy: &Candidacy,
         effects: &mut Effects,
     ) -> Outcome {
+        let owner = candidacy.owner.as_deref();
+        if self.has_given_up(candidacy.uid, request.node, owner) {
+            return Refusal::NotHeld.into();
+        }
+
         let queue = candidacy.queue();
         let (lease, token) = match self.candidate(request.node, &queue, &candidacy.identity) {
             Some(candidate) => (candidate.lease.id, candidate.token),
@@ -115,7 +122,7 @@ impl StateMachine {
         if !is_prepared && !self.is_waiting(&queue, token) {
             let ttl = self.lease(lease).map_or(candidacy.ttl, |it| it.ttl.max(candidacy.ttl));
             mutant!(ShortStepShortensLease, let ttl = candidacy.ttl);
-            self.restart_lease(lease, ttl, effects);
+            self.restart_lease(lease, ttl, request.node, owner, effects);
         }
         self.acquired(&queue, lease, token, effects)
     }

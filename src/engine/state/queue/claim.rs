@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, RequestId, Span, Token, mutant};
+use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, NodeId, Span, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::machine::Effects;
-use crate::state::{Lease, LeaseChange, Outcome, QueueName, Refusal, StateMachine};
+use crate::state::{Command, Lease, LeaseChange, Outcome, Owner, QueueName, Refusal, StateMachine};
 
 /// A request to start the lease of a holder again, with another time to live.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub struct Claim {
     pub generation: u64,
     /// The new time to live. The sender makes sure that it covers all that was granted.
     pub ttl: Span,
+    /// Who will rely on this claim. Format 7.
+    pub owner: Option<Box<Owner>>,
 }
 
 impl Claim {
@@ -37,13 +39,17 @@ impl StateMachine {
     /// Applies `Operation::Claim`.
     pub(crate) fn claim(
         &mut self,
-        request: RequestId,
+        command: &Command,
         claim: &Claim,
         effects: &mut Effects,
     ) -> Outcome {
-        let &Claim { ref queue, mut token, generation, ttl } = claim;
-        let is_claimable =
-            |lease: &&Lease| lease.generation == generation && lease.kind().is_claimed();
+        let &Claim { ref queue, mut token, generation, ttl, ref owner } = claim;
+        let (host, owner) = (command.owner().node, owner.as_deref());
+        let is_claimable = |lease: &&Lease| {
+            lease.generation == generation
+                && lease.kind().is_claimed()
+                && !self.has_given_up(lease.uid, host, owner)
+        };
         let Some(lease) = self.entry_lease(queue, token).filter(is_claimable).map(|it| it.id)
         else {
             return Refusal::NotHeld.into();
@@ -59,8 +65,8 @@ impl StateMachine {
         }
 
         if !self.is_waiting(queue, token) {
-            self.restart_lease(lease, ttl, effects);
-            self.record_claim(request, lease, effects);
+            self.restart_lease(lease, ttl, host, owner, effects);
+            self.record_claim(command.request, lease, effects);
         }
         self.acquired(queue, lease, token, effects)
     }
@@ -96,8 +102,16 @@ impl StateMachine {
     }
 
     /// Starts the time of a lease again. The new generation voids an expiry that is under way.
-    pub(super) fn restart_lease(&mut self, lease: LeaseId, ttl: Span, effects: &mut Effects) {
+    pub(super) fn restart_lease(
+        &mut self,
+        lease: LeaseId,
+        ttl: Span,
+        host: NodeId,
+        owner: Option<&Owner>,
+        effects: &mut Effects,
+    ) {
         self.change_lease(lease, |lease| {
+            lease.add_owner(host, owner);
             lease.ttl = ttl;
             lease.generation += 1;
         });

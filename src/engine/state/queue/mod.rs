@@ -18,6 +18,7 @@ pub(super) mod claim;
 pub(super) mod entry_key;
 pub(super) mod history;
 pub(super) mod maintenance;
+pub(super) mod owner;
 mod renewal;
 pub(super) mod timed;
 pub(super) mod withdraw;

@@ -5,7 +5,10 @@ use quorumd_base::limits::{TIMED_WAITER_TTL_MAX, TIMED_WAITER_TTL_MIN};
 use quorumd_base::{Boot, Feature, LeaseId, NodeId, RequestId, Token, WallMillis};
 
 use crate::state::machine::Effects;
-use crate::state::{Acquire, Claim, Command, Lease, Outcome, QueueName, Refusal, StateMachine};
+use crate::state::{
+    Acquire, Claim, Command, EndReason, Holder, Lease, Outcome, Owner, QueueName, Refusal,
+    StateMachine,
+};
 
 /// Which daemon has last claimed a timed lock, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +47,14 @@ impl StateMachine {
         &mut self,
         command: &Command,
         acquire: &Acquire,
+        owner: Option<&Owner>,
         effects: &mut Effects,
     ) -> Outcome {
+        let host = command.owner().node;
+        if matches!(&acquire.holder, Holder::New(new) if self.has_given_up(new.uid, host, owner)) {
+            return Refusal::NotHeld.into();
+        }
+
         let outcome = self.acquire(command.owner(), acquire, effects);
         let Outcome::Acquired { lease, ahead, .. } = outcome else { return outcome };
 
@@ -55,6 +64,7 @@ impl StateMachine {
         self.change_lease(lease, |lease| {
             lease.is_timed = true;
             lease.idempotency = idempotency;
+            lease.add_owner(host, owner);
             if ahead == 0 {
                 lease.generation = Claim::FIRST;
                 lease.last_claim = claim;
@@ -114,6 +124,7 @@ impl StateMachine {
         generation: u64,
         effects: &mut Effects,
     ) -> Outcome {
+        effects.stated_end = Some((EndReason::Expired, "ended on time".to_owned()));
         match self.entry_lease(queue, token) {
             Some(lease) if lease.is_timed && lease.generation == generation => {
                 self.release(queue, token, effects)

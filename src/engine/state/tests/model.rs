@@ -212,9 +212,10 @@ impl Model {
                 }
             }
             Operation::Release { queue, token, .. } => self.release(queue, *token)?,
-            Operation::AcquireTimed(_)
+            Operation::AcquireTimed { .. }
             | Operation::Audit { .. }
             | Operation::Claim(_)
+            | Operation::End { .. }
             | Operation::Forgo { .. }
             | Operation::Jump { .. }
             | Operation::Lapse { .. }

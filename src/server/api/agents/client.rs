@@ -12,7 +12,7 @@ use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
 
 use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
-use super::protocol::{HOST_HEADER, SESSION_PATH};
+use super::protocol::{ALIVE_PATH, HOST_HEADER, SESSION_PATH};
 use super::routes::Offer;
 use super::session;
 use crate::api::http::body::RequestBody;
@@ -133,6 +133,22 @@ impl Client {
         let rule = rules.agent_rule(&self.subject).ok_or_else(|| unlisted(&member, &self.key))?;
         let context = self.context(&member, rule, &request)?;
         let exceeded = |limit| exceeded(&member, rule, limit);
+
+        if let Some(agent) = &context.agent {
+            agent.note_request();
+        }
+        // This costs no more than a refusal, and must not use up the rate of the rule's callers.
+        if request.parts.uri.path() == ALIVE_PATH {
+            let slot = self
+                .of_rule
+                .refusals
+                .take(UNREAD_REFUSALS_MAX)
+                .ok_or_else(|| exceeded("unread responses"))?;
+            return Ok((
+                Ok(Response::new(Body::empty())),
+                Charge::Slot { _slot: Some(Arc::new(slot)) },
+            ));
+        }
 
         // The agents of a rule that is at its limits must still be able to change their member.
         if request.parts.method == Method::GET && request.parts.uri.path() == SESSION_PATH {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::{AgentDeparture, CandidateLease};
-use quorumd_engine::state::Claim;
+pub use quorumd_engine::state::{Owner, OwnerEnd};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +14,10 @@ use serde::{Deserialize, Serialize};
 pub const SESSION_PATH: &str = "/agent/session";
 /// `DELETE` with a lock's name below this path ends the grants that had the same [`GRANT_HEADER`].
 pub const GRANTS_PATH: &str = "/agent/grants";
-/// The generation of a timed lock's lease before its first grant.
-pub const UNCLAIMED: u64 = Claim::NONE_YET;
+/// An agent requests this every [`ALIVE_EVERY`] while one of its callers waits for a timed lock.
+pub const ALIVE_PATH: &str = "/agent/alive";
+/// The time between two signs of life from an agent.
+pub const ALIVE_EVERY: Duration = Duration::from_secs(1);
 /// The time between two beats.
 pub const BEAT_EVERY: Duration = Duration::from_millis(500);
 
@@ -27,6 +29,15 @@ pub const HOST_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-host"
 pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
 /// The generation of a timed lock's lease, in the response with a grant.
 pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-generation");
+/// Who relies on the grant of a step or a timed lock, as an `Owner`. In a `DELETE` of a candidate,
+/// it requests a tombstone.
+pub const OWNER_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-owner");
+/// A `GivenUp`, in a `DELETE` below [`GRANTS_PATH`]. It needs no token.
+pub const GIVEN_UP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-given-up");
+/// A `Survey`, in a `DELETE` below [`GRANTS_PATH`] without a name. An `Inheritance` is returned.
+pub const SURVEY_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-survey");
+/// Marks the response that a timed lock has ended, unlike the one that a user has removed a waiter.
+pub const GONE_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-gone");
 /// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
 pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
 
@@ -54,6 +65,8 @@ pub struct StepOrder {
     pub shorten: Option<LeaseState>,
     /// Why the agent sends this `DELETE`, unless the candidate has sent it.
     pub departure: Option<AgentDeparture>,
+    /// True if the agent has restarted, and does not know whether the candidate has led.
+    pub is_resumed: bool,
 }
 
 /// What a member adds to its response.
@@ -64,6 +77,8 @@ pub struct StepNote {
     pub lease: Option<LeaseState>,
     /// True if the candidate must leave the queue when its steps have ended.
     pub must_leave: bool,
+    /// True if no step relied on a resumed candidate when this request arrived.
+    pub has_not_led: bool,
     /// For `GET`: the identity of the leader, which may be behind another agent of the same name.
     pub leader: Option<String>,
 }

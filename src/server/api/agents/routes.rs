@@ -97,9 +97,7 @@ impl Offer {
             return Err("max_bytes");
         }
 
-        let keys_max = (rule.max_rate * IDEMPOTENCY_SECONDS) as usize;
-        let keys_max = keys_max.min(limits::IDEMPOTENCY_KEYS_MAX / 4);
-        if key.is_some() && machine.idempotency_keys_of(uid) >= keys_max {
+        if key.is_some() && machine.idempotency_keys_of(uid) >= idempotency_keys_max(rule) {
             if self != Self::Hold {
                 return Err("idempotency keys");
             }
@@ -122,6 +120,11 @@ impl Offer {
         }
         Ok(route::respond(context, request).await)
     }
+}
+
+/// Returns how many idempotency keys and tombstones the agents of a rule may have.
+pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
+    ((rule.max_rate * IDEMPOTENCY_SECONDS) as usize).min(limits::IDEMPOTENCY_KEYS_MAX / 4)
 }
 
 fn closed(route: &Route) -> ApiError {

@@ -187,6 +187,7 @@ pub async fn serve(
             never = log_problems(context.clone()) => match never {},
             never = relay_concerns(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
+            never = context.grants.clone().end_inherited() => match never {},
             never = lead::hand_over(context.clone()) => match never {},
         }
     }

@@ -6,7 +6,7 @@ use http::Response;
 use quorumd_base::limits;
 use quorumd_client::messages::ServiceId;
 use quorumd_engine::replica::{AgentDeparture, Departure};
-use quorumd_engine::state::{Candidate, Operation, QueueKind, StateMachine, parse_queue_key};
+use quorumd_engine::state::{Candidate, Operation, QueueKind, StateMachine};
 
 use crate::api::agents::grants::refuse_pid;
 use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header, write_header};
@@ -67,11 +67,10 @@ pub(super) fn release(
     machine: &StateMachine,
 ) -> Option<Operation> {
     let &Candidate { ref queue, token, lease, .. } = candidate;
-    let has_other_locks = lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() > 1;
     let obstacle = obstacle(context, service, machine);
 
     let departure = match (order.departure, &obstacle) {
-        (Some(AgentDeparture::Exited | AgentDeparture::Silent), _) if has_other_locks => {
+        (Some(AgentDeparture::Exited | AgentDeparture::Silent), _) if lease.has_other_locks() => {
             return None;
         }
         (Some(AgentDeparture::Exited), _) => Departure::Exited,

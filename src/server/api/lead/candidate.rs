@@ -5,10 +5,11 @@ use base64::prelude::BASE64_STANDARD_NO_PAD;
 use http::StatusCode;
 use quorumd_base::limits;
 use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
-use quorumd_engine::state::{Outcome, QueueKind, QueueName};
+use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
 use ring::digest::{SHA256, digest};
 
 use super::agent;
+use crate::api::agents::grants::{owner_of, settle};
 use crate::api::agents::protocol::StepOrder;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -107,23 +108,24 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         context.check_release(&requester, &queue, token).await?;
     }
 
-    let release = context.grants.with_steps(|steps, view| {
-        let candidate = view.machine.candidate(own, &queue, &identity)?;
-        match &order {
-            Some(order) => agent::release(context, order, &candidate, &service, &view.machine),
-            None => steps.leave(&candidate, arrived),
-        }
-    });
-    let released = match release {
-        Some(release) => {
-            let outcome = node.submit(release, None, timeout).await?;
-            matches!(outcome, Outcome::Released { .. } | Outcome::Revoked { .. })
-        }
-        None => false,
-    };
-    if order.is_none() {
+    let released = if let Some(order) = &order {
+        let number = owner_of(context, &request).and_then(|owner| owner.number);
+        let release = |machine: &StateMachine| {
+            let candidate = machine.candidate(own, &queue, &identity)?;
+            agent::release(context, order, &candidate, &service, machine)
+        };
+        settle(context, &request, number, timeout, release).await?
+    } else {
+        let release = context.grants.with_steps(|steps, view| {
+            steps.leave(&view.machine.candidate(own, &queue, &identity)?, arrived)
+        });
+        let outcome = match release {
+            Some(release) => Some(node.submit(release, None, timeout).await?),
+            None => None,
+        };
         applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
-    }
+        matches!(outcome, Some(Outcome::Released { .. }))
+    };
 
     let version = StoreVersion::of(&node.view());
     Ok(json(StatusCode::OK, &LeaveAnswer::new(released, version.revision.get()), version))

@@ -15,4 +15,5 @@ pub(super) use candidate::leave;
 pub(crate) use candidate::{PARAMETERS, identity};
 pub(super) use handover::hand_over;
 pub(super) use probe::{check, get};
+pub(crate) use step::STEP_WITH_TTL;
 pub(super) use step::request_step;

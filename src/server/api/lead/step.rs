@@ -15,7 +15,8 @@ use tokio::time::sleep;
 
 use super::agent;
 use super::candidate::{NamedCandidate, PARAMETERS};
-use crate::api::agents::protocol::StepNote;
+use crate::api::agents::grants::owner_of;
+use crate::api::agents::protocol::{STEP_HEADER, StepNote, read_header};
 use crate::api::http::body;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -36,6 +37,8 @@ use crate::node::{Clock, Consistency, Node, Topic};
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
 /// A pause or a drain is refused even without a quorum, and that must not take long.
 const MARK_WITHIN: Span = Span::from_secs(2);
+pub(crate) const STEP_WITH_TTL: &str = "a step needs no \"ttl\": give its length, as in ?for=5s";
+const LEFT: &str = "the candidate has left the queue meanwhile";
 
 /// One request, from its arrival to its response.
 struct Campaign<'a> {
@@ -70,7 +73,7 @@ enum Reason {
 /// `POST /v1/lead/{name}?for=DURATION`
 pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     if request.has_param("ttl") {
-        return Err(ApiError::invalid("a step needs no \"ttl\": give its length, as in ?for=5s"));
+        return Err(ApiError::invalid(STEP_WITH_TTL));
     }
     let params = request.params(PARAMETERS)?;
     let candidate = NamedCandidate::of(context, &request, &params)?;
@@ -78,6 +81,8 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let mut step = step_request(&request.caller, &candidate, &params)?;
     let pid = context.workers.named_by(&request.caller, &params)?;
     step.worker = pid.worker();
+    let owner = step.worker.map(|_| pid.owner()).or_else(|| owner_of(context, &request));
+    step.candidacy.owner = owner.map(Box::new);
     context.check_value(&step.candidacy.value)?;
     let campaign = Campaign {
         context,
@@ -123,6 +128,7 @@ fn step_request(
         uid: caller.uid,
         info,
         value: value.clone().unwrap_or_default(),
+        owner: None,
     };
     Ok(StepRequest { candidacy, step, arrived: Clock.instant(), value, worker: None })
 }
@@ -132,8 +138,10 @@ impl Campaign<'_> {
         let node = &self.context.node;
         check_not_split(self.context).await?;
         self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
-        if self.candidate.order.is_some() {
-            return self.serve_agent(request).await;
+        match &self.candidate.order {
+            Some(order) if order.is_resumed => return self.serve_resumed(request).await,
+            Some(_) => return self.serve_agent(request).await,
+            None => {}
         }
         applications::check_room(self.context, self.uid, &self.candidate.service)?;
 
@@ -151,6 +159,28 @@ impl Campaign<'_> {
             }
             Decision::Refused(reason) => self.refuse_later(reason).await,
         }
+    }
+
+    /// Also tells a restarted agent if its candidate was only a standby, as a daemon would see.
+    async fn serve_resumed(&self, request: StepRequest) -> ApiResult {
+        let node = &self.context.node;
+        let NamedCandidate { queue, identity, .. } = &self.candidate;
+        let host = node.owner();
+        let is_standby = || {
+            let machine = &node.view().machine;
+            machine.candidate(host, queue, identity).is_none_or(|it| it.lease.awaits_first_step())
+        };
+        if is_standby() {
+            self.context.wait_for_newest(&self.permit.requester(self.timeout)).await?;
+            if is_standby() {
+                let response = self.serve_agent(request).await.unwrap_or_else(|error| {
+                    error.with_leader(leader(node, queue)).with_applied().into_response()
+                });
+                let note = read_header(response.headers(), STEP_HEADER).unwrap_or_default();
+                return Ok(agent::with_note(response, StepNote { has_not_led: true, ..note }));
+            }
+        }
+        self.serve_agent(request).await
     }
 
     async fn serve_agent(&self, request: StepRequest) -> ApiResult {
@@ -196,7 +226,7 @@ impl Campaign<'_> {
         loop {
             // To join again would undo a `DELETE` from another thread of the caller.
             if joined.is_some_and(|lease| node.view().machine.lease(lease).is_none()) {
-                return Err(ApiError::step_refused("the candidate has left the queue meanwhile"));
+                return Err(ApiError::step_refused(LEFT));
             }
             if self.obstacle().is_some() {
                 return Ok(Decision::Refused(Reason::Barred));
@@ -213,6 +243,7 @@ impl Campaign<'_> {
                     return Ok(Decision::Refused(Reason::Queued(lease, token)));
                 }
                 StepAction::Outdated(end) => return Ok(Decision::Refused(Reason::Outdated(end))),
+                StepAction::Left => return Err(ApiError::step_refused(LEFT)),
                 _ if left == Span::ZERO => return Err(RequestError::Timeout.into()),
                 StepAction::Renew(lease) => {
                     // The lease has ended. This node must apply that before it joins again.

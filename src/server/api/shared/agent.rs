@@ -1,8 +1,12 @@
 //! Identifies the host of an agent. It has an id like a node, under which it owns leases and writes
 //! keys, so that nothing of it counts as its member's.
 
-use quorumd_base::NodeId;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorumd_base::{Instant, NodeId, Span};
 use ring::digest::{SHA256, digest};
+
+use crate::node::Clock;
 
 /// The host from which an agent connects.
 #[derive(Debug)]
@@ -11,12 +15,23 @@ pub struct AgentHost {
     pub id: NodeId,
     /// `HOST@RULE`, which no node can be called.
     pub name: String,
+    /// When the last request has arrived on its connection, in microseconds.
+    last_request: AtomicU64,
 }
 
 impl AgentHost {
     pub fn new(rule: &str, host: &str) -> Self {
         let name = format!("{host}@{rule}");
-        Self { id: NodeId(short_hash(&name)), name }
+        Self { id: NodeId(short_hash(&name)), name, last_request: AtomicU64::new(0) }
+    }
+
+    pub fn note_request(&self) {
+        self.last_request.store(Clock.instant().as_micros(), Ordering::Relaxed);
+    }
+
+    /// Returns the time since the last request.
+    pub fn silence(&self) -> Span {
+        Clock.instant().since(Instant::from_micros(self.last_request.load(Ordering::Relaxed)))
     }
 }
 

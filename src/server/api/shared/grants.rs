@@ -2,19 +2,22 @@
 //! tasks, and submits the releases of timed locks. `replica/leases/` makes the decisions.
 
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quorumd_base::{Priority, Span, limits};
-use quorumd_engine::replica::{Moment, Steps, TimedGrants, View, Worker};
+use quorumd_engine::replica::{Inheritance, Moment, Steps, Survey, TimedGrants, View, Worker};
 use quorumd_engine::state::Operation;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::inherited;
 use super::workers::Dependents;
-use crate::node::{Clock, Node};
+use crate::node::{Clock, Consistency, Node};
 
 /// The time that an operation gets to reach the leader.
 const SENT_WITHIN: Span = Span::from_millis(500);
+/// The time between two attempts to get the current state after a start.
+const CATCH_UP_PAUSE: Span = Span::from_millis(250);
 
 /// What this daemon has granted for a stated time.
 pub struct Grants {
@@ -78,14 +81,42 @@ impl Grants {
         }
     }
 
+    /// Ends the grants of earlier boots. Runs as long as the API is served.
+    pub async fn end_inherited(self: Arc<Self>) -> Infallible {
+        while !self.catch_up().await {
+            tokio::time::sleep(CATCH_UP_PAUSE.as_duration()).await;
+        }
+        inherited::end_grants(move |survey| self.clone().survey(self.node.clone(), survey)).await
+    }
+
+    /// Serves a survey of the host for which `node` acts. Returns `None` if it must be repeated.
+    pub async fn survey(self: Arc<Self>, node: Node, survey: Survey) -> Option<Inheritance> {
+        let host = node.owner();
+        let due = || survey.releases(host, &self.node.view().machine);
+        // An exit is reported only once, so a stale state must not confirm it.
+        if survey.exited.is_some() && due().is_empty() && !self.catch_up().await {
+            return None;
+        }
+        self.submit_through(&node, due()).await;
+        due().is_empty().then(|| survey.inheritance(host, &self.node.view().machine))
+    }
+
+    async fn catch_up(&self) -> bool {
+        self.node.barrier(Consistency::Linearizable, limits::TIMEOUT_DEFAULT).await.is_ok()
+    }
+
     /// Submits the operations of one round. One that fails is due again in a later round.
     pub async fn submit_all(&self, operations: Vec<Operation>) {
+        self.submit_through(&self.node, operations).await;
+    }
+
+    async fn submit_through(&self, node: &Node, operations: Vec<Operation>) {
         // A host that is behind never learns the outcomes, and waiting would delay its releases.
         let timeout = if self.is_behind() { SENT_WITHIN } else { limits::TIMEOUT_DEFAULT };
 
         let mut submissions = JoinSet::new();
         for operation in operations {
-            let node = self.node.clone();
+            let node = node.clone();
             submissions.spawn(async move { node.submit(operation, None, timeout).await });
         }
         submissions.join_all().await;

@@ -10,6 +10,7 @@
 //!   with the connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
 //! - Steps and timed locks: `grants.rs` has what this daemon has granted, `timed.rs` serves one
 //!   request for a timed lock, and `workers.rs` watches the processes that `pid` names.
+//!   `inherited.rs` ends the grants from before a restart.
 
 pub(super) mod agent;
 pub(super) mod bound;
@@ -18,6 +19,7 @@ pub(super) mod context;
 pub(super) mod counters;
 pub(super) mod grants;
 pub(super) mod handovers;
+pub(crate) mod inherited;
 pub(super) mod long_poll;
 pub(super) mod memory;
 pub(super) mod new_lease;

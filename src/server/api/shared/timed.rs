@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorumd_base::{Instant, LeaseId, Span, Token, limits};
 use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
 use quorumd_engine::state::{
-    IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal, queue_key,
+    IdempotencyKey, Mode, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, queue_key,
 };
 use tokio::sync::oneshot;
 
@@ -21,6 +21,9 @@ use crate::node::{Clock, Topic};
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
 const REMOVED: &str = "a user has removed this request from the queue, or revoked its lease";
+/// The waiters of an agent leave the queue after this silence. With the offer that one of them may
+/// just have got, a dead host blocks a lock for at most ten seconds.
+const AGENT_SILENCE_MAX: Span = Span::from_secs(3);
 
 /// The token and the time from the arrival of the request, or `None` if the queue entry is gone.
 type Granted = Result<Option<(Token, Span)>, ApiError>;
@@ -44,7 +47,10 @@ pub async fn serve(
     timeout: Span,
 ) -> Granted {
     request.worker = request.worker.or(pid.worker());
-    request.is_remote = context.agent.is_some();
+    request.agent = context.agent.as_ref().map(|agent| agent.id);
+    if request.agent.is_none() {
+        request.owner = Some(Owner { deadline: Some(request.arrived.into()), ..pid.owner() });
+    }
     let queue = request.queue().clone();
 
     // The task outlives a caller that disconnects during a write, and cleans up after it.
@@ -119,7 +125,7 @@ impl Attempt {
                 TimedAction::NotHeld => return Ok(None),
                 TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
                 TimedAction::Refuse => return Err(self.refusal()),
-                TimedAction::Submit(Operation::AcquireTimed(acquire), _)
+                TimedAction::Submit(Operation::AcquireTimed { acquire, .. }, _)
                     if entry_lease.is_some_and(|lease| self.was_removed(lease, acquire.mode)) =>
                 {
                     return Err(ApiError::not_held(REMOVED));
@@ -143,9 +149,20 @@ impl Attempt {
                 }
                 TimedAction::Wait(token, until) => {
                     self.wait(token, until).await?;
+                    self.check_agent(request)?;
                     deadline = Clock.instant() + self.timeout;
                 }
             }
+        }
+    }
+
+    /// Fails if the host of a waiter may be dead. Agents that name no owner send no signs of life.
+    fn check_agent(&self, request: &TimedRequest) -> Result<(), ApiError> {
+        match &self.context.agent {
+            Some(agent) if request.owner.is_some() && agent.silence() > AGENT_SILENCE_MAX => {
+                Err(ApiError::unavailable("the agent was silent: send the request again"))
+            }
+            _ => Ok(()),
         }
     }
 

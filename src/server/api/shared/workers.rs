@@ -1,7 +1,7 @@
 //! Watches the processes that steps and timed locks name in `pid`, and reports their exits.
 //!
-//! Only an exit that the kernel has reported ends a grant. Nothing here is stored, so the grants
-//! of an earlier daemon last their time.
+//! Only an exit that the kernel has reported ends a grant. `inherited.rs` watches the processes of
+//! the grants from before a restart.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorumd_engine::replica::Worker;
+use quorumd_engine::state::Owner;
 use quorumd_support::os::watch_readable;
 use tokio::io::unix::AsyncFd;
 
+use super::inherited::this_sidecar;
 use crate::api::http::params::Params;
 use crate::api::http::problem::ApiError;
-use crate::host::{Caller, Process, is_reserved_file};
+use crate::host::{Caller, Process, ProcessIdentity, is_reserved_file};
 
 /// How often a watch looks whether it is still needed.
 const CHECK_EVERY: Duration = Duration::from_secs(30);
@@ -60,6 +62,16 @@ impl NamedPid {
             Self::Absent | Self::Ignored(_) => None,
             Self::Watched(watch) => Some(watch.worker),
         }
+    }
+
+    /// Returns who relies on a grant to this request, without a number and a deadline.
+    pub fn owner(&self) -> Owner {
+        let process = match self {
+            Self::Absent | Self::Ignored(_) => None,
+            Self::Watched(watch) => Some(watch.process.identity()),
+        };
+        let process = process.and_then(ProcessIdentity::unique_text);
+        Owner { sidecar: this_sidecar(), number: None, process, deadline: None }
     }
 
     /// Returns `watches_pid` and `pid_ignored` for the response.

@@ -46,6 +46,7 @@ impl Agent {
             uid: 7,
             info: String::new(),
             value: Bytes::new(),
+            owner: None,
         };
         let arrived = self.cluster.now;
         let mut request = StepRequest { candidacy, step, arrived, value: None, worker: None };
@@ -67,7 +68,7 @@ impl Agent {
         let shorten = self.candidate.begin(worker, step, self.cluster.now);
         let lease = self.serve(member, step, shorten);
         self.candidate.granted(worker, step, Some(lease), self.cluster.now);
-        self.candidate.finish(worker, step, self.cluster.now);
+        self.candidate.finish(step, self.cluster.now);
         lease.token
     }
 
@@ -152,13 +153,27 @@ fn a_restarted_agent_waits_for_the_longest_step() {
 caught_by!(AgentForgetsStep, a_restarted_agent_waits_for_the_longest_step());
 
 #[test]
-fn a_candidate_leaves_when_all_its_processes_have_exited() {
+fn an_exit_ends_no_step_before_one_that_has_named_another_process_or_none() {
+    for later in [Some(Worker(1)), Some(Worker(2)), None] {
+        let mut agent = Agent::new();
+        agent.step(0, LONG, Some(Worker(1)));
+        agent.step(0, SHORT, later);
+
+        agent.candidate.worker_exited(Worker(2));
+        agent.candidate.worker_exited(Worker(1));
+        let expected = match later {
+            Some(Worker(1)) => AgentDuty::Leave(AgentDeparture::Exited),
+            _ => AgentDuty::Stay(Some(agent.cluster.now + ttl_for_step(LONG))),
+        };
+        assert_eq!(agent.duty(), expected);
+    }
+}
+
+#[test]
+fn a_request_that_is_not_granted_leaves_the_steps_to_their_process() {
     let mut agent = Agent::new();
     agent.step(0, LONG, Some(Worker(1)));
-    agent.step(0, LONG, Some(Worker(2)));
-
-    agent.candidate.worker_exited(Worker(2));
-    assert!(matches!(agent.duty(), AgentDuty::Stay(_)));
+    agent.candidate.begin(None, LONG, agent.cluster.now);
     agent.candidate.worker_exited(Worker(1));
     assert_eq!(agent.duty(), AgentDuty::Leave(AgentDeparture::Exited));
 }

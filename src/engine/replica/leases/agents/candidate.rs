@@ -1,26 +1,28 @@
 //! Keeps the steps that an agent has passed on to one candidate, and decides when it leaves.
 
-use std::collections::BTreeMap;
-
 use quorumd_base::{Instant, Span, Token, limits, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::member::CandidateLease;
+use crate::replica::leases::ends::{End, GrantEnds};
 use crate::replica::leases::promises::on_own_clock;
-use crate::replica::leases::steps::WORTH_SHORTENING;
+use crate::replica::leases::steps::{StepEnd, WORTH_SHORTENING};
 use crate::replica::{Worker, ttl_for_step};
 
 /// One candidate under one identity.
 #[derive(Debug, Default)]
 pub struct AgentCandidate {
     kept: Kept,
-    /// The processes that requests have named. `None` stands for all others.
-    callers: BTreeMap<Option<Worker>, Reliance>,
+    ends: GrantEnds<StepEnd>,
+    /// Until then, a step from before the agent's restart may last.
+    inherited_until: Instant,
+    is_resumed: bool,
+    /// Until then, the candidate may wait for its turn without a further request.
+    waits_until: Instant,
     open_requests: usize,
     /// The lease of the last granted step.
     lease: Option<CandidateLease>,
     must_leave: bool,
-    has_exited: bool,
 }
 
 /// What a restarted agent must know. It is stored before each request is sent.
@@ -30,16 +32,6 @@ pub struct Kept {
     pub ttl: Span,
     /// The token and the generation of a lease that a member may still shorten.
     pub shortening: Option<(Token, u64)>,
-}
-
-/// For how long one process relies on the queue entry.
-#[derive(Clone, Copy, Debug, Default)]
-struct Reliance {
-    open_requests: usize,
-    /// When its steps have ended.
-    end: Instant,
-    /// When their margins and the time until its next request are over too.
-    stays_until: Instant,
 }
 
 /// What an agent has to do about a candidate between requests.
@@ -69,8 +61,17 @@ impl AgentCandidate {
         mutant!(AgentForgetsShortening, let kept = Kept { shortening: None, ..kept });
         let end = now + kept.ttl;
         mutant!(AgentForgetsStep, let end = now);
-        let callers = [(None, Reliance { open_requests: 0, end, stays_until: end })].into();
-        Self { kept, callers, ..Self::default() }
+        Self { kept, inherited_until: end, is_resumed: true, ..Self::default() }
+    }
+
+    /// Returns true until a member has responded after a restart of the agent.
+    pub fn is_resumed(&self) -> bool {
+        self.is_resumed
+    }
+
+    /// Notes that a member has seen, after the restart, that no step relies on the queue entry.
+    pub fn has_not_led(&mut self) {
+        self.inherited_until = Instant::ZERO;
     }
 
     /// Returns what must outlast a restart of the agent.
@@ -86,9 +87,9 @@ impl AgentCandidate {
         step: Span,
         now: Instant,
     ) -> Option<CandidateLease> {
-        self.callers.retain(|_, it| it.open_requests > 0 || it.stays_until > now);
+        self.ends.request(worker);
         let ttl = ttl_for_step(step);
-        let granted_ttl = self.latest(|it| it.stays_until).since(now);
+        let granted_ttl = self.end().stays_until.since(now);
 
         // An open request could be granted a long step under the old generation.
         if self.open_requests == 0
@@ -99,8 +100,6 @@ impl AgentCandidate {
         }
         self.kept.ttl = self.kept.ttl.max(ttl);
         self.open_requests += 1;
-        self.has_exited = false;
-        self.callers.entry(worker).or_default().open_requests += 1;
 
         let (token, generation) = self.kept.shortening?;
         Some(CandidateLease { token, generation, ttl: ttl.max(granted_ttl) })
@@ -114,10 +113,9 @@ impl AgentCandidate {
         lease: Option<CandidateLease>,
         now: Instant,
     ) {
-        if let Some(caller) = self.callers.get_mut(&worker) {
-            caller.end = caller.end.max(now + on_own_clock(step));
-            caller.stays_until = caller.stays_until.max(now + ttl_for_step(step));
-        }
+        let end = StepEnd { work: now + on_own_clock(step), stays_until: now + ttl_for_step(step) };
+        self.ends.grant(worker, end);
+        self.is_resumed = false;
         self.kept.shortening = None;
         self.lease = lease;
         self.must_leave = false;
@@ -126,43 +124,43 @@ impl AgentCandidate {
     /// Notes that a member has refused a request, and whether the candidate may stay in the queue.
     pub fn refused(&mut self, must_leave: bool) {
         self.must_leave = must_leave;
+        self.is_resumed = false;
     }
 
     /// Ends a request, whatever has become of it.
-    pub fn finish(&mut self, worker: Option<Worker>, step: Span, now: Instant) {
+    pub fn finish(&mut self, step: Span, now: Instant) {
         self.open_requests -= 1;
-        if let Some(caller) = self.callers.get_mut(&worker) {
-            let waits_for = ttl_for_step(step).min(limits::WAITING_CANDIDATE_TTL);
-            caller.open_requests = caller.open_requests.saturating_sub(1);
-            caller.stays_until = caller.stays_until.max(now + waits_for);
-        }
+        let waits_for = ttl_for_step(step).min(limits::WAITING_CANDIDATE_TTL);
+        self.waits_until = self.waits_until.max(now + waits_for);
     }
 
     /// Ends the steps of a process that has exited.
     pub fn worker_exited(&mut self, worker: Worker) {
-        self.has_exited |= self.callers.remove(&Some(worker)).is_some();
+        self.ends.exited(worker);
     }
 
-    /// Returns true if a recent request has named this process.
+    /// Returns true if the exit of this process would end a step or a wait.
     pub fn depends_on(&self, worker: Worker) -> bool {
-        self.callers.contains_key(&Some(worker))
+        self.ends.worker() == Some(worker)
     }
 
     /// Decides whether the candidate stays in its queue.
     pub fn duty(&self, now: Instant) -> AgentDuty {
+        let end = self.end();
         let (at, departure) = if self.must_leave {
-            (self.latest(|it| it.end), AgentDeparture::Barred)
-        } else if self.callers.values().any(|caller| caller.open_requests > 0) {
+            (end.work, AgentDeparture::Barred)
+        } else if self.ends.has_exited() {
+            (end.stays_until, AgentDeparture::Exited)
+        } else if self.open_requests > 0 {
             return AgentDuty::Stay(None);
-        } else if self.has_exited {
-            (self.latest(|it| it.stays_until), AgentDeparture::Exited)
         } else {
-            (self.latest(|it| it.stays_until), AgentDeparture::Silent)
+            (end.stays_until.max(self.waits_until), AgentDeparture::Silent)
         };
         if now >= at { AgentDuty::Leave(departure) } else { AgentDuty::Stay(Some(at)) }
     }
 
-    fn latest(&self, time: impl Fn(&Reliance) -> Instant) -> Instant {
-        self.callers.values().map(time).max().unwrap_or_default()
+    fn end(&self) -> StepEnd {
+        let inherited = StepEnd { work: self.inherited_until, stays_until: self.inherited_until };
+        self.ends.end().map_or(inherited, |end| inherited.or_later(end))
     }
 }

@@ -10,8 +10,11 @@
 //!   candidate's identity, and passes on no further step under it.
 //! - No member shortens the lease by itself. The agent names the generation to shorten, and then
 //!   requests only steps under a later generation.
+//!
+//! `lock.rs` has the agent's record of a timed lock, whose number is given up like an identity.
 
 #[cfg(test)]
 mod agents_test;
 pub(crate) mod candidate;
+pub(crate) mod lock;
 pub(crate) mod member;

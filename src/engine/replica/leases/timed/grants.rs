@@ -5,18 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, mutant};
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token};
 
-use super::Moment;
 use super::claims::Daemon;
 use super::request::{TimedAction, TimedRequest};
+use super::{GRACE, LOOK_EVERY, Moment};
+use crate::replica::leases::ends::GrantEnds;
 use crate::replica::{View, Worker};
 use crate::state::{Lease, Operation, QueueName, StateMachine};
 
-/// A lock outlasts its granted time by this much, for an extension that is a little late.
-pub const GRACE: Span = Span::from_millis(750);
-/// How often a daemon looks whether the grants of other daemons are over.
-const LOOK_EVERY: Span = Span::from_millis(50);
 /// How often a daemon looks whether its release or its claim was applied.
 const RETRY_EVERY: Span = Span::from_millis(500);
 /// How often a node that is behind repeats a release. It never sees one applied, and would fill the
@@ -28,7 +25,7 @@ const ROUND_MAX: usize = 512;
 /// The timed locks for which one boot of a daemon has served requests.
 ///
 /// - A record stays as long as its lease exists.
-/// - `timers` and `by_worker` have exactly the records that have a timer or a worker.
+/// - `timers` and `by_worker` have exactly the records that have a timer or a running worker.
 #[derive(Debug)]
 pub struct TimedGrants {
     /// True while this node applies no entries that the others apply.
@@ -46,10 +43,9 @@ struct LockRecord {
     queue: QueueName,
     token: Token,
     open_requests: usize,
-    /// When all grants and their grace are over. `None` if there was no grant.
-    end: Option<Moment>,
-    /// The process of the latest grants, and when the grants before them are over.
-    worker: Option<(Worker, Moment)>,
+    /// When the grants and their grace are over.
+    ends: GrantEnds<Moment>,
+    /// What the history will say. An agent also reports the ends of grants whose time is over.
     has_exited: bool,
     /// The generation up to which the entry may be removed, as long as there was no grant.
     dispensable: Option<u64>,
@@ -74,15 +70,13 @@ impl LockRecord {
             return Duty::None;
         }
 
-        // The two clocks can run apart, so a long time is approached in steps.
-        let left = self.end.map_or(Span::ZERO, |end| now.until(end));
-        if left > Span::ZERO {
-            return Duty::LookAgain(left.min(left.times(3).divided_by(4) + LOOK_EVERY));
+        if let Some(pause) = self.ends.end().and_then(|end| now.pause_before(end)) {
+            return Duty::LookAgain(pause);
         }
 
         let queue = self.queue.clone();
         let token = self.token;
-        if let (None, Some(generation)) = (self.end, self.dispensable)
+        if let (None, Some(generation)) = (self.ends.end_without_exit(), self.dispensable)
             && lease.may_be_forgone(daemon, generation)
         {
             self.released = self.released.max(generation);
@@ -127,26 +121,20 @@ impl TimedGrants {
             record.claimed = Some(claim.generation);
         }
         if let TimedAction::Grant(_, until) = action {
-            let earlier_end = record.end.unwrap_or(now);
             let end = match request.lease(&view.machine) {
-                Some(lease) if request.is_remote => {
+                Some(lease) if request.agent.is_some() => {
                     // The agent may release this generation through any member.
                     record.released = lease.generation;
                     now.after(request.remote_time(lease))
                 }
                 _ => request.arrived.after(until + GRACE),
             };
-            record.end = Some(earlier_end.or_later(end));
-            record.has_exited = false;
-
-            let earlier_worker = record.worker.map(|(worker, _)| worker);
-            if request.worker != earlier_worker {
-                if let Some(worker) = earlier_worker {
-                    self.by_worker.remove(&(worker, lease));
-                }
-                record.worker = request.worker.map(|worker| (worker, earlier_end));
-                self.by_worker.extend(request.worker.map(|worker| (worker, lease)));
+            if let Some(earlier) = record.ends.worker() {
+                self.by_worker.remove(&(earlier, lease));
             }
+            self.by_worker.extend(request.worker.map(|worker| (worker, lease)));
+            record.ends.grant(request.worker, end);
+            record.has_exited = false;
         }
         action
     }
@@ -174,8 +162,7 @@ impl TimedGrants {
         for lease in Vec::from_iter(self.leases_of(worker)) {
             self.by_worker.remove(&(worker, lease));
             let record = self.records.get_mut(&lease).expect("the index has only records");
-            record.end = record.worker.take().map(|(_, earlier_end)| earlier_end);
-            mutant!(ExitEndsAllGrants, record.end = Some(now));
+            record.ends.exited(worker);
             record.has_exited = has_exited;
             self.set_timer(lease, Some(now.instant));
         }
@@ -188,7 +175,8 @@ impl TimedGrants {
 
     /// Returns for how long this daemon's grants keep a lock, if it has made any.
     pub fn time_left(&self, lease: LeaseId, now: Moment) -> Option<Span> {
-        Some(self.records.get(&lease)?.end?.since(now))
+        let ends = self.records.get(&lease)?.ends;
+        ends.end_without_exit().map(|_| ends.end().unwrap_or(now).since(now))
     }
 
     /// Returns the releases to submit.
@@ -216,8 +204,7 @@ impl TimedGrants {
             queue: request.queue.clone(),
             token,
             open_requests: 0,
-            end: None,
-            worker: None,
+            ends: GrantEnds::default(),
             has_exited: false,
             dispensable: None,
             claimed: None,
@@ -275,7 +262,7 @@ impl TimedGrants {
 
     fn remove(&mut self, lease: LeaseId) {
         self.set_timer(lease, None);
-        if let Some((worker, _)) = self.records.remove(&lease).and_then(|record| record.worker) {
+        if let Some(worker) = self.records.remove(&lease).and_then(|record| record.ends.worker()) {
             self.by_worker.remove(&(worker, lease));
         }
     }

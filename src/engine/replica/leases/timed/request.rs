@@ -1,13 +1,13 @@
 //! Decides the writes of one request for a timed lock, and the time that it is granted.
 
-use quorumd_base::{Instant, LeaseId, Span, Token, WallMillis, limits, mutant};
+use quorumd_base::{Instant, LeaseId, NodeId, Span, Token, WallMillis, limits, mutant};
 
 use super::Moment;
 use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
 use crate::replica::{View, Worker};
 use crate::state::{
-    Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, QueueName, StateMachine,
-    TimedEnd, WaitPolicy,
+    Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, Owner, QueueName,
+    StateMachine, TimedEnd, WaitPolicy,
 };
 
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
@@ -47,11 +47,14 @@ enum Purpose {
 pub struct TimedRequest {
     /// The process that does all the work under this grant.
     pub worker: Option<Worker>,
-    /// True if the caller is behind an agent, and counts by the clocks of another kernel.
-    pub is_remote: bool,
+    /// The host of the caller's agent. Such a caller counts by the clocks of another kernel.
+    pub agent: Option<NodeId>,
+    /// Who will rely on the grant. Its deadline is the moment from which the granted time counts.
+    pub owner: Option<Owner>,
     pub(super) queue: QueueName,
     pub(super) token: Option<Token>,
-    pub(super) arrived: Moment,
+    /// When the request has reached this node.
+    pub arrived: Moment,
     /// The lease among whose open requests `grants.rs` counts this one.
     pub(super) counted_for: Option<LeaseId>,
     purpose: Purpose,
@@ -117,7 +120,8 @@ impl TimedRequest {
     fn with(purpose: Purpose, queue: QueueName, arrived: Moment) -> Self {
         Self {
             worker: None,
-            is_remote: false,
+            agent: None,
+            owner: None,
             queue,
             token: None,
             arrived,
@@ -169,8 +173,11 @@ impl TimedRequest {
     pub(super) fn decide(&mut self, view: &View, released: u64, now: Moment) -> TimedAction {
         let machine = &view.machine;
         let (Some(token), Some(lease)) = (self.token, self.lease(machine)) else {
-            return self.enter(machine, now.instant);
+            return self.enter(machine, now);
         };
+        if self.is_given_up(lease.uid, machine) {
+            return TimedAction::NotHeld;
+        }
         if machine.is_waiting(&self.queue, token) {
             self.reduce_to_offer();
             return self.wait(lease.id, token, now.instant);
@@ -194,7 +201,8 @@ impl TimedRequest {
             && sent >= self.arrived.instant
             && lease.generation > released
         {
-            match self.grant(lease, sent, now) {
+            let is_admitted = |until: &Span| lease.admits(self.owner_until(*until).as_ref());
+            match self.grant(lease, sent, now).filter(is_admitted) {
                 Some(until) => return TimedAction::Grant(token, until),
                 None => self.extra_allowance = now.instant.since(sent),
             }
@@ -211,12 +219,26 @@ impl TimedRequest {
         mutant!(ExtensionShortensLock, let granted = Span::ZERO);
         self.kept = now.since(self.arrived) + covered_by(granted);
         let ttl = ttl_for(self.length + self.extra_allowance).max(granted).min(limits::TTL_MAX);
-        let claim = Claim { queue, token, generation: lease.generation, ttl };
+        let owner = self.claimant(ttl, machine, now);
+        let claim = Claim { queue, token, generation: lease.generation, ttl, owner };
         TimedAction::Submit(Operation::Claim(claim), None)
     }
 
+    fn owner_until(&self, until: Span) -> Option<Owner> {
+        self.owner.as_ref().map(|owner| owner.prolonged(until))
+    }
+
+    /// Returns the owner for a claim, with a deadline that leaves time for the write.
+    fn claimant(&self, ttl: Span, machine: &StateMachine, now: Moment) -> Option<Box<Owner>> {
+        machine.storable(self.owner_until(now.since(self.arrived) + covered_by(ttl)))
+    }
+
+    fn is_given_up(&self, uid: u32, machine: &StateMachine) -> bool {
+        self.agent.is_some_and(|host| machine.has_given_up(uid, host, self.owner.as_ref()))
+    }
+
     fn reduce_to_offer(&mut self) {
-        if self.is_remote && !self.is_extension() {
+        if self.agent.is_some() && !self.is_extension() {
             self.is_offer = true;
             self.length = self.length.min(REMOTE_OFFER_MAX);
         }
@@ -228,11 +250,11 @@ impl TimedRequest {
     }
 
     /// Enters the queue, also again: a waiter's entry expires while its host is paused or cut off.
-    fn enter(&self, machine: &StateMachine, now: Instant) -> TimedAction {
+    fn enter(&self, machine: &StateMachine, now: Moment) -> TimedAction {
         let Purpose::Acquire(acquire, key) = &self.purpose else { return TimedAction::NotHeld };
         let may_enter = match (self.token, key) {
             (None, _) => true,
-            (Some(_), None) => now < self.wait_ends,
+            (Some(_), None) => now.instant < self.wait_ends,
             // The key still names the entry that has ended only if that may have been granted.
             (Some(ended), Some(key)) => {
                 let outcome = machine.idempotent_outcome(key);
@@ -240,10 +262,13 @@ impl TimedRequest {
             }
         };
 
-        if may_enter {
-            TimedAction::Submit(Operation::AcquireTimed(Acquire::clone(acquire)), key.clone())
-        } else {
-            TimedAction::NotHeld
+        match &acquire.holder {
+            Holder::New(lease) if may_enter && !self.is_given_up(lease.uid, machine) => {
+                let owner = self.claimant(lease.ttl, machine, now);
+                let acquire = Acquire::clone(acquire);
+                TimedAction::Submit(Operation::AcquireTimed { acquire, owner }, key.clone())
+            }
+            _ => TimedAction::NotHeld,
         }
     }
 
@@ -270,7 +295,7 @@ impl TimedRequest {
 
         let kept = if self.is_offer { Span::ZERO } else { self.kept.less(waited) };
         let left = needed.max(kept).min(covered);
-        let waited = if self.is_remote { covered_by(waited) } else { waited };
+        let waited = if self.agent.is_some() { covered_by(waited) } else { waited };
         (left >= needed && left > Span::ZERO).then_some(waited + left)
     }
 }

@@ -162,7 +162,7 @@ fn by(worker: Option<Worker>, (node, mut request): Request) -> Request {
 }
 
 fn remote((node, mut request): Request) -> Request {
-    request.is_remote = true;
+    request.agent = Some(NodeId(77));
     by(Some(Worker(1)), (node, request))
 }
 

@@ -1,0 +1,84 @@
+//! Decides when the grants of a sidecar are over, for daemons and agents, steps and timed locks.
+//!
+//! A running sidecar keeps one [`GrantEnds`] for each queue entry. Where memory is not enough,
+//! because a response was lost or the sidecar has restarted, `proofs.rs` decides from the log.
+
+#[cfg(test)]
+mod ends_test;
+pub(crate) mod proofs;
+
+use quorumd_base::mutant;
+
+use crate::replica::Worker;
+
+/// The end of a grant.
+pub(super) trait End: Copy {
+    /// Returns when this grant and a later one are both over.
+    fn or_later(self, later: Self) -> Self;
+}
+
+/// The grants under one queue entry. An exit ends those since the last one that has named another
+/// process or none, as `guarantees.md` says.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GrantEnds<T> {
+    /// The end of the grants that last their time.
+    lasting: Option<T>,
+    /// The process that was named last, and the end of its grants.
+    latest: Option<(Worker, Option<T>)>,
+    has_exited: bool,
+}
+
+impl<T: End> GrantEnds<T> {
+    /// Notes the process of a request, whose exit ends a wait. After a grant, only another grant
+    /// counts: the last request of a process that has just died can no longer name it.
+    pub(super) fn request(&mut self, worker: Option<Worker>) {
+        if self.end_without_exit().is_none() {
+            self.name(worker);
+        }
+    }
+
+    fn name(&mut self, worker: Option<Worker>) {
+        if self.worker() != worker {
+            let latest = worker.map(|worker| (worker, None));
+            *self = Self { lasting: self.end(), latest, has_exited: false };
+        }
+    }
+
+    /// Adds a grant, before its caller learns of it.
+    pub(super) fn grant(&mut self, worker: Option<Worker>, end: T) {
+        self.name(worker);
+        let own = self.latest.as_mut().map_or(&mut self.lasting, |(_, own)| own);
+        *own = both(*own, Some(end));
+    }
+
+    /// Ends the grants of a process that has exited.
+    pub(super) fn exited(&mut self, worker: Worker) {
+        if self.worker() == Some(worker) {
+            self.has_exited = true;
+            mutant!(ExitEndsAllGrants, self.lasting = None);
+        }
+    }
+
+    /// Returns the process whose exit ends grants.
+    pub(super) fn worker(&self) -> Option<Worker> {
+        self.latest.map(|(worker, _)| worker)
+    }
+
+    pub(super) fn has_exited(&self) -> bool {
+        self.has_exited
+    }
+
+    /// Returns when all grants are over. `None` if there is none, or if an exit has ended all.
+    pub(super) fn end(&self) -> Option<T> {
+        if self.has_exited { self.lasting } else { self.end_without_exit() }
+    }
+
+    /// Returns when all grants would be over if the process still ran.
+    pub(super) fn end_without_exit(&self) -> Option<T> {
+        both(self.lasting, self.latest.and_then(|(_, end)| end))
+    }
+}
+
+fn both<T: End>(earlier: Option<T>, later: Option<T>) -> Option<T> {
+    earlier.into_iter().chain(later).reduce(End::or_later)
+}
