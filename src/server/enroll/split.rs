@@ -104,7 +104,7 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
             let reason = format!(
                 "this cluster has just bootstrapped itself at the addresses of an older one with \
                  the same secret. So it serves no keys, locks, services or jobs. Stop its daemons, \
-                 and empty their data directories or mount the old volumes. If the older cluster \
+                 and mount the old volumes or move the new data away. If the older cluster \
                  should go, stop it, and restore a backup or run `quorumctl undrain {}`",
                 status.name
             );

@@ -184,9 +184,9 @@ impl Node {
         self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
     }
 
-    /// Returns the IP address of the last link with the member `name`, even if that has ended.
-    pub(crate) fn last_linked_ip(&self, name: &str) -> Option<IpAddr> {
-        self.shared.introducer.hints.ips.linked(name)
+    /// Returns the IP address of the last link with the member `name`, and the one before that.
+    pub(crate) fn last_linked_ips(&self, name: &str) -> Option<(IpAddr, Option<IpAddr>)> {
+        self.shared.introducer.hints.ips.last_links(name)
     }
 
     /// Records the new addresses of members whenever this node leads. Never returns.

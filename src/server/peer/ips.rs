@@ -31,6 +31,8 @@ struct Table {
 struct Sightings {
     /// The other end of the last link, even if that was before a restart.
     linked: Option<IpAddr>,
+    /// What `linked` was before its last change. It is only reported, and never dialed.
+    earlier: Option<IpAddr>,
     /// From where a node of this name has dialed since then, without getting a link.
     caller: Option<IpAddr>,
     /// What a voter has said since then.
@@ -39,7 +41,7 @@ struct Sightings {
 
 impl Sightings {
     fn addresses(self, address: &str) -> Vec<String> {
-        let Self { linked, caller, relayed } = self;
+        let Self { linked, caller, relayed, .. } = self;
         let seen = [caller, linked].into_iter().flatten().filter_map(|ip| with_ip(address, ip));
         seen.chain(relayed.map(|address| address.to_string())).collect()
     }
@@ -48,7 +50,10 @@ impl Sightings {
 impl PeerIps {
     /// Notes the other end of a link, which outdates all other sightings.
     pub(super) fn set_linked(&self, name: &str, ip: IpAddr) {
-        self.update(name, |it| *it = Sightings { linked: Some(ip), ..Sightings::default() });
+        self.update(name, |it| {
+            let earlier = it.linked.filter(|linked| *linked != ip).or(it.earlier);
+            *it = Sightings { linked: Some(ip), earlier, ..Sightings::default() };
+        });
     }
 
     /// Adds the links from before a restart, unless there has been a newer one.
@@ -95,6 +100,12 @@ impl PeerIps {
         self.get(name).linked
     }
 
+    /// Returns the other end of the last link, and then the IP address that the name had before.
+    pub(crate) fn last_links(&self, name: &str) -> Option<(IpAddr, Option<IpAddr>)> {
+        let Sightings { linked, earlier, .. } = self.get(name);
+        Some((linked?, earlier))
+    }
+
     /// Returns where a voter has seen the member, which may be this node.
     pub(crate) fn relayed(&self, name: &str) -> Option<IpAddr> {
         self.get(name).relayed.map(|address| address.ip())
@@ -113,9 +124,9 @@ impl PeerIps {
     /// Like [`addresses`](Self::addresses), for a new node of this name. An empty node that has
     /// only inherited the IP address of the last link may be meant for another cluster.
     pub(crate) fn addresses_of_successor(&self, name: &str, address: &str) -> Vec<String> {
-        let Sightings { linked, caller, relayed } = self.get(name);
+        let Sightings { linked, caller, relayed, .. } = self.get(name);
         let relayed = relayed.filter(|relayed| Some(relayed.ip()) != linked);
-        Sightings { linked: None, caller, relayed }.addresses(address)
+        Sightings { caller, relayed, ..Sightings::default() }.addresses(address)
     }
 
     /// Returns the names that this node has seen at a new IP address since the last call.

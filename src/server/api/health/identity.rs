@@ -8,6 +8,7 @@ use quorumd_client::messages::health::HealthCode;
 use crate::node::{Node, NodeStatus, PeerStatus};
 
 const GUIDE: &str = "see \"Volumes went back in time\" in docs/operations/recovery.md";
+const COPY_GUIDE: &str = "see \"A copy has reached a member\" in docs/operations/recovery.md";
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     let encounters = node.encounters();
@@ -42,7 +43,10 @@ fn with_addresses<'a>(node: &Node, names: impl IntoIterator<Item = &'a str>) -> 
     let status = node.status();
     let describe = |name: &str| {
         let recorded = status.replica.members.iter().find(|it| it.name == name);
-        let linked = node.last_linked_ip(name).map(|ip| ip.to_string());
+        let linked = node.last_linked_ips(name).map(|ips| match ips {
+            (last, Some(earlier)) => format!("{last} (earlier at {earlier})"),
+            (last, None) => last.to_string(),
+        });
         let address = linked.or_else(|| recorded.map(|it| it.address.clone()));
         address.map_or_else(|| name.to_owned(), |address| format!("{name} at {address}"))
     };
@@ -73,11 +77,12 @@ pub(super) fn two_histories(node: &Node, name: &str, others: usize) -> String {
     let others = if others == 0 { String::new() } else { format!(" (like {others} more)") };
     format!(
         "the cluster has two histories: {name}{others} has writes that a leader lacks, and serves \
-         nothing; the other side is {other_side}. If one side is a copy, as in a restore drill, \
-         stop it. If volumes were restored from snapshots, first save the keys of {name} with \
-         `quorumctl list --local -o json` there. Then either drop its writes: empty the data \
-         directory of {name} and replace that member; or keep them: stop all daemons and run \
-         `quorumd recover --force-new-cluster` on {name}; {GUIDE}"
+         nothing; the other side is {other_side}. If copies of the volumes have run, as in a \
+         restore drill, stop them, and {COPY_GUIDE}. If instead volumes were restored from \
+         snapshots, first save the keys of {name} with `quorumctl list --local -o json` there. \
+         Then either drop its writes: empty the data directory of {name} and replace that member; \
+         or keep them: stop all daemons and run `quorumd recover --force-new-cluster` on {name}; \
+         {GUIDE}"
     )
 }
 
@@ -86,8 +91,7 @@ fn misled(node: &Node, status: &NodeStatus, voter: Option<&String>) -> Option<St
     let voter = voter?;
     Some(format!(
         "{} refuses {own}, because it has met a copy of {own}'s volume: stop the daemon of \
-         {voter} and all copies before you restart any other daemon; see \"A copy has reached a \
-         member\" in docs/operations/recovery.md",
+         {voter} and all copies before you restart any other daemon; {COPY_GUIDE}",
         with_addresses(node, [voter.as_str()]),
         own = status.name
     ))

@@ -122,7 +122,7 @@ fn a_voter_that_copies_have_stopped_names_them_and_returns() {
     lan.hosts[2].put("color", "green").expect(200);
     lan.hosts[2].stop();
     lan.let_copies_in();
-    let advice = "q1 at 10.77.0.5, q2 at 10.77.0.6. If one side is a copy";
+    let advice = "q2 at 10.77.0.6 (earlier at 10.77.0.2). If copies of the volumes have run";
     until_problem(&lan.hosts[2], "history_lost", advice);
 
     routes_to_q1_and_q2(2, "delete");
