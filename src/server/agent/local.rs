@@ -2,18 +2,18 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, StatusCode};
-use http_body_util::{BodyExt, Either};
-use hyper::body::Incoming;
+use http_body_util::Either;
+use hyper::body::{Body as HttpBody, Bytes, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioTimer;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use quorumd_base::{limits, log};
 use quorumd_support::accept::next_connection;
@@ -63,6 +63,46 @@ struct Connection {
     activity: Arc<Activity>,
     /// True while it streams the wait for a lock, an election or a barrier.
     is_waiting: AtomicBool,
+}
+
+/// The body of a response, whose messages the agent observes. Its connection is idle afterwards.
+struct Observed<B> {
+    body: B,
+    agent: Arc<Agent>,
+    connection: Arc<Connection>,
+}
+
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Observed<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(message) = frame.data_ref()
+        {
+            self.agent.observe(&self.connection, message);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    /// Without this, responses would lose their `Content-Length`.
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl<B> Drop for Observed<B> {
+    fn drop(&mut self) {
+        self.connection.activity.enter(Phase::Idle);
+    }
 }
 
 /// How a caller has connected.
@@ -160,8 +200,6 @@ impl Agent {
         stop: Watcher,
     ) -> io::Result<()> {
         let activity = Arc::new(Activity::new());
-        // hyper limits the other phases.
-        activity.enter(Phase::Request);
         let socket = MonitoredSocket::new(socket, activity.clone());
         let state = &Arc::new(Connection { activity, is_waiting: AtomicBool::new(false) });
 
@@ -178,19 +216,11 @@ impl Agent {
             if matches!(entrance, Entrance::Refused) {
                 reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            let (agent, state) = (self.clone(), state.clone());
-            Ok::<_, Infallible>(reply.map(|body| {
-                body.map_frame(move |frame| {
-                    if let Some(message) = frame.data_ref() {
-                        agent.observe(&state, message);
-                    }
-                    frame
-                })
-            }))
+            let (agent, connection) = (self.clone(), state.clone());
+            Ok::<_, Infallible>(reply.map(|body| Observed { body, agent, connection }))
         });
         let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits::IDLE_TIMEOUT.as_duration())
+            .header_read_timeout(None)
             .max_headers(limits::HEADERS_MAX)
             .max_buf_size(limits::HEAD_BYTES_MAX)
             .serve_connection(socket, service);

@@ -24,6 +24,7 @@ fn lock(node: &Node, query: &str) -> Answer {
 
 #[track_caller]
 fn token(answer: Answer) -> u64 {
+    assert!(answer.header("content-length").is_some(), "simple clients read no chunks: {answer:?}");
     answer.expect(200).json()["token"].as_u64().unwrap()
 }
 

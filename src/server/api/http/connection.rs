@@ -147,15 +147,17 @@ impl Activity {
         now.saturating_sub(self.since_millis.load(Ordering::Relaxed)) > limit.as_millis()
     }
 
-    /// Waits until the peer has left its socket full for too long. This serves a connection that
-    /// no server checks, and that stays in the phases without a time limit.
+    /// Waits until a connection that no server checks exceeds a time limit.
     pub async fn until_stalled(&self) {
+        /// The head of a request can begin at any time.
+        const CHECK_EVERY: Span = Span::from_secs(5);
+
         while !self.is_overdue() {
             let blocked_for = match self.blocked_millis.load(Ordering::Relaxed) {
                 0 => Span::ZERO,
                 since => Span::from_millis(self.millis().saturating_sub(since)),
             };
-            let left = WRITE_TIMEOUT.less(blocked_for).max(Span::from_secs(1));
+            let left = WRITE_TIMEOUT.less(blocked_for).clamp(Span::from_secs(1), CHECK_EVERY);
             tokio::time::sleep(left.as_duration()).await;
         }
     }
