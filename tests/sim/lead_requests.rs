@@ -1,10 +1,10 @@
 //! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
 
-use quorumd_base::{Feature, Instant, LeaseId, Priority};
+use quorumd_base::{Feature, Instant, LeaseId, Priority, WallMillis};
 use quorumd_engine::replica::{
     AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Ticket,
 };
-use quorumd_engine::state::{Operation, Outcome};
+use quorumd_engine::state::{EpochStart, Operation, Outcome};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::histories::Requested;
@@ -139,7 +139,26 @@ impl Cluster {
         let is_own = |it: &Submitted| it.host == host && it.request.is_none();
         let is_busy = self.candidates.submitted.values().any(is_own);
         let pause = if is_busy { HAND_OVER_EVERY } else { self.submit_handovers(host) };
+        if !is_busy {
+            self.maybe_jump(host);
+        }
         self.plan(pause, SimEvent::HandOver(host));
+    }
+
+    /// Lets the numbers of some clusters jump amid steps, as they do for a member with lost writes.
+    /// Few steps would outlast a restart of all voters.
+    fn maybe_jump(&mut self, host: usize) {
+        if self.plan.seed % 16 != 11 || !self.serves_steps(host) || !self.rng.chance(1, 50) {
+            return;
+        }
+
+        let node = &self.nodes[host];
+        let format = read(&node.process.as_ref().expect("it is running").view).machine.format();
+        if Feature::JumpKeepsHistory.is_in(format) {
+            let start = EpochStart::draw(WallMillis(0), self.rng.next_u64());
+            let jump = Operation::Jump { start, has_lost_writes: true };
+            self.submit_work(host, Work::Write(jump), None);
+        }
     }
 
     /// Submits the releases that are due, and returns the time until the next round.
