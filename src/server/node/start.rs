@@ -68,14 +68,7 @@ impl Node {
         refuse_diverged(&options.data_dir)?;
         options.replica.last_contact = last_contact::read(&options.data_dir);
 
-        let fresh = || Identity {
-            node: NodeId(random_u64() | 1),
-            name: options.name.clone(),
-            cluster_name: options.cluster_name.clone(),
-        };
-        let path = options.data_dir.join("raft.log");
-        let (mut raft_store, mut log) = RaftStore::open_path(&path, fresh)?;
-        check_identity(&options, &log)?;
+        let (mut raft_store, mut log) = open_log(&options)?;
         starting.is(log.identity.node);
 
         // The peer port opens before the bootstrap, which needs the hellos of other nodes.
@@ -142,6 +135,17 @@ impl Node {
         spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }
+}
+
+fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> {
+    let fresh = || Identity {
+        node: NodeId(random_u64() | 1),
+        name: options.name.clone(),
+        cluster_name: options.cluster_name.clone(),
+    };
+    let (store, log) = RaftStore::open_path(&options.data_dir.join("raft.log"), fresh)?;
+    check_identity(options, &log)?;
+    Ok((store, log))
 }
 
 fn link_options(options: &Options) -> peer::Options {
