@@ -211,6 +211,21 @@ fn responses_to_cancelled_requests_break_no_other_stream() {
     watch.until("type", "changes");
 }
 
+/// The frames that are on their way to a reset stream would count against the whole connection.
+#[test]
+fn a_member_does_not_reset_an_upload_that_it_refuses() {
+    let site = one_voter(&[("shop", &format!("{ALL}, max_streams: 1"))]);
+    let shop = site.connect(0, "shop");
+    let _watch = shop.send("GET /v1/watch?key=k", &[], "").unwrap();
+    let (response, mut upload) = shop.begin_put("k", 5);
+    for _ in 0..5 {
+        shop.get("/v1/kv/k").expect(429);
+        upload.send_data("x".into(), false).unwrap();
+    }
+    upload.send_data("".into(), true).unwrap();
+    assert_eq!(Runtime::new().unwrap().block_on(response).unwrap().status(), 429);
+}
+
 /// Starts a voter with so many keys that three snapshots use up the memory of a rule.
 fn with_many_keys() -> AgentCluster {
     let site = one_voter(&[("shop", ALL)]);

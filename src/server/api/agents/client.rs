@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
+use http::request::Parts;
 use http::{Method, Request, Response};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
 
@@ -96,7 +97,9 @@ impl Client {
     ) -> Result<Response<ChargedBody>, Infallible> {
         self.activity.enter(Phase::Request);
         let method = request.method().clone();
-        let (result, charge) = self.serve(request).await.unwrap_or_else(|refusal| {
+        let (parts, body) = request.into_parts();
+        let (body, discarded) = RequestBody::of_agent(body);
+        let (result, charge) = self.serve(parts, body).await.unwrap_or_else(|refusal| {
             let slot = self.of_rule.refusals.take(UNREAD_REFUSALS_MAX);
             if slot.is_none() {
                 self.activity.command(CloseCommand::Kill);
@@ -106,6 +109,11 @@ impl Client {
         let mut response = result.unwrap_or_else(|error| {
             if method.is_safe() { error } else { error.with_applied() }.into_response()
         });
+
+        // Otherwise a caller that retries at once would fill the connection with refused uploads.
+        if !response.status().is_success() {
+            discarded.wait().await;
+        }
 
         // hyper does this only for HTTP/1.
         if method == Method::HEAD
@@ -117,15 +125,18 @@ impl Client {
     }
 
     /// Fails if the request is not admitted.
-    async fn serve(&self, request: Request<Incoming>) -> Result<(ApiResult, Charge), ApiError> {
-        let (parts, body) = request.into_parts();
+    async fn serve(
+        &self,
+        parts: Parts,
+        body: RequestBody,
+    ) -> Result<(ApiResult, Charge), ApiError> {
         let mut request = ApiRequest {
             caller: Caller { uid: self.subject.uid(), ..Caller::unknown() },
             subject: self.subject.clone(),
             connection: self.activity.clone(),
             priority: Priority::Application,
             parts,
-            body: RequestBody::default(),
+            body,
             rest: String::new(),
         };
         let member = self.shared.contexts.borrow().clone();
@@ -164,7 +175,7 @@ impl Client {
         let offer = Offer::of(&context, &mut request)?;
         let budgets = [&self.of_rule.budgets, &self.budgets];
         let query_bytes = request.parts.uri.query().map_or(0, str::len);
-        let body_bytes = body.size_hint().upper().unwrap_or(u64::MAX);
+        let body_bytes = request.body.announced_bytes().unwrap_or(u64::MAX);
         let is_small = body_bytes.saturating_add(query_bytes as u64) <= HOLDER_BYTES_MAX;
         let class = if is_small { offer.class() } else { Class::Ordinary };
         let ticket = Ticket::new(rule, class, budgets, Instant::now()).map_err(exceeded)?;
@@ -175,7 +186,7 @@ impl Client {
         }
         let ticket = Arc::new(ticket);
         let charge = Charge::Request(ticket.clone());
-        request.body = RequestBody::metered(body, move |bytes| ticket.charge_received(bytes));
+        request.body.meter(move |bytes| ticket.charge_received(bytes));
         Ok((offer.serve(&context, request).await, charge))
     }
 

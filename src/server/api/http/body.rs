@@ -8,7 +8,8 @@ use hyper::body::{Body, Frame, Incoming};
 use quorumd_base::limits;
 use quorumd_support::os::without_byte_order_mark;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::json_size::{self, CONTAINERS_MAX, ITEMS_MAX, JsonError};
 use super::problem::ApiError;
@@ -27,20 +28,43 @@ pub struct RequestBody {
     account: Option<Account>,
     may_wait: bool,
     meter: Option<Box<dyn Fn(usize) + Send + Sync>>,
+    /// Is dropped when nothing reads the body any more.
+    reading: Option<oneshot::Sender<()>>,
+}
+
+/// Tells when the body of a refused request has been discarded.
+pub struct Discarded(oneshot::Receiver<()>);
+
+impl Discarded {
+    pub async fn wait(self) {
+        let _ = timeout(DISCARD_TIMEOUT, self.0).await;
+    }
 }
 
 impl RequestBody {
     pub fn new(body: Incoming) -> Self {
         let rest = Some(body).filter(|body| !body.is_end_stream());
-        Self { rest, account: None, may_wait: true, meter: None }
+        Self { rest, account: None, may_wait: true, meter: None, reading: None }
     }
 
-    /// Creates the body of an agent's request, which reports its bytes and is never read in vain.
-    pub fn metered(body: Incoming, meter: impl Fn(usize) + Send + Sync + 'static) -> Self {
+    /// Creates the body of an agent's request. It too is discarded after a refusal: h2 counts the
+    /// late frames of a reset stream as errors, and closes the connection after 1,024 of them.
+    pub fn of_agent(body: Incoming) -> (Self, Discarded) {
+        let (reading, discarded) = oneshot::channel();
         let mut body = Self::new(body);
-        body.meter = Some(Box::new(meter));
+        body.reading = Some(reading);
         body.forbid_waiting();
-        body
+        (body, Discarded(discarded))
+    }
+
+    /// Reports the size of each part that a handler reads.
+    pub fn meter(&mut self, meter: impl Fn(usize) + Send + Sync + 'static) {
+        self.meter = Some(Box::new(meter));
+    }
+
+    /// Returns how many bytes are still to come, if the sender has announced that.
+    pub fn announced_bytes(&self) -> Option<u64> {
+        self.rest.as_ref().map_or(Some(0), |rest| rest.size_hint().upper())
     }
 
     /// Sets the account in which [`read`] reserves the memory of this body.
@@ -92,11 +116,14 @@ impl RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         if let Some(mut rest) = self.rest.take()
-            && self.meter.is_none()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
-            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
+            let reading = self.reading.take();
+            let discard = async move {
+                while let Some(Ok(_)) = rest.frame().await {}
+                drop(reading);
+            };
+            runtime.spawn(async { timeout(DISCARD_TIMEOUT, discard).await });
         }
     }
 }

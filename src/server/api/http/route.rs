@@ -112,7 +112,8 @@ macro_rules! routes {
     };
 }
 
-/// All routes, with their [`Access`], [`Usage`] and [`Relay`]. Every `GET` route also serves `HEAD`.
+/// All routes, with their [`Access`], [`Usage`] and [`Relay`].
+/// Every `GET` route also serves `HEAD`.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = routes! {
     GET    "/v1/kv/{*rest}"               Rules         Read   Again  kv::get;
