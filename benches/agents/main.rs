@@ -4,10 +4,11 @@
 //! cargo bench --bench agents -- --agents 5000 --etcd /usr/bin/etcd
 //! ```
 //!
-//! `agents/single.rs` and `agents/crowd.rs` say what is measured.
+//! `agents/single.rs`, `agents/death.rs` and `agents/crowd.rs` say what is measured.
 
 mod callers;
 mod crowd;
+mod death;
 mod etcd;
 mod shard;
 mod single;
@@ -61,6 +62,10 @@ enum Part {
     Idle,
     /// A lock and its release, with one client
     Lock,
+    /// Locks and releases per second, with 1 and 32 clients
+    Rate,
+    /// From the SIGKILL of a holder until a waiter has the lock, also after a sidecar's restart
+    Death,
     /// Many agents: changes, the death of a member, and a restart of all agents
     Crowd,
 }
@@ -75,6 +80,10 @@ struct Arguments {
     /// What is measured. Repeat it for several parts
     #[arg(long, value_enum, default_values_t = Part::value_variants().to_vec())]
     part: Vec<Part>,
+    /// Number of holders that the part `death` kills for each figure
+    #[arg(long, value_name = "N", default_value_t = 30)]
+    #[arg(value_parser = value_parser!(u16).range(1..=200))]
+    rounds: u16,
     /// Runs the voters and the single agent with this daemon instead of the one just built
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_quorumd"))]
     quorumd: PathBuf,
@@ -87,6 +96,9 @@ struct Arguments {
     /// Only serves this share of the agents
     #[arg(long, hide = true)]
     shard: Option<usize>,
+    /// Only holds a lock through this socket
+    #[arg(long, hide = true)]
+    hold: Option<PathBuf>,
     /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
@@ -96,6 +108,9 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     process::raise_open_files_limit()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if let Some(socket) = &arguments.hold {
+        return runtime.block_on(death::hold(socket));
+    }
     if let Some(shard) = arguments.shard {
         let serving = shard::serve(&arguments.dir, arguments.agents.into(), shard);
         return runtime.block_on(serving);
@@ -123,6 +138,10 @@ async fn run(given: &Arguments, part: Part, directory: &Path, column: &mut Colum
         Part::Idle => column.add("one agent", single::idle(&voters).await?),
         Part::Lock => {
             column.add("lock and release", single::lock(&voters, given.etcd.as_deref()).await?);
+        }
+        Part::Rate => column.add("locks and releases", single::rates(&voters).await?),
+        Part::Death => {
+            column.add("holder killed", death::measure(&mut voters, given.rounds).await?)
         }
         Part::Crowd => crowd::run(&mut voters, given.agents.into(), column).await?,
     }

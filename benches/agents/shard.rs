@@ -4,6 +4,7 @@ use std::fs;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorumd::server::agent::{self, Options, Sockets};
@@ -53,10 +54,11 @@ pub async fn serve(directory: &Path, agents: usize, shard: usize) -> Result<()> 
             token_file: token_file.clone(),
             members: Vec::new(),
             directory: socket.with_extension("candidates"),
+            linger: Duration::ZERO,
         };
         let sockets = Sockets { unix: UnixListener::bind(socket)?, tcp: None };
         // On a `LocalSet`, an agent's timers would overtake the tasks of its connections.
-        running.spawn(agent::serve(options, sockets, pending()));
+        running.spawn(agent::serve(options, sockets, pending));
     }
     Ok(running.join_next().await.context("this shard has no agents")???)
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::api::Api;
@@ -21,11 +22,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIME: Duration = Duration::from_secs(10);
 /// The clients take turns, so that a slow moment of the machine affects all of them.
 const TURNS: usize = 10;
+const RATE_TURNS: usize = 3;
 const TURN_TIME: Duration = Duration::from_millis(500);
 
-struct Agent {
-    process: Servers,
-    socket: PathBuf,
+pub struct Agent {
+    pub process: Servers,
+    pub socket: PathBuf,
 }
 
 #[derive(Deserialize)]
@@ -35,12 +37,14 @@ struct Held {
 
 impl Agent {
     /// Starts an agent, and returns after a linearizable read from this member.
-    async fn start(voters: &Voters, member: usize) -> Result<Self> {
-        let socket = voters.directory.join("agent.sock");
+    pub async fn start(voters: &Voters, member: usize) -> Result<Self> {
+        let directory = voters.directory.join(format!("pod{member}"));
+        fs::create_dir_all(&directory)?;
+        let socket = directory.join("agent.sock");
         let mut command = Command::new(&voters.program);
         command.args(["agent", "--name", "pod", "--members", &voters.addresses[member]]);
         command.arg("--token-file").arg(voters.directory.join(TOKEN)).arg("--socket").arg(&socket);
-        let process = Servers::start([command], &voters.directory)?;
+        let process = Servers::start([command], &directory)?;
 
         let deadline = Instant::now() + START_TIMEOUT;
         while let Err(error) = Api::new(&socket).call("GET", "/v1/kv?prefix=app/", "").await {
@@ -94,8 +98,8 @@ pub async fn lock(voters: &Voters, etcd: Option<&Path>) -> Result<Vec<Figure>> {
 
     let (mut at_follower, mut at_agent, mut at_etcd) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..TURNS {
-        at_follower.extend(turn(async || lock_and_release(&mut local).await).await?);
-        at_agent.extend(turn(async || lock_and_release(&mut remote).await).await?);
+        at_follower.extend(turn(async || lock_and_release(&mut local, "order", "").await).await?);
+        at_agent.extend(turn(async || lock_and_release(&mut remote, "order", "").await).await?);
         if let Some(etcd) = &mut etcd {
             at_etcd.extend(turn(async || etcd.lock_and_release().await).await?);
         }
@@ -112,6 +116,46 @@ pub async fn lock(voters: &Voters, etcd: Option<&Path>) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
+/// Each client has a lock of its own. With `pid`, the sidecar must also watch a process.
+pub async fn rates(voters: &Voters) -> Result<Vec<Figure>> {
+    let follower = voters.find("follower").await?;
+    let agent = Agent::start(voters, follower).await?;
+    let sidecars = [("a follower", &voters.hosts[follower].socket()), ("its agent", &agent.socket)];
+    let pid = format!("&pid={}", std::process::id());
+
+    let mut figures = Vec::new();
+    for (clients, more, label) in [
+        (1, "", "1 client"),
+        (32, "", "32 clients"),
+        (1, &pid, "1 client with pid"),
+        (32, &pid, "32 clients with pid"),
+    ] {
+        for (sidecar, socket) in sidecars {
+            let mut times = Vec::new();
+            for _ in 0..RATE_TURNS {
+                times.push(time_per_lock(socket, clients, more).await?);
+            }
+            let rate = median_and_worst(times).0.as_secs_f64().recip();
+            figures.push(Figure::new(&format!("{label}, at {sidecar}"), "1/s", rate));
+        }
+    }
+    Ok(figures)
+}
+
+async fn time_per_lock(socket: &Path, clients: usize, more: &str) -> Result<Duration> {
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
+    for client in 0..clients {
+        let (mut api, name, more) = (Api::new(socket), format!("order-{client}"), more.to_owned());
+        tasks.spawn_local(turn(async move || lock_and_release(&mut api, &name, &more).await));
+    }
+    let mut locks = 0;
+    for times in tasks.join_all().await {
+        locks += u32::try_from(times?.len())?;
+    }
+    Ok(began.elapsed() / locks)
+}
+
 async fn turn(mut operation: impl AsyncFnMut() -> Result<()>) -> Result<Vec<Duration>> {
     let end = Instant::now() + TURN_TIME;
     let mut times = Vec::new();
@@ -123,7 +167,8 @@ async fn turn(mut operation: impl AsyncFnMut() -> Result<()>) -> Result<Vec<Dura
     Ok(times)
 }
 
-async fn lock_and_release(api: &mut Api) -> Result<()> {
-    let Held { token } = api.json("POST", "/v1/locks/order?for=5s&wait=1m", "").await?;
-    api.call("DELETE", &format!("/v1/locks/order?token={token}"), "").await.map(drop)
+async fn lock_and_release(api: &mut Api, name: &str, more: &str) -> Result<()> {
+    let target = format!("/v1/locks/{name}?for=5s&wait=1m{more}");
+    let Held { token } = api.json("POST", &target, "").await?;
+    api.call("DELETE", &format!("/v1/locks/{name}?token={token}"), "").await.map(drop)
 }
