@@ -27,7 +27,7 @@ impl Cluster {
             return;
         }
         let (sidecar, now) = (owner(clock, start, None).sidecar, clock.moment(self.now).into());
-        let mut survey = Survey { sidecar, now, exited: None };
+        let mut survey = Survey { sidecar, now, exited: None, candidate: None };
         let releases = {
             let machine =
                 &read(&self.nodes[member].process.as_ref().expect("it serves").view).machine;

@@ -160,6 +160,7 @@ pub(super) async fn serve(
 impl Agent {
     async fn linger(&self, limit: Duration, second_signal: impl Future<Output = ()>) {
         log::info!("stopping when no caller has a grant; a second signal stops immediately");
+        self.grants.candidates.dismiss_standbys();
         let is_needed = || self.grants.has_holders() || self.uplink.releases.try_write().is_err();
         tokio::select! {
             () = self.linger.run(is_needed) => {}

@@ -42,6 +42,13 @@ pub(super) struct Locks {
 /// The name of a lock, as it is in a path, and a caller's own idempotency key.
 type Attempt = (String, HeaderValue);
 
+/// That by which a later request finds the same lock.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Reference {
+    Attempt(Attempt),
+    Token(Token),
+}
+
 /// Each number in `by_token` and `by_attempt` is that of a record with this token or attempt.
 #[derive(Default)]
 struct Table {
@@ -49,7 +56,7 @@ struct Table {
     by_token: HashMap<Token, u64>,
     by_attempt: HashMap<Attempt, u64>,
     /// The reports that no member has confirmed yet, with their numbers.
-    owed: HashMap<Attempt, (u64, Call)>,
+    owed: HashMap<Reference, (u64, Call)>,
     last_sign_of_life: Instant,
 }
 
@@ -114,11 +121,11 @@ pub(super) async fn respond(
     let (number, owed) = locks.begin(name, token, attempt);
     let request = OpenRequest { locks, number, pid, arrived: call.arrived };
 
-    // A retry that overtook this report would share the lock, which neither number could then end.
+    // If the request overtook this report, neither of the two numbers could end the lock.
     if let Some(report) = owed
         && !locks.uplink.is_confirmed(&report).await
     {
-        return Err(ApiError::outcome_unknown("no member has settled the earlier attempt yet"));
+        return Err(ApiError::outcome_unknown("no member has settled the earlier request yet"));
     }
 
     let (mut reply, verdict) = if call.is_timed_waiter() {
@@ -263,7 +270,7 @@ impl Locks {
     }
 
     /// Counts a request among the open ones of its lock. Returns the lock's number, and the report
-    /// that is still owed for the attempt which the request repeats.
+    /// that is still owed for an earlier number of that lock.
     fn begin(
         self: &Arc<Self>,
         name: &str,
@@ -271,7 +278,8 @@ impl Locks {
         attempt: Option<Attempt>,
     ) -> (u64, Option<Call>) {
         let Table { by_number, by_token, by_attempt, owed, .. } = &mut *self.table();
-        let owed = attempt.as_ref().and_then(|it| owed.get(it)).map(|(_, report)| report.clone());
+        let reference = attempt.clone().map(Reference::Attempt).or(token.map(Reference::Token));
+        let owed = reference.and_then(|it| owed.get(&it)).map(|(_, report)| report.clone());
         let number = match &attempt {
             Some(attempt) => *by_attempt.entry(attempt.clone()).or_insert_with(random_u64),
             None => token.and_then(|it| by_token.get(&it).copied()).unwrap_or_else(random_u64),
@@ -325,16 +333,16 @@ impl Locks {
         };
         let record = table.remove(number)?;
         let report = record.report(given_up?);
-        table.owed.extend(record.attempt.clone().map(|it| (it, (number, report.clone()))));
+        table.owed.extend(record.references().map(|it| (it, (number, report.clone()))));
 
         let locks = self.clone();
         tokio::spawn(async move {
             locks.uplink.clone().release(report, limits::TTL_MAX).await;
             let owed = &mut locks.table().owed;
-            if let Some(attempt) = record.attempt
-                && owed.get(&attempt).is_some_and(|(of, _)| *of == number)
-            {
-                owed.remove(&attempt);
+            for reference in record.references() {
+                if owed.get(&reference).is_some_and(|(of, _)| *of == number) {
+                    owed.remove(&reference);
+                }
             }
         });
         None
@@ -361,6 +369,10 @@ impl Table {
 }
 
 impl Record {
+    fn references(&self) -> impl Iterator<Item = Reference> {
+        self.lock.tokens().map(Reference::Token).chain(self.attempt.clone().map(Reference::Attempt))
+    }
+
     fn report(&self, given_up: GivenUp) -> Call {
         let mut call = Call::delete(format!("{GRANTS_PATH}/{}", self.name));
         write_header(&mut call.headers, GIVEN_UP_HEADER, &given_up);

@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use quorumd_base::{Span, log};
 use quorumd_client::messages::LeadAnswer;
 use quorumd_engine::replica::{
-    AgentCandidate, AgentDeparture, AgentDuty, Kept, Worker, ttl_for_step,
+    AgentCandidate, AgentDeparture, AgentDuty, Kept, Survey, Worker, ttl_for_step,
 };
 use quorumd_support::os::random_bytes;
 use tokio::sync::Notify;
@@ -163,7 +163,7 @@ impl Candidates {
         Ok(candidates)
     }
 
-    pub(super) fn worker_exited(&self, worker: Worker) {
+    pub(super) fn worker_exited(self: &Arc<Self>, worker: Worker) {
         for entry in self.table().values_mut().filter(|it| it.candidate.depends_on(worker)) {
             entry.candidate.worker_exited(worker);
             entry.changed.notify_one();
@@ -172,9 +172,28 @@ impl Candidates {
             if let AgentDuty::Stay(_) = entry.candidate.duty(Clock.instant())
                 && let Some((_, process)) = entry.process.take_if(|(named, _)| *named == worker)
             {
-                let uplink = self.uplink.clone();
-                tokio::spawn(inherited::survey(move |it| uplink.clone().survey(it), Some(process)));
+                tokio::spawn(self.clone().report_exit(entry.names.clone(), process));
             }
+        }
+    }
+
+    /// If the exit ends the queue entry, the candidate leaves as usual, which stops late requests.
+    async fn report_exit(self: Arc<Self>, names: Names, process: String) {
+        let candidate = Some(names.identity.clone());
+        let serve = |it| self.uplink.clone().survey(Survey { candidate: candidate.clone(), ..it });
+        if inherited::survey(serve, Some(process)).await.has_not_led {
+            self.update(&names, |entry| {
+                entry.candidate.has_not_led();
+                entry.changed.notify_one();
+            });
+        }
+    }
+
+    /// Lets all but the leaders leave. A member may have granted a step that was never passed on.
+    pub(super) fn dismiss_standbys(&self) {
+        for entry in self.table().values_mut().filter(|entry| !entry.leads) {
+            entry.candidate.refused(true);
+            entry.changed.notify_one();
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests that no grant is left behind by lost responses, late requests, failovers and restarts.
 //! Nearly all grants last an hour, so none of them expires during a test.
 
+use std::fs;
 use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -120,6 +121,25 @@ fn a_late_request_elects_no_candidate_that_has_left() {
 }
 
 #[test]
+fn a_lingering_agent_releases_a_step_that_it_has_not_passed_on() {
+    let site = one_voter(&[("shop", ALL)]);
+    let (proxy, address) = Proxy::start(site.address(0));
+    let agent =
+        site.agent_with("shop", "pod", &["--members", &address.to_string(), "--linger", "1m"]);
+    let _lost = proxy.responses.write();
+    let step = begin(&agent.socket, &format!("POST {STEP}"));
+    let member = site.cluster.socket(0);
+    // This is the TTL for a step of an hour, in seconds.
+    wait_until("it is elected", || get(member, "/v1/leases").text().contains("4323").then_some(()));
+
+    signal(agent.process.as_ref().unwrap().0.id(), Signal::TERM);
+    // On a slow machine, the agent has already got the step through its next connection.
+    if step().status != 200 {
+        until_granted(member, STEP);
+    }
+}
+
+#[test]
 fn a_partitioned_member_swallows_no_exit() {
     if !has(&["curl"]) {
         return;
@@ -224,6 +244,14 @@ fn an_exit_ends_grants_after_a_restart_of_the_agent() {
             agent.kill();
             meanwhile();
             agent.restart();
+        });
+
+        // Only an identity that was given up refuses late requests. The rival's file remains.
+        let directory = agent.socket.with_added_extension("candidates");
+        wait_until("the agent has given up the dead candidate", || {
+            let files = fs::read_dir(&directory).unwrap().flatten();
+            let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
+            (texts.filter(|text| text.contains("/lead/after")).count() == 1).then_some(())
         });
     }
 }

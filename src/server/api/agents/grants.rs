@@ -88,7 +88,12 @@ pub(in crate::api) async fn end(context: &Context, request: ApiRequest) -> ApiRe
     let params = request.params(&["exited", "generation", "token"])?;
     let (has_exited, timeout) = (params.flag("exited")?, params.timeout()?);
     let (token, generation) = (params.number("token")?.map(Token), params.number("generation")?);
-    let report = read_header::<GivenUp>(headers, GIVEN_UP_HEADER).filter(|_| has_owners(context));
+    let report = read_header::<GivenUp>(headers, GIVEN_UP_HEADER);
+    if report.is_some_and(|it| it.has_unanswered) && !has_owners(context) {
+        // Another member may already have granted the lock in the next format.
+        context.node.barrier(Consistency::Linearizable, timeout).await?;
+    }
+    let report = report.filter(|_| has_owners(context));
     let worker = worker_of(context, &request).filter(|_| token.is_some() || report.is_some());
     let Some(worker) = worker else {
         return Err(ApiError::invalid(format!("\"token\" or {GRANT_HEADER} is missing")));

@@ -98,6 +98,9 @@ impl Grants {
             return None;
         }
         self.submit_through(&node, due()).await;
+        if survey.candidate.is_some() && !self.catch_up().await {
+            return None;
+        }
         due().is_empty().then(|| survey.inheritance(host, &self.node.view().machine))
     }
 

@@ -75,7 +75,8 @@ where
 {
     loop {
         let now = Clock.moment().into();
-        let serving = serve(Survey { sidecar: this_sidecar(), now, exited: exited.clone() });
+        let serving =
+            serve(Survey { sidecar: this_sidecar(), now, exited: exited.clone(), candidate: None });
         if let Some(found) = serving.await {
             return found;
         }

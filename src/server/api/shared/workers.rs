@@ -89,7 +89,7 @@ impl NamedPid {
         match self {
             Self::Watched(watch) if watch.has_exited.load(Ordering::SeqCst) => {
                 grants.worker_exited(watch.worker);
-                Err(ApiError::conflict(format!("\"pid\": process {} has exited", watch.own_pid)))
+                Err(has_exited(watch.own_pid))
             }
             Self::Absent | Self::Ignored(_) | Self::Watched(_) => Ok(()),
         }
@@ -101,7 +101,7 @@ impl Workers {
         Self { grants, watches: Mutex::default(), numbers_used: AtomicU64::new(0) }
     }
 
-    /// Watches the process that a request names. Fails only if `pid` is not a number.
+    /// Watches the process that a request names. Fails if `pid` is no number, or a dead caller.
     pub fn named_by(
         self: &Arc<Self>,
         caller: &Caller,
@@ -109,7 +109,16 @@ impl Workers {
     ) -> Result<NamedPid, ApiError> {
         let Some(pid) = params.number("pid")? else { return Ok(NamedPid::Absent) };
         let pid = u32::try_from(pid).unwrap_or(u32::MAX);
-        Ok(self.watch(caller, pid).map_or_else(NamedPid::Ignored, NamedPid::Watched))
+        match self.watch(caller, pid) {
+            Ok(watch) => Ok(NamedPid::Watched(watch)),
+            // A claim without the process would keep its exit from ending the earlier grants.
+            Err(_)
+                if caller.process.as_ref().is_some_and(|it| it.pid() == pid && !it.is_alive()) =>
+            {
+                Err(has_exited(pid))
+            }
+            Err(reason) => Ok(NamedPid::Ignored(reason)),
+        }
     }
 
     fn watch(self: &Arc<Self>, caller: &Caller, pid: u32) -> Result<Arc<Watch>, &'static str> {
@@ -164,6 +173,10 @@ impl Workers {
     fn watches(&self) -> MutexGuard<'_, HashMap<u32, Arc<Watch>>> {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn has_exited(pid: u32) -> ApiError {
+    ApiError::conflict(format!("\"pid\": process {pid} has exited"))
 }
 
 /// Returns the watch of a process. Before Linux 6.9, only a poll tells that an id was not reused.

@@ -117,7 +117,9 @@ impl Scene {
     /// Returns the releases of a restarted sidecar.
     fn releases(&self, kernel: u64, exited: Option<&str>) -> Vec<Operation> {
         let (sidecar, exited) = (Sidecar { kernel, start: 2 }, exited.map(str::to_owned));
-        self.read(|it| Survey { sidecar, now: self.now().into(), exited }.releases(AGENT, it))
+        self.read(|it| {
+            Survey { sidecar, now: self.now().into(), exited, candidate: None }.releases(AGENT, it)
+        })
     }
 
     fn survey(&mut self, kernel: u64, exited: Option<&str>) {

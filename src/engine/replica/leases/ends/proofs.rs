@@ -39,6 +39,8 @@ pub struct Survey {
     pub now: ClockReading,
     /// A process that has exited.
     pub exited: Option<String>,
+    /// The identity of that process's candidate, if an agent still keeps it for earlier steps.
+    pub candidate: Option<String>,
 }
 
 /// What the grants of a sidecar's earlier runs wait for.
@@ -49,6 +51,8 @@ pub struct Inheritance {
     pub processes: BTreeSet<String>,
     /// The time until the next timed lock ends.
     pub next_end_ms: Option<u64>,
+    /// True if no step relies on the survey's candidate. This needs a current state.
+    pub has_not_led: bool,
 }
 
 impl GivenUp {
@@ -91,7 +95,12 @@ impl Survey {
     pub fn inheritance(&self, host: NodeId, machine: &StateMachine) -> Inheritance {
         let inherited = || self.leases(host, machine).filter(|(_, it)| it.sidecar != self.sidecar);
         let next_end = inherited().filter_map(|(lease, owner)| self.time_left(lease, owner)).min();
+        let has_not_led = self.candidate.as_deref().is_some_and(|identity| {
+            let mut leases = machine.candidates(host).map(|candidate| candidate.lease);
+            leases.all(|lease| lease.candidate() != Some(identity) || lease.awaits_first_step())
+        });
         Inheritance {
+            has_not_led,
             processes: inherited().filter_map(|(_, owner)| owner.process.clone()).collect(),
             next_end_ms: next_end.map(Span::as_millis),
         }
