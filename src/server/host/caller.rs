@@ -10,6 +10,7 @@ use quorumd_support::socket_owner::loopback_user;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::Process;
+use super::process::is_no_process;
 
 /// The process that called `connect(2)`, as the kernel recorded it then (unix(7), `SO_PEERCRED`).
 ///
@@ -51,6 +52,15 @@ impl Caller {
             }
         };
         Ok(Self { uid, gid, supplementary_groups, pid, process, is_user_only: false })
+    }
+
+    /// Returns true if the process that has connected had this id, and has exited.
+    pub(crate) fn is_dead_process(&self, pid: u32) -> bool {
+        self.pid == Some(pid)
+            && match &self.process {
+                Some(process) => !process.is_alive(),
+                None => Process::open(pid).is_err_and(|error| is_no_process(&error)),
+            }
     }
 
     /// Identifies the user that made a connection to a loopback port.

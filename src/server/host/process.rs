@@ -166,7 +166,7 @@ impl Process {
     }
 }
 
-fn is_no_process(error: &io::Error) -> bool {
+pub(super) fn is_no_process(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let number = error.raw_os_error();
     [Errno::SRCH, Errno::INVAL, Errno::NOENT].iter().any(|it| number == Some(it.raw_os_error()))

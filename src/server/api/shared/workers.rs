@@ -112,11 +112,7 @@ impl Workers {
         match self.watch(caller, pid) {
             Ok(watch) => Ok(NamedPid::Watched(watch)),
             // A claim without the process would keep its exit from ending the earlier grants.
-            Err(_)
-                if caller.process.as_ref().is_some_and(|it| it.pid() == pid && !it.is_alive()) =>
-            {
-                Err(has_exited(pid))
-            }
+            Err(_) if caller.is_dead_process(pid) => Err(has_exited(pid)),
             Err(reason) => Ok(NamedPid::Ignored(reason)),
         }
     }

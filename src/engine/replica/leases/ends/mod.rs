@@ -29,10 +29,10 @@ pub(super) struct GrantEnds<T> {
 }
 
 impl<T: End> GrantEnds<T> {
-    /// Notes the process of a request, whose exit ends a wait. After a grant, only another grant
+    /// Notes the process of a request, whose exit ends a wait. During a grant, only another grant
     /// counts: the last request of a process that has just died can no longer name it.
     pub(super) fn request(&mut self, worker: Option<Worker>) {
-        if self.end_without_exit().is_none() {
+        if self.has_exited || self.end_without_exit().is_none() {
             self.name(worker);
         }
     }
