@@ -16,12 +16,14 @@ use crate::nemesis::{Fault, choose};
 use crate::operator::run;
 
 /// A voter and a learner. At most one of them is damaged for good.
-const AGENT_HOSTS: [&str; 2] = ["h2", "h4"];
+pub const AGENT_HOSTS: [&str; 2] = ["h2", "h4"];
 
 impl Cluster {
     fn agent_hosts(&self) -> Vec<&Host> {
         let hosts = self.hosts.iter().map(|host| &**host);
-        hosts.filter(|host| self.has_agents && AGENT_HOSTS.contains(&host.name.as_str())).collect()
+        hosts
+            .filter(|host| self.has_agents && self.agent_names.contains(&host.name.as_str()))
+            .collect()
     }
 
     /// Starts the programs of a member.

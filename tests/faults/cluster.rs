@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorumd::base::Rng;
 use serde_json::Value;
 
+use crate::agents::AGENT_HOSTS;
 use crate::history::{Recorder, SECOND, Time, now};
 use crate::machine::disk::WholePages;
 use crate::machine::dns;
@@ -47,6 +48,8 @@ pub struct Cluster {
     pub is_declared: bool,
     /// All daemons serve agents, and some hosts run one.
     pub has_agents: bool,
+    /// The names of those hosts.
+    pub agent_names: [&'static str; 2],
     /// The key of the agents' token.
     pub agent_key: OnceLock<String>,
     /// Shared by everything that can break a link. It is exclusive during an incident, and while a
@@ -115,6 +118,7 @@ impl Cluster {
             results: results.to_owned(),
             is_declared: false,
             has_agents: false,
+            agent_names: AGENT_HOSTS,
             agent_key: OnceLock::new(),
             links: RwLock::default(),
             allows_new_addresses: false.into(),

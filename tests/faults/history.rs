@@ -88,13 +88,25 @@ pub enum Event {
     Extending {
         name: String,
         token: u64,
+        /// No other process has used the entry, and all programs had format 7 when it was made.
+        #[serde(default)]
+        is_owned: bool,
     },
-    /// The daemon that granted this token was `sent` a write, and then a read of the queue.
+    /// That request of an owner has failed. If it was granted after all, it is over by this time.
+    NotExtended {
+        name: String,
+        token: u64,
+        over_by: Time,
+    },
+    /// The sidecar that granted this token was `sent` a write, and then a read of the queue.
     Probed {
         name: String,
         token: u64,
         sent: Time,
         found: Found,
+        /// The sidecar has restarted since the turn began.
+        #[serde(default)]
+        has_restarted: bool,
     },
     /// A holder no longer relies on its lock or its steps, and is about to release them.
     Releasing {

@@ -5,6 +5,7 @@
 //! cannot decide the timing of real processes, so a failing run leaves everything that explains it.
 //! `declared/` has the cluster of half of the runs, and the incidents that only it must survive.
 //! `availability/` is a second kind of run, which asks whether services stay up.
+//! `killed.rs` is a third, which counts the grants that killed processes leave behind.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -15,6 +16,7 @@ mod clients;
 mod cluster;
 mod declared;
 mod history;
+mod killed;
 mod known_errors;
 mod machine;
 mod nemesis;
@@ -82,6 +84,18 @@ fn long_guarantees_hold() {
         let seeds = first..first + setting("RUNS").unwrap_or(1);
         let failed: Vec<u64> = seeds.filter(|seed| !run(&plan(*seed)).is_empty()).collect();
         assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    }
+}
+
+#[test]
+#[ignore = "long: processes that are killed under faults, as root"]
+fn long_killed_processes_leave_no_grant() {
+    if is_ready_to_run() {
+        killed::run(
+            &tested_version(),
+            setting("VICTIMS").unwrap_or(1_000),
+            setting("SEED").unwrap_or(1),
+        );
     }
 }
 

@@ -111,12 +111,15 @@ impl Operator<'_> {
 
     /// Creates a cluster of three voters and two learners. Only the first host has the CA's key.
     pub fn bootstrap(&self) -> Result<(), String> {
+        self.bootstrap_voters()?;
+        self.cluster.hosts[FIRST_VOTERS..]
+            .iter()
+            .try_for_each(|host| self.join(host, "learner", ""))
+    }
+
+    pub fn bootstrap_voters(&self) -> Result<(), String> {
         install(self.cluster, &self.cluster.hosts[0], "init", "--cluster blue").ok_or("init")?;
-        for host in &self.cluster.hosts[1..] {
-            let role = if host.index < FIRST_VOTERS { "voter" } else { "learner" };
-            self.join(host, role, "")?;
-        }
-        Ok(())
+        self.cluster.hosts[1..FIRST_VOTERS].iter().try_for_each(|host| self.join(host, "voter", ""))
     }
 
     fn join(&self, host: &Host, role: &str, token_options: &str) -> Result<(), String> {
@@ -262,6 +265,7 @@ impl Operator<'_> {
                 query(host, "/v1/status").filter(|it| it["format"] == quorumd::engine::wire::FORMAT)
             })?;
             self.restart(host, &[Program::Lock, Program::Job, Program::Service, Program::Files])?;
+            self.restart(host, &[Program::Agent])?;
         }
         Ok(())
     }

@@ -197,6 +197,8 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         if has_known_bugs {
             set_upgraded();
         }
+        // From now on, `clients/mortals.py` expects grants to end through restarts too.
+        fs::write(cluster.results.join("upgraded"), "").unwrap();
         cluster.allows_new_addresses.store(true, Ordering::Relaxed);
         // The operator stops before the damage, because a second lost voter would be one too many.
         let last_task = plan.lasting.map_or(end, |_| end - plan.duration / 4);

@@ -1,8 +1,10 @@
 //! Checks that a grant lasts until its time or the exit of its `pid`, and that its queue entry then
 //! ends: at once after the exit, and within a second after the time of a lock.
 //!
-//! An entry can end on time only while the granting daemon runs and can write. So lateness is
-//! counted in writes through that daemon, which a busy machine delays as much as the release.
+//! A grant can last until its TTL while its sidecar is down or reaches no majority. So lateness is
+//! counted in writes through that sidecar, which a busy machine delays as much as the release.
+//! Restarts and lost responses excuse only a grant that several processes have used, or that was
+//! made before an upgrade was complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +15,8 @@ use crate::timeline::seconds;
 
 /// A timed lock ends within this time after `until_ms`.
 const GRACE: Time = SECOND;
+/// The manual gives a lock from before a restart of its sidecar this much more.
+const AFTER_RESTART: Time = SECOND;
 /// "At once" after an exit. The benchmark measures the milliseconds.
 const AT_ONCE: Time = SECOND / 2;
 /// So many probes in a row may overtake a release.
@@ -44,8 +48,8 @@ struct End {
 
 impl End {
     /// Returns the end of the span, and the name of the guarantee that sets it.
-    fn latest(&self) -> (Time, &'static str) {
-        (self.by_time, "ends_on_time").min((self.by_exit, "ends_at_exit"))
+    fn latest(&self, extra: Time) -> (Time, &'static str) {
+        (self.by_time.saturating_add(extra), "ends_on_time").min((self.by_exit, "ends_at_exit"))
     }
 }
 
@@ -53,11 +57,13 @@ impl End {
 #[derive(Default)]
 struct Entry {
     ends: Vec<End>,
-    /// An extension has had no response, so it may have been granted.
-    is_in_doubt: bool,
+    /// The end of an extension that has had no response, and may have been granted.
+    in_doubt: Option<End>,
     /// The first and the last of the current series of successful probes.
     healthy: Option<(Time, Time)>,
     late_probes: usize,
+    /// The time that the entry gets besides [`GRACE`].
+    extra: Time,
 }
 
 pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
@@ -101,15 +107,25 @@ fn check_ends(history: &[Record], deaths: &Deaths) -> Vec<Violation> {
     let mut violations = Vec::new();
     for Record { at, host, event, .. } in history {
         match event {
-            Event::Extending { name, token } => {
-                entries.entry((name, *token)).or_default().is_in_doubt = true;
+            Event::Extending { name, token, is_owned } => {
+                let entry = entries.entry((name, *token)).or_default();
+                entry.in_doubt = entry.ends.last().map(|last| {
+                    let by_exit = if *is_owned { last.by_exit } else { Time::MAX };
+                    End { by_time: Time::MAX, by_exit, ..*last }
+                });
+            }
+            Event::NotExtended { name, token, over_by } => {
+                if let Some(end) = &mut entries.entry((name, *token)).or_default().in_doubt {
+                    end.by_time = over_by + GRACE;
+                }
             }
             Event::MortalGrant(grant) => {
                 let entry = entries.entry((&grant.name, grant.token)).or_default();
                 entry.granted(deaths.end_of(grant, *at), *at);
             }
-            Event::Probed { name, token, sent, found } => {
+            Event::Probed { name, token, sent, found, has_restarted } => {
                 let entry = entries.entry((name, *token)).or_default();
+                entry.extra = if *has_restarted { AFTER_RESTART } else { 0 };
                 if let Some((latest, check)) = entry.probed(*sent, *at, *found) {
                     let late = seconds(sent - latest);
                     let detail =
@@ -135,7 +151,7 @@ impl Entry {
         }
 
         self.ends.push(end);
-        self.is_in_doubt = false;
+        self.in_doubt = None;
     }
 
     /// Returns the end that the entry has missed, if this probe is the one that proves it.
@@ -145,10 +161,10 @@ impl Entry {
         self.healthy = (found != Found::Failure).then_some((since, at));
 
         let earliest = self.ends.iter().map(|end| end.earliest).max()?;
-        let (latest, check) = self.ends.iter().map(End::latest).max()?;
+        let (latest, check) =
+            self.ends.iter().chain(&self.in_doubt).map(|end| end.latest(self.extra)).max()?;
         let may_have_lost_release = since > earliest && sent < since + TIME_TO_REPEAT;
-        let is_excused = self.is_in_doubt || may_have_lost_release;
-        let is_late = found == Found::Held && sent >= latest && !is_excused;
+        let is_late = found == Found::Held && sent >= latest && !may_have_lost_release;
 
         self.late_probes = if is_late { self.late_probes + 1 } else { 0 };
         (self.late_probes == LATE_PROBES_MAX + 1).then_some((latest, check))

@@ -92,6 +92,18 @@ fn an_extension_without_a_response_may_have_been_granted() {
 }
 
 #[test]
+fn an_owners_extension_without_a_response_ends_on_time_or_with_its_process() {
+    let extending = json!({"extending": {"name": "l", "token": 1, "is_owned": true}});
+    let failure = json!({"not_extended": {"name": "l", "token": 1, "over_by": 9 * SECOND}});
+    let before = [lock(1, 1, 5, PARENT), vec![(2, 1, extending)]].concat();
+    let judge = |then, end| judge(&[before.clone(), then, held(1..end)]);
+    assert_eq!(judge(Vec::new(), 20), NONE);
+    assert_eq!(judge(death(3, PARENT), 20), ["ends_at_exit"]);
+    assert_eq!(judge(vec![(3, 1, failure.clone())], 13), NONE);
+    assert_eq!(judge(vec![(3, 1, failure)], 14), ["ends_on_time"]);
+}
+
+#[test]
 fn a_daemon_that_could_not_write_gets_time_to_repeat_its_release() {
     for trouble in [probes(4..7, "failure"), Vec::new()] {
         let judge = |end| judge(&[lock(1, 1, 5, None), held(1..4), trouble.clone(), held(7..end)]);

@@ -1,6 +1,6 @@
 """Takes a timed lock and leads in steps, from processes that send `pid`, fork and die.
 
-Each turn has a new caller, whose child may extend the lock or request a step under the same id.
+Each turn has a new caller. It or its child may extend the lock or request a step under the same id.
 Neither releases anything. The main process outlives both, and observes when their queue entry ends.
 ../checks/mortals.rs judges the events. The arguments are the names of the lock and the election.
 """
@@ -22,8 +22,15 @@ from typing import Any, NamedTuple
 from history import now, record
 
 SECOND = 1_000_000
+# The rate of the slowest clock that a fault gives to a daemon.
+RATE_MIN = 0.91
 # In earlier formats, only its lease ends a timed lock.
 FORMAT_WITH_BOUND = 6
+# In earlier formats, a restart or a lost response leaves a grant to its lease.
+FORMAT_WITH_OWNERS = 7
+# Exists once no daemon or agent waits for its upgrade.
+UPGRADED = Path(os.environ["FAULTS_HISTORY"]).with_name("upgraded")
+AGENT = os.environ.get("FAULTS_AGENT")
 
 
 class Response(NamedTuple):
@@ -79,7 +86,8 @@ def fork(life: Callable[[], None]) -> int:
 class Turn:
     """One queue entry, with the processes that use it."""
 
-    def __init__(self, status: Response) -> None:
+    def __init__(self, status: Response, has_owners: bool) -> None:
+        self.has_owners = has_owners
         self.is_lock = random.random() < 0.5
         self.name = sys.argv[1 if self.is_lock else 2]
         self.id = random.getrandbits(64)
@@ -115,6 +123,13 @@ class Turn:
         # The exit of a child must not end the grant of its parent.
         if children and random.random() < 0.7:
             time.sleep(5)
+        if not children and random.random() < 0.5:
+            signal.setitimer(signal.ITIMER_REAL, random.choice([random.uniform(0.001, 0.02), 0]))
+            record("extending", name=self.name, token=self.token, is_owned=self.has_owners)
+            status = self.request(pid, f"&token={self.token}" if self.is_lock else "")
+            if status != 200 and self.has_owners and self.is_lock:
+                over_by = now() + int(7 * SECOND / RATE_MIN)
+                record("not_extended", name=self.name, token=self.token, over_by=over_by)
         work()
 
     def extend(self, parent: int) -> None:
@@ -142,19 +157,26 @@ class Turn:
         until_ms = granted.get("until_ms", millis)
         # The daemon counts from the arrival of the request, which a busy machine delays.
         left_ms = until_ms if self.token else millis
+        # An agent's member is unknown, and so is the rate of its clock.
+        left = left_ms * (1_000 / RATE_MIN if AGENT and self.has_owners else millisecond)
         self.token = granted["token"]
         record(
             "mortal_grant",
             name=self.name,
             token=self.token,
             until=sent + int(until_ms * millisecond),
-            over_by=now() + int(left_ms * millisecond) if self.has_bound else None,
+            over_by=now() + int(left) if self.has_bound else None,
             process=pid if granted.get("watches_pid") else None,
         )
         return status
 
     def observe(self, processes: list[int]) -> None:
-        """Probes until the queue entry has ended, or the daemon of this turn has."""
+        """Probes until the queue entry has ended, or a restart has left it to its lease."""
+        is_owned = self.has_owners and len(processes) == 1
+        # A change of members does so too, and no caller can see one.
+        if os.environ["QUORUMD_SOCKET"] == AGENT and not is_owned:
+            return
+        last = self.daemon
         end = now() + 20 * SECOND
         while now() < end:
             for process in [it for it in processes if not os.path.exists(f"/proc/{it}")]:
@@ -166,15 +188,23 @@ class Turn:
             status, queue, daemon = send(
                 f"GET /v1/{'locks' if self.is_lock else 'elections'}/{self.name}"
             )
-            if daemon != self.daemon:
+            was_down, last = daemon != last, daemon
+            if was_down and not is_owned:
                 return
 
             found = "failure"
-            if written.status in (200, 201) and status == 200:
+            if written.status in (200, 201) and status == 200 and not was_down:
                 holders = queue["holders"] if self.is_lock else [queue["leader"]]
                 tokens = [holder["token"] for holder in holders if holder]
                 found = "held" if self.token in tokens else "ended"
-            record("probed", name=self.name, token=self.token, sent=sent, found=found)
+            record(
+                "probed",
+                name=self.name,
+                token=self.token,
+                sent=sent,
+                found=found,
+                has_restarted=daemon != self.daemon,
+            )
             if found == "ended":
                 return
             time.sleep(0.1)
@@ -191,8 +221,12 @@ def take_turns() -> None:
     while True:
         time.sleep(random.uniform(0.2, 1))
         status = send("GET /v1/status")
-        if status.status == 200:
-            Turn(status).run()
+        has_owners = UPGRADED.exists() and (status.body.get("format") or 0) >= FORMAT_WITH_OWNERS
+        # Released agents are known to leave grants behind.
+        if has_owners and AGENT and os.environ["QUORUMD_SOCKET"] != AGENT:
+            os.environ["QUORUMD_SOCKET"] = AGENT
+        elif status.status == 200:
+            Turn(status, has_owners).run()
 
 
 if __name__ == "__main__":
