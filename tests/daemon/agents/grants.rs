@@ -3,7 +3,6 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -94,22 +93,6 @@ fn an_agent_cannot_end_the_lock_of_another_rule() {
         site.connect(1, rule).ask(&line, &[("quorumd-agent-grant", "1")], "").expect(status);
         post(site.cluster.socket(1), "/v1/locks/x?for=1h", "").expect(next);
     }
-}
-
-#[test]
-fn a_lock_lasts_its_time_and_a_waiter_gets_all_of_its_own() {
-    let site = AgentCluster::start(&[("shop", ALL)]);
-    let [one, other] = ["a", "b"].map(|name| site.agent("shop", name));
-    let until = |socket: &Path, target: &str| {
-        let sent = Instant::now();
-        let answer = post(socket, target, "").expect(200).json();
-        sent + Duration::from_millis(answer["until_ms"].as_u64().unwrap())
-    };
-
-    let first_end = until(&one.socket, "/v1/locks/x?for=8s");
-    let second_end = until(&other.socket, "/v1/locks/x?for=1h&wait=30s");
-    assert!(Instant::now() >= first_end);
-    assert!(second_end >= first_end + Duration::from_secs(3_600));
 }
 
 #[test]

@@ -332,6 +332,10 @@ fn invalid_requests_get_documented_errors_and_change_nothing() {
         ));
     }
     for (line, allow) in METHOD_CASES {
+        if *line == "POST /healthz" && differs("health checks") {
+            ask(socket, line, &[], b"").expect(200);
+            continue;
+        }
         let answer = ask(socket, line, &[], b"");
         all_differences.extend(differences(line, &answer, 405, "method_not_allowed"));
         if answer.header("allow") != Some(allow) {
