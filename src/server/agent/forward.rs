@@ -228,14 +228,18 @@ impl Uplink {
 
     /// Sends a release until a member has decided it, or until the lease has expired anyway. A
     /// cluster that was down starts its leases again, so that time does not count.
-    pub(super) async fn release(self: Arc<Self>, call: Call, ttl: Span) {
-        let _pending = self.releases.read().await;
-        let mut left = ttl;
-        while left > Span::ZERO && !self.is_confirmed(&call).await {
-            sleep(jittered(RELEASE_PAUSE)).await;
-            if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
-                left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
+    pub(super) fn release(self: Arc<Self>, call: Call, ttl: Span) -> impl Future<Output = ()> {
+        // A stopping agent must see the release even before its task has run.
+        let pending = self.releases.clone().try_read_owned();
+        async move {
+            let mut left = ttl;
+            while left > Span::ZERO && !self.is_confirmed(&call).await {
+                sleep(jittered(RELEASE_PAUSE)).await;
+                if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
+                    left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
+                }
             }
+            drop(pending);
         }
     }
 

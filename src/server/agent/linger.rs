@@ -49,8 +49,13 @@ struct Validity {
 
 impl Linger {
     /// Begins to linger, and returns when no caller has a grant.
-    pub(super) async fn run(&self, has_timed_grants: impl Fn() -> bool) {
+    pub(super) async fn run(
+        &self,
+        inherited_grants: impl Future<Output = ()>,
+        has_timed_grants: impl Fn() -> bool,
+    ) {
         self.has_begun.send_replace(true);
+        inherited_grants.await;
         while has_timed_grants() || self.has_leases() || self.holder_requests.try_write().is_err() {
             sleep(LOOK_EVERY).await;
         }

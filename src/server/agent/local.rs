@@ -162,8 +162,9 @@ impl Agent {
         log::info!("stopping when no caller has a grant; a second signal stops immediately");
         self.grants.candidates.dismiss_standbys();
         let is_needed = || self.grants.has_holders() || self.uplink.releases.try_write().is_err();
+        let inherited = self.grants.until_inherited_are_over(&self.uplink);
         tokio::select! {
-            () = self.linger.run(is_needed) => {}
+            () = self.linger.run(inherited, is_needed) => {}
             () = second_signal => {}
             () = sleep(limit) => log::warn!("--linger is over; the remaining grants will expire"),
         }

@@ -60,9 +60,23 @@ pub struct Options {
 struct Grants {
     candidates: Arc<Candidates>,
     locks: Arc<Locks>,
+    /// True if an earlier agent has used the directory, and may have made grants.
+    has_predecessor: bool,
 }
 
 impl Grants {
+    /// Waits for the timed locks of earlier agents, and for their leaders that have not called yet.
+    async fn until_inherited_are_over(&self, uplink: &Arc<Uplink>) {
+        if !self.has_predecessor {
+            return;
+        }
+        while self.candidates.survey_resumed().await
+            || inherited::survey(|it| uplink.clone().survey(it), None).await.next_end_ms.is_some()
+        {
+            tokio::time::sleep(inherited::PAUSE_MIN).await;
+        }
+    }
+
     /// Returns true if a caller leads in steps, or holds a timed lock.
     fn has_holders(&self) -> bool {
         self.candidates.has_leader() || self.locks.has_holder()
@@ -87,13 +101,15 @@ pub async fn serve(
     stop_signal: impl AsyncFnMut(),
 ) -> io::Result<()> {
     let uplink = Arc::new(Uplink::new());
+    let has_predecessor = options.directory.exists();
     let candidates = Candidates::resume(StepFiles::open(&options.directory)?, uplink.clone())?;
-    let grants = Grants { candidates, locks: Locks::new(uplink.clone()) };
+    let grants = Grants { candidates, locks: Locks::new(uplink.clone()), has_predecessor };
 
     let surveying = uplink.clone();
+    let ending = inherited::end_grants(move |it| surveying.clone().survey(it));
     tokio::select! {
         () = local::serve(uplink.clone(), grants, sockets, options.linger, stop_signal) => Ok(()),
-        never = inherited::end_grants(move |it| surveying.clone().survey(it)) => match never {},
+        never = ending, if has_predecessor => match never {},
         never = uplink.maintain(Dialer::new(options)) => match never {},
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use http::{Method, StatusCode};
@@ -37,6 +38,8 @@ pub(super) struct Candidates {
     table: Mutex<HashMap<String, Entry>>,
     files: StepFiles,
     uplink: Arc<Uplink>,
+    /// True while the agent lingers.
+    keeps_only_leaders: AtomicBool,
 }
 
 struct Entry {
@@ -116,7 +119,10 @@ pub(super) async fn respond(
     let (mut reply, _) = candidates.uplink.forward_with(&call, sending).await?;
     let note = take_note(&mut reply);
     if note.has_not_led {
-        candidates.update(&request.names, |entry| entry.candidate.has_not_led());
+        candidates.has_not_led(&request.names);
+        if candidates.keeps_only_leaders.load(Ordering::Relaxed) {
+            return Err(ApiError::shutting_down());
+        }
     }
     let recorded = candidates.update(&request.names, |Entry { candidate, leads, .. }| match reply
         .status()
@@ -147,7 +153,12 @@ pub(super) async fn respond(
 impl Candidates {
     /// Continues with the candidates of the last agent.
     pub(super) fn resume(files: StepFiles, uplink: Arc<Uplink>) -> io::Result<Arc<Self>> {
-        let candidates = Arc::new(Self { table: Mutex::default(), files, uplink });
+        let candidates = Arc::new(Self {
+            table: Mutex::default(),
+            files,
+            uplink,
+            keeps_only_leaders: false.into(),
+        });
         for Found { names, kept, has_left } in candidates.files.load()? {
             if has_left {
                 candidates.release(names, None, kept.ttl);
@@ -172,25 +183,45 @@ impl Candidates {
             if let AgentDuty::Stay(_) = entry.candidate.duty(Clock.instant())
                 && let Some((_, process)) = entry.process.take_if(|(named, _)| *named == worker)
             {
-                tokio::spawn(self.clone().report_exit(entry.names.clone(), process));
+                tokio::spawn(self.clone().survey(entry.names.clone(), Some(process)));
             }
         }
     }
 
-    /// If the exit ends the queue entry, the candidate leaves as usual, which stops late requests.
-    async fn report_exit(self: Arc<Self>, names: Names, process: String) {
+    /// Asks whether a step relies on the queue entry. If an exit has ended the entry, the candidate
+    /// leaves as usual, which stops late requests.
+    async fn survey(self: Arc<Self>, names: Names, exited: Option<String>) {
         let candidate = Some(names.identity.clone());
         let serve = |it| self.uplink.clone().survey(Survey { candidate: candidate.clone(), ..it });
-        if inherited::survey(serve, Some(process)).await.has_not_led {
-            self.update(&names, |entry| {
-                entry.candidate.has_not_led();
-                entry.changed.notify_one();
-            });
+        if inherited::survey(serve, exited).await.has_not_led {
+            self.has_not_led(&names);
         }
+    }
+
+    /// Asks about each candidate that is only assumed to lead. Returns false if there is none.
+    pub(super) async fn survey_resumed(self: &Arc<Self>) -> bool {
+        let resumed = |entry: &Entry| entry.candidate.is_resumed().then(|| entry.names.clone());
+        let resumed: Vec<Names> = self.table().values().filter_map(resumed).collect();
+        for names in &resumed {
+            self.clone().survey(names.clone(), None).await;
+        }
+        !resumed.is_empty()
+    }
+
+    fn has_not_led(&self, names: &Names) {
+        self.update(names, |entry| {
+            entry.leads &= !entry.candidate.is_resumed();
+            entry.candidate.has_not_led();
+            if !entry.leads && self.keeps_only_leaders.load(Ordering::Relaxed) {
+                entry.candidate.refused(true);
+            }
+            entry.changed.notify_one();
+        });
     }
 
     /// Lets all but the leaders leave. A member may have granted a step that was never passed on.
     pub(super) fn dismiss_standbys(&self) {
+        self.keeps_only_leaders.store(true, Ordering::Relaxed);
         for entry in self.table().values_mut().filter(|entry| !entry.leads) {
             entry.candidate.refused(true);
             entry.changed.notify_one();
@@ -201,8 +232,10 @@ impl Candidates {
         self.table().values().any(|entry| entry.candidate.depends_on(worker))
     }
 
+    /// Returns true if a candidate leads, or its release is about to be sent.
     pub(super) fn has_leader(&self) -> bool {
-        self.table().values().any(|entry| entry.leads)
+        let leaves = |it: &Entry| matches!(it.candidate.duty(Clock.instant()), AgentDuty::Leave(_));
+        self.table().values().any(|entry| entry.leads || leaves(entry))
     }
 
     /// Returns true if this request for a step comes from the leader of its election.
@@ -305,9 +338,9 @@ impl Candidates {
         write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
         write_header(&mut call.headers, STEP_HEADER, &order);
 
-        let candidates = self.clone();
+        let (candidates, releasing) = (self.clone(), self.uplink.clone().release(call, ttl));
         tokio::spawn(async move {
-            candidates.uplink.clone().release(call, ttl).await;
+            releasing.await;
             candidates.forget(&names);
         });
     }

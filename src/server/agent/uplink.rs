@@ -44,7 +44,7 @@ pub(super) struct Uplink {
     /// Why no member was found, since the last one was.
     faults: Mutex<VecDeque<String>>,
     /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
-    pub(super) releases: RwLock<()>,
+    pub(super) releases: Arc<RwLock<()>>,
 }
 
 impl Uplink {
@@ -52,7 +52,7 @@ impl Uplink {
         Self {
             current: watch::Sender::new(None),
             faults: Mutex::default(),
-            releases: RwLock::default(),
+            releases: Arc::default(),
         }
     }
 

@@ -111,3 +111,20 @@ fn the_limit_and_a_second_signal_stop_the_agent_but_end_no_grant() {
     assert!(status.success());
     post(site.cluster.socket(0), STEP, "").expect(409);
 }
+
+#[test]
+fn a_restarted_agent_lingers_for_an_earlier_lock_but_not_for_a_standby() {
+    let (site, mut agent) = start("1h");
+    let member = site.cluster.socket(0);
+    post(member, STEP, "").expect(200);
+    post(&agent.socket, STEP, "").expect(409);
+    let token = &post(&agent.socket, "/v1/locks/x?for=1h", "").expect(200).json()["token"];
+    agent.restart();
+    ask(member, "DELETE /v1/lead/x?id=a", &[], b"").expect(200);
+
+    begin_to_linger(&agent);
+    post(&agent.socket, STEP, "").expect(503);
+    wait_until("the standby has left", || (post(member, STEP, "").status == 200).then_some(()));
+    ask(&agent.socket, &format!("DELETE /v1/locks/x?token={token}"), &[], b"").expect(200);
+    assert_exits(&mut agent);
+}

@@ -145,6 +145,10 @@ pub(in crate::api) async fn settle(
     release: impl Fn(&StateMachine) -> Option<Operation>,
 ) -> Result<bool, ApiError> {
     let node = &context.node;
+    if number.is_some() && !has_owners(context) {
+        // Another member may already serve the agent's requests in the next format.
+        node.barrier(Consistency::Linearizable, timeout).await?;
+    }
     let tombstone = number.and_then(|number| tombstone(context, request, number));
     let next_write = || {
         let machine = &node.view().machine;

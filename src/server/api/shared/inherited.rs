@@ -24,7 +24,7 @@ const LATE_REQUESTS_FOR: Duration = Duration::from_secs(15 * 60);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a failure, and before a lock that is about to end.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
+pub const PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// Returns this run of the program. If its kernel has no name, no later run inherits from it.
 pub fn this_sidecar() -> Sidecar {
