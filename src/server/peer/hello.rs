@@ -221,6 +221,9 @@ pub(super) async fn exchange_hello(
     let HelloAnswer::Accepted { claim } = &response else {
         return Err(PeerFault::HelloRefused(HelloRefusal::NotReady).into());
     };
+    if route.origin != Origin::Seen {
+        *lock(&peer.listens_at) = Some(ip);
+    }
     let remote = Remote { boot: claim.boot, ip };
     let connection =
         Connection::new(node, format(&hello, &response), stream, received, BytesMut::new());
@@ -401,10 +404,12 @@ fn locate_newer_data(
     from: IpAddr,
     response: &HelloAnswer,
 ) -> HelloAnswer {
+    let listens_at = || *lock(&shared.peer(hello.claim.node, &hello.name)?.listens_at);
+    let is_other_host = |ip| ip != from && Some(ip) != listens_at();
     let is_elsewhere = *response == HelloAnswer::Refused(HelloRefusal::RolledBack)
         && hello.class == LinkClass::Consensus
         && Feature::HistoryProofs.is_in(hello.claim.format)
-        && shared.options.hints.ips.linked(&hello.name).is_some_and(|ip| ip != from);
+        && shared.options.hints.ips.linked(&hello.name).is_some_and(is_other_host);
     if is_elsewhere { HelloAnswer::Refused(HelloRefusal::NewerElsewhere) } else { response.clone() }
 }
 

@@ -176,6 +176,8 @@ pub(super) struct Peer {
     /// The address that is dialed last for a further connection, because another daemon with the
     /// peer's name may run there. Its certificate is valid, so it would otherwise win every dial.
     pub(super) stale_address: Mutex<Option<String>>,
+    /// Where the peer's own address has last led. Its dials may come from another IP address.
+    pub(super) listens_at: Mutex<Option<IpAddr>>,
     accepted: mpsc::Sender<Accepted>,
     state: Mutex<PeerState>,
 }
@@ -366,6 +368,7 @@ impl LinkContext {
             link_ended: Notify::new(),
             callback_due: Notify::new(),
             stale_address: Mutex::default(),
+            listens_at: Mutex::default(),
             accepted: sender,
             state: Mutex::new(state),
         });
