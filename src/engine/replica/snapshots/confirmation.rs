@@ -19,7 +19,7 @@ const WAIT_TIMEOUTS: u64 = 2;
 /// An open snapshot that is not offered yet.
 #[derive(Clone, Debug)]
 pub(crate) struct HeldOffer {
-    offer: SnapshotOffer,
+    pub(super) offer: SnapshotOffer,
     /// The start of the wait, and the commit index at that time.
     since: (Instant, Index),
 }

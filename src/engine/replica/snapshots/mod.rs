@@ -69,6 +69,10 @@ impl Replica {
     pub(super) fn snapshots_needed(&mut self, members: Vec<NodeId>) {
         for to in members {
             self.sender.need(to);
+            // A late acknowledgement may have made the core forget a transfer that still runs.
+            if let Some(index) = self.sender.open_index(to) {
+                self.raft.snapshot_started(to, index);
+            }
         }
     }
 

@@ -134,6 +134,12 @@ impl Sender {
         Self { ids_used: first_number(boot), ..Self::default() }
     }
 
+    /// Returns the index of the snapshot that is open for a member.
+    pub(super) fn open_index(&self, member: NodeId) -> Option<Index> {
+        let Outgoing { offer, held, .. } = self.active.get(&member)?;
+        Some(offer.as_ref().or(held.as_ref().map(|held| &held.offer))?.start.index)
+    }
+
     /// Queues `to` for a snapshot, because the core requires one.
     pub(crate) fn need(&mut self, to: NodeId) {
         let known = self.active.contains_key(&to) || self.resting.contains_key(&to);
