@@ -156,6 +156,7 @@ features! {
     /// The leader tells all members which of them have a fault.
     Concerns = 6,
     /// A member that has stopped for lost entries returns if a leader proves that it has them.
+    /// A refusal of old data says whether the newer data was at another address.
     HistoryProofs = 7,
 }
 
