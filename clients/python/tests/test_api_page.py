@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import PATIENCE, Node, needs
+from harness import PATIENCE, Node, members_only, needs
 
 DOCS = Path(__file__).parents[3] / "docs"
 # A new block fails here until it has a test.
@@ -49,6 +49,7 @@ assert (get().payload.read(), get("restored").payload.read()) == (value, b"yes")
 
 @unittest.skipIf(sys.version_info < (3, 11), "the generator needs Python 3.11")
 @needs("openapi_python_client")
+@members_only("administration")
 class GeneratedClient(unittest.TestCase):
     def python(self, directory: str, *arguments: str) -> str:
         command = [sys.executable, *arguments]
