@@ -25,7 +25,7 @@ const REMOVED_MARKS_MAX: usize = 32;
 /// Invariants:
 /// - The term of a mark never decreases, and within a term its last entry does not either. Its boot
 ///   decreases only for a peer with a newer log. The one exception is
-///   [`discard_recent_claims`](Self::discard_recent_claims).
+///   `discard_recent_claims`.
 /// - Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`.
 /// - The claim contains only what is durable on this node.
 #[derive(Debug)]
