@@ -158,6 +158,8 @@ features! {
     /// A member that has stopped for lost entries returns if a leader proves that it has them.
     /// A refusal of old data says whether the newer data was at another address.
     HistoryProofs = 7,
+    /// A member can request the list of another member's agents.
+    AgentLists = 7,
 }
 
 impl Feature {

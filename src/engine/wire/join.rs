@@ -23,6 +23,11 @@ pub enum JoinRequest {
     },
     /// Requests the status of the node that receives this request.
     Status,
+    /// Requests a page of that node's agents, which comes as a [`JoinAnswer::Status`]. Format 7.
+    Agents {
+        /// Where the page begins, as JSON. `api/agents/list.rs` writes and reads it.
+        cursor: Bytes,
+    },
 }
 
 /// The request of a host that wants to become a member.
@@ -181,7 +186,12 @@ impl JoinRefusal {
 const TOKEN_ID_BYTES_MAX: usize = 64;
 
 one_of! {
-    JoinRequest { 1 Join(0), 2 Renew(request: 1..=limits::JOIN_REQUEST_BYTES_MAX), 3 Status {} }
+    JoinRequest {
+        1 Join(0),
+        2 Renew(request: 1..=limits::JOIN_REQUEST_BYTES_MAX),
+        3 Status {},
+        4 Agents(cursor: 1..=limits::JOIN_REQUEST_BYTES_MAX),
+    }
     JoinAnswer {
         1 Issued(0),
         2 Ask { 1 addresses: (1..=limits::VOTERS_MAX, 1..=limits::ADDRESS_BYTES_MAX) },
@@ -256,6 +266,7 @@ mod tests {
             JoinRequest::Join(order()),
             JoinRequest::Renew { request: Bytes::from_static(b"r") },
             JoinRequest::Status,
+            JoinRequest::Agents { cursor: Bytes::from_static(b"{}") },
         ] {
             let mut buffer = BytesMut::from(&encode_join_request(&request)[..]);
             assert_eq!(read_join_request(&mut buffer), Ok(Some(request)));

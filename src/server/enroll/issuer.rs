@@ -63,7 +63,7 @@ impl Issuer {
         // This reads the CA's key, for which a request for the status must not wait.
         let signer = || self.keyring.signer(&self.node, &status);
         match request {
-            JoinRequest::Status => {
+            JoinRequest::Agents { .. } | JoinRequest::Status => {
                 self.member_of(requester, &status)?;
                 match requester.expired {
                     Some(_) => Err(JoinRefusal::NotMember),
