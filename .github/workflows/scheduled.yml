@@ -80,46 +80,7 @@ jobs:
 
   # The files of a release. The job `systemd` tests the Debian package.
   packages:
-    strategy:
-      fail-fast: false
-      matrix:
-        arch: [x86-64, arm64]
-    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
-    timeout-minutes: 90
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2
-      - run: packaging/release --without-systemd
-      - uses: actions/upload-artifact@v4
-        with:
-          name: packages-${{ matrix.arch }}
-          path: target/packages
-          retention-days: 7
-
-  # Both architectures in one cluster.
-  mixed:
-    needs: packages
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/download-artifact@v4
-        with:
-          pattern: packages-*
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 jq qemu-user
-      - run: for archive in packages-*/*.tar.gz; do tar --extract --file "$archive"; done
-      - run: .ci/mixed quorumd-*-linux-x86_64 quorumd-*-linux-aarch64
+    uses: ./.github/workflows/packages.yml
 
   # Builds once what all groups install.
   programs:
