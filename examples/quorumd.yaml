@@ -32,8 +32,8 @@ members:
   web2: "10.0.0.2:7400"
   web3: {address: "10.0.0.3:7400", role: voter}   # the long form; role is voter or learner
 
-# With `voters` instead of `members`, as in cluster/quorumd.yaml, add `bootstrap: never` after the
-# first start.
+# A declared cluster has `voters`, `secret_file` and `bootstrap` instead of `cluster`, `members`,
+# `tls` and `ca`. Its learners have `token_file` and `advertise`. cluster/quorumd.yaml explains them.
 
 # The address at which this node listens for the other members: "IP:port", or ":port" for all
 # interfaces. Default: its own address in `members`, or all interfaces if that is the name of a
