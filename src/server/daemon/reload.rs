@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::check::{self, CheckedFiles};
-use super::run_options::GENERATED;
+use super::run_options::{GENERATED, Source};
 use crate::api::{self, ReloadRequest};
 use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;
@@ -36,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// valid.
 pub(super) struct Reloader {
     path: PathBuf,
+    /// Set if the file stands for options.
+    advice_on_edits: Option<String>,
     config: Config,
     tls: LiveTls,
     log: LogControl,
@@ -74,17 +76,20 @@ impl Reloader {
     /// not end the process. A SIGHUP that arrives before [`run`](Self::run) is called is handled
     /// there. Needs a running tokio runtime.
     pub fn new(
-        path: PathBuf,
+        source: Source,
         config: Config,
         token: Option<String>,
         tls: LiveTls,
         log: LogControl,
     ) -> io::Result<Self> {
+        let advice_on_edits = source.advice_on_edits();
+        let path = source.path;
         log_file_warnings(&config, &path, &tls.credentials());
         let options = watch::Sender::new(config.api_options());
         let enroll_options = watch::Sender::new(Arc::new(check::enroll_options(&config, &path)));
         Ok(Self {
             path,
+            advice_on_edits,
             config,
             tls,
             log,
@@ -263,14 +268,7 @@ impl Reloader {
         let empty_access = empty_access(&warnings);
 
         let awaiting_restart = needs_restart(&self.config, &config);
-        let mut errors: Vec<String> = awaiting_restart
-            .iter()
-            .map(|setting| {
-                format!(
-                    "`{setting}` has changed: restart the daemon, or restore the previous value"
-                )
-            })
-            .collect();
+        let mut errors = self.restart_errors(&awaiting_restart);
         errors.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
 
         // Neither a comment before the last rule nor a half-written file must open the store.
@@ -300,6 +298,9 @@ impl Reloader {
         }
 
         let mut changed = changed_settings(&self.config, &config);
+        if let Some(advice) = self.advice_on_edits.as_ref().filter(|_| !changed.is_empty()) {
+            log::warn!("{advice}");
+        }
         if self.tls.differ(&credentials) {
             self.tls.replace(&credentials).map_err(|error| error.to_string())?;
             changed.push("certificates".to_owned());
@@ -322,6 +323,14 @@ impl Reloader {
 
         self.config = config;
         Ok(changed)
+    }
+
+    /// Returns an error for each setting, and one more if a plain restart would erase the changes.
+    fn restart_errors(&self, settings: &[&str]) -> Vec<String> {
+        let errors = settings.iter().map(|setting| {
+            format!("`{setting}` has changed: restart the daemon, or restore the previous value")
+        });
+        errors.chain(self.advice_on_edits.clone().filter(|_| !settings.is_empty())).collect()
     }
 
     /// Logs certificates that expire soon: once within 30 days, once within 7 days and once within

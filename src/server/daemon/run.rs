@@ -106,7 +106,7 @@ fn start(options: &RunOptions) -> Result<(), Failure> {
 
         let credentials = credentials.map_or_else(|| check::credentials(&config), Ok)?;
         let tls = LiveTls::new(&credentials).map_err(|error| usage(anyhow!("{error}")))?;
-        let reloader = Reloader::new(source.path, config.clone(), token, tls.clone(), log);
+        let reloader = Reloader::new(source, config.clone(), token, tls.clone(), log);
         let reloader = reloader.context("cannot listen for signals")?;
         serve(&config, tls, reloader, descriptors, signals).await
     });

@@ -150,6 +150,17 @@ impl RunOptions {
 }
 
 impl Source {
+    /// Says how to keep an edit of the file, if the next start would undo it.
+    pub(super) fn advice_on_edits(&self) -> Option<String> {
+        self.generated.is_some().then(|| {
+            format!(
+                "this daemon runs with options, so its next start overwrites {}: copy that file, \
+                 and start the daemon with only `--config COPY`",
+                self.path.display()
+            )
+        })
+    }
+
     /// Returns the configuration and its warnings.
     pub(super) fn read(&self) -> anyhow::Result<(Config, Vec<String>)> {
         let Some(text) = &self.generated else {

@@ -4,6 +4,7 @@
 //! DATA_DIR/tls/, ca/            as `quorumd init` writes them beside the configuration
 //! DATA_DIR/tls/join.key         the key with which an ephemeral learner joins, each time
 //! DATA_DIR/command-line.yaml    the options, if the node has no configuration file
+//! DATA_DIR/command-line.old     the last such file that had more settings than the options
 //! ```
 
 use std::convert::Infallible;
@@ -12,7 +13,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use quorumd_base::log;
 use tokio::task::block_in_place;
 
@@ -62,13 +63,37 @@ pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
         issue_certificate(config, ca)?;
     }
 
+    source.generated.as_ref().map_or(Ok(()), |text| save_options(&source.path, text))
+}
+
+/// Writes the file that stands for the options, and keeps what an operator may have added to it.
+fn save_options(path: &Path, text: &str) -> Result<(), Failure> {
+    let previous = fs::read_to_string(path).unwrap_or_default();
     // An unchanged file is not written, so that a node starts on a full disk.
-    if let Some(text) = &source.generated
-        && fs::read_to_string(&source.path).ok().as_ref() != Some(text)
-    {
-        replace_file(&source.path, 0o600, text)?;
+    if previous == text {
+        return Ok(());
     }
-    Ok(())
+
+    let is_dropped = |old: &&str| settings(text).all(|new| new != *old);
+    let dropped = Vec::from_iter(settings(&previous).filter(is_dropped));
+    if !dropped.is_empty() {
+        let copy = path.with_extension("old");
+        fs::rename(path, &copy).with_context(|| format!("cannot create {}", copy.display()))?;
+        log::warn!(
+            settings = dropped.join(", "),
+            "{} had settings that the options lack, and that no longer apply: to keep them, start \
+             the daemon with only `--config` and a copy of {}",
+            path.display(),
+            copy.display()
+        );
+    }
+    Ok(replace_file(path, 0o600, text)?)
+}
+
+/// Returns the top-level keys of a configuration, even of an invalid one.
+fn settings(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().filter(|line| line.starts_with(char::is_alphabetic));
+    lines.filter_map(|line| Some(line.split_once(':')?.0))
 }
 
 fn issue_certificate(config: &Config, ca: &AuthorityOptions) -> Result<(), PkiError> {

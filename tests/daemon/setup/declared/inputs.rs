@@ -8,9 +8,9 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Fleet, command_for, ctl, expect, lose_volume, until_doctor_says};
+use super::{Fleet, command_for, ctl, expect, lose_volume, until_doctor_says, until_log};
 use crate::setup::join::hosts::{problem, said, until_problem};
-use crate::support::harness::{Node, has, in_namespaces, quorumctl, quorumd};
+use crate::support::harness::{Node, Port, has, in_namespaces, quorumctl, quorumd};
 
 #[test]
 fn bootstrap_never_is_reloaded_and_matters_only_without_data() {
@@ -198,4 +198,36 @@ fn a_read_only_mount_is_not_exposed_unless_it_is_a_sandbox() {
         node.stop();
     }
     expect(0, Command::new("umount").arg(&volume));
+}
+
+#[test]
+fn an_edit_of_the_saved_options_is_never_lost_silently() {
+    let mut fleet = Fleet::start(1);
+    let (node, port) = (&mut fleet.voters[0], Port::reserve());
+    ctl(node, "reload");
+    assert!(!node.log().contains("--config"), "{}", node.log());
+
+    let reloadable = fs::read_to_string(&node.config).unwrap() + "access: {}\n";
+    fs::write(&node.config, &reloadable).unwrap();
+    ctl(node, "reload");
+    until_log(node, "its next start overwrites");
+
+    let edited = format!("{reloadable}agents:\n  listen: '{}'\n", port.address);
+    fs::write(&node.config, &edited).unwrap();
+    let advice = expect(4, quorumctl(&node.socket).arg("reload"));
+    assert!(advice.contains("--config COPY"), "{advice}");
+    let page = until_doctor_says(node, "--config COPY");
+    assert!(!page.contains("systemctl restart"), "{page}");
+
+    node.stop();
+    fleet.run_all();
+    let node = &mut fleet.voters[0];
+    until_log(node, "access, agents");
+
+    node.stop();
+    node.config = node.home.join("quorumd.yaml");
+    fs::copy(node.data.join("command-line.old"), &node.config).unwrap();
+    assert_eq!(fs::read_to_string(&node.config).unwrap(), edited);
+    node.run();
+    node.until_ready();
 }
