@@ -1,13 +1,14 @@
-//! `quorumd agent-token`: writes the token of an agent, and prints its key.
+//! `quorumd agent-token`: writes the token of an agent, and prints its key and a rule for it.
 //!
 //! This needs no running cluster, because a token has no rights until a rule lists its key.
 
+use std::io::{self, IsTerminal as _, Write as _};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
-use quorumd_base::limits;
+use quorumd_base::{is_node_name, limits};
 use quorumd_support::yaml::values;
 
 use super::check;
@@ -21,7 +22,8 @@ const PORT: u16 = 7403;
 /// The command line options of `quorumd agent-token`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Add the printed key to `agents.rules.NAME.keys` on all members that serve agents.
+Add the printed key to `agents.rules.NAME.keys` on all members that serve agents. If standard
+error is a terminal, it shows a whole rule to paste, which is named after the file.
 
 Examples:
   quorumd agent-token shop.token --members q1,q2,q3 --secret-file cluster.secret
@@ -57,7 +59,36 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 
 /// Prints the key of a new token, or of an existing one.
 pub fn agent_token(options: &AgentTokenOptions) -> ExitCode {
-    report_result(find_or_create(options).map(|token| print_line(&token.key())))
+    report_result(find_or_create(options).map(|token| {
+        print_line(&token.key());
+        // Scripts may take the key from both streams together.
+        if io::stderr().is_terminal() {
+            let _ = writeln!(io::stderr(), "{}", rule(&options.file, &token));
+        }
+    }))
+}
+
+/// Returns a section of the configuration with which the recipes of the manual work.
+fn rule(file: &Path, token: &AgentToken) -> String {
+    let name = file.file_prefix().and_then(|name| name.to_str());
+    let name = name.filter(|name| is_node_name(name)).unwrap_or("app");
+    let port = token.addresses.first().and_then(|it| it.rsplit_once(':')?.1.parse().ok());
+    let port = port.unwrap_or(PORT);
+    let key = token.key();
+    format!(
+        r#"
+# Add this to quorumd.yaml on each voter. If the rule exists, add only the key.
+agents:
+  listen: ":{port}"
+  rules:
+    {name}:
+      keys: ["{key}"]
+      # These are the names in the manual's recipes. Replace them with your own.
+      campaign: [billing, orders, report, "shop/*"]
+      lock: ["order-*", "stock/*", "mail/*", "shop/*", quorumd-once/report]
+      read: ["app/*", "jobs/*", "shop/*", quorumd-once/report]
+      write: ["jobs/*", "shop/*", quorumd-once/report]"#
+    )
 }
 
 fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {

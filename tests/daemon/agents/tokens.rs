@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use quorumd::server::pki::{AgentToken, Authority};
@@ -11,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use super::port::one_voter;
 use crate::support::agents::{ALL, AgentCluster, Direct};
 use crate::support::harness::{
-    CLUSTER, Node, Port, ctl, expect_ctl, quorumd, test_directory, wait_until,
+    CLUSTER, Node, Port, ctl, expect_ctl, has, program, quorumd, test_directory, wait_until,
 };
 use crate::support::http::{get, put};
 
@@ -102,6 +103,54 @@ fn a_replaced_token_passes_on_its_locks_and_doctor_finds_who_still_lists_it() {
     agents.cluster.restart_node(2);
     assert!(Direct::open(agents.address(2), &agents.token("new")).is_err());
     assert!(ctl(agents.cluster.socket(2), &["ca", "rotate"]).2.contains("agents"));
+}
+
+#[test]
+fn the_rule_on_a_terminal_admits_the_names_of_the_guide() {
+    if !has(&["script"]) {
+        return;
+    }
+    let directory = test_directory();
+    let (home, port) = (directory.path(), Port::reserve());
+    run(home, 0, "secret secret");
+    let rule_for = |file: &str| {
+        let options = format!("--members {} --secret-file secret", port.address);
+        let line = format!("\"$QUORUMD\" agent-token '{file}' {options} >key");
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).env("QUORUMD", program("quorumd"));
+        String::from_utf8(script.current_dir(home).output().unwrap().stdout).unwrap()
+    };
+    assert!(rule_for("no: name").contains("    app:"));
+    let rule = rule_for("shop.2.token");
+    assert!(rule.contains("    shop:") && !rule.contains("qa1."), "{rule}");
+    let key = fs::read_to_string(home.join("key")).unwrap();
+    assert_eq!(key.trim(), run(home, 0, "agent-token shop.2.token"));
+
+    let mut node = Node::new("q1", home);
+    node.config = home.join("q.yaml");
+    let config = format!(
+        "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\nsocket: {{path: s}}\n{}",
+        node.port.address,
+        rule.replace("listen: \"", &format!("listen: \"{}", port.address.ip()))
+    );
+    fs::write(&node.config, config).unwrap();
+    node.run();
+    node.until_ready();
+
+    let agent = Direct::open(port.address, &home.join("shop.2.token")).unwrap();
+    for (request, status) in [
+        ("POST /v1/locks/order-17?for=5s", 200),
+        ("POST /v1/locks/stock%2Ftea?for=5s", 200),
+        ("POST /v1/locks/mail%2F3?for=5s", 200),
+        ("GET /v1/elections/billing", 200),
+        ("GET /v1/elections/report", 200),
+        ("PUT /v1/kv/jobs/report", 201),
+        ("GET /v1/kv/jobs/report", 200),
+        ("GET /v1/kv?prefix=shop/", 200),
+        ("GET /v1/kv?prefix=bank/", 403),
+    ] {
+        agent.ask(request, &[], "").expect(status);
+    }
 }
 
 #[test]
