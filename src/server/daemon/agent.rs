@@ -21,6 +21,7 @@ use super::exit::{ExitCode, Failure, report_result};
 use super::run_options::value;
 use super::signals::StopSignals;
 use super::sockets::LocalSocket;
+use super::watchdog::Watchdog;
 use crate::agent::{self, Options, Sockets};
 use crate::config::{SOCKET_MODE, SOCKET_PATH, Socket};
 use crate::host::{AccessOptions, AccessRules};
@@ -93,6 +94,7 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
         let mut signals = StopSignals::new().context("cannot listen for signals")?;
         // Tools send SIGHUP after they have replaced the token, which the agent notices by itself.
         let _hangup = signal(SignalKind::hangup()).context("cannot listen for signals")?;
+        let _watchdog = Watchdog::start().context("cannot start the watchdog")?;
         let local = LocalSocket::new(&socket, descriptors.local)?;
         let cleanup = local.cleanup(&socket);
 

@@ -93,6 +93,16 @@ fn daemon_unit_has_a_strict_sandbox() {
     assert!(!content, "a looser sandbox is not reported: {said}");
 }
 
+#[test]
+fn agent_unit_has_the_sandbox_of_the_daemon() {
+    let [daemon, agent] = ["quorumd", "quorumd-agent"].map(|name| {
+        let unit = fs::read_to_string(repository(&format!("systemd/{name}.service"))).unwrap();
+        let sandbox = &unit[unit.find("NoNewPrivileges").unwrap()..unit.find("[Install]").unwrap()];
+        Vec::from_iter(sandbox.lines().filter(|line| !line.starts_with('#'))).join("\n")
+    });
+    assert_eq!(agent, daemon);
+}
+
 /// The socket on which systemd receives notifications from a daemon (sd_notify(3)).
 struct NotifySocket(UnixDatagram);
 
