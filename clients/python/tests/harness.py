@@ -248,3 +248,13 @@ def serve(test: unittest.TestCase, handle: Callable[[socket.socket], None]) -> s
 
     threading.Thread(target=accept, daemon=True).start()
     return path
+
+
+def document(**fields: object) -> bytes:
+    body = json.dumps(fields).encode()
+    return b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(body) + body
+
+
+def refusal(status: int, code: str) -> bytes:
+    answer = document(status=status, code=code, title="", detail="")
+    return answer.replace(b"200 OK", b"%d No" % status)

@@ -13,7 +13,9 @@ from types import FrameType
 from harness import Case, Node, until
 
 # The modules that own leases or connections. Any other code counts as one step of its caller.
-OWNERS = re.compile(r"quorumd\._(acquire|blocking|follower|guard|hold|http|own_lease|registration)")
+OWNERS = re.compile(
+    r"quorumd\._(acquire|blocking|follower|guard|hold|http|leadership|own_lease|registration)"
+)
 
 
 class TimeLimit(TimeoutError):
@@ -72,8 +74,13 @@ class Interruptions(Case):
             with self.client.register(self.name, "", ttl=3600, info=self.name):
                 pass
 
+        def lead() -> None:
+            with candidate.lead(grace=3600):  # Raises if an earlier block is still being renewed.
+                pass
+
         # Hundreds of runs are faster on a cluster of one node.
         self.client = self.other = Node("alone", "init").client
+        candidate = self.client.candidate(self.name)
         stepper = Stepper()
         self.addCleanup(
             signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, stepper.handle)
@@ -83,7 +90,7 @@ class Interruptions(Case):
         self.addCleanup(gc.enable)
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-            for work in lock, queue, register:
+            for work in lock, queue, register, lead:
                 work()  # Fills the caches.
                 while stepper.interrupts(work):
                     pass

@@ -19,6 +19,8 @@ PAGE = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(
     "```python\n(.*?)```", re.sub(r"\b(ttl|stale_after)=10\b", r"\1=2", PAGE), re.DOTALL
 )
+# `tests/daemon/manual/examples/consumers.rs` runs the recipes for long work.
+BLOCKS = [block for block in BLOCKS if "candidate.lead(" not in block]
 # A new block fails here until it has a test.
 FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, TIMED = BLOCKS[:7]
 LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = BLOCKS[7:]

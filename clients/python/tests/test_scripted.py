@@ -10,7 +10,7 @@ import unittest
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, serve, some, until
+from harness import PATIENCE, document, refusal, serve, some, until
 
 
 def stream(*messages: object) -> bytes:
@@ -18,16 +18,6 @@ def stream(*messages: object) -> bytes:
     body = "".join(json.dumps(message) + "\n" for message in messages).encode()
     head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
     return head + b"".join(b"1\r\n%c\r\n" % byte for byte in body)
-
-
-def document(**fields: object) -> bytes:
-    body = json.dumps(fields).encode()
-    return b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(body) + body
-
-
-def refusal(status: int, code: str) -> bytes:
-    answer = document(status=status, code=code, title="", detail="")
-    return answer.replace(b"200 OK", b"%d No" % status)
 
 
 GRANT = document(name="a", token=7, until_ms=5000, revision=7)

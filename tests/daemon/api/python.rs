@@ -75,6 +75,7 @@ modules! {
     test_holds,
     test_interruptions,
     test_keys,
+    test_leadership,
     test_processes,
     test_readme,
     test_runtimes,

@@ -9,7 +9,17 @@
 
 from . import _linux, messages  # noqa: F401 (the first import checks the system)
 from ._acquire import AsyncAcquiring, HoldOptions
-from ._blocking import Acquiring, Candidate, Client, Hold, Registration, Stream, TimedLock, Watch
+from ._blocking import (
+    Acquiring,
+    Candidate,
+    Client,
+    Hold,
+    Leadership,
+    Registration,
+    Stream,
+    TimedLock,
+    Watch,
+)
 from ._call import ReadOptions, WriteOptions
 from ._candidate import AsyncCandidate, Step
 from ._child import RunOptions
@@ -31,6 +41,7 @@ from ._errors import (
     Unexpected,
 )
 from ._hold import AsyncHold, HoldNote
+from ._leadership import AsyncLeadership
 from ._registration import AsyncRegistration
 from ._stream import AsyncStream
 from ._timed import AsyncTimedLock
@@ -57,6 +68,7 @@ __all__ = [
     "AsyncCandidate",
     "AsyncClient",
     "AsyncHold",
+    "AsyncLeadership",
     "AsyncRegistration",
     "AsyncStream",
     "AsyncTimedLock",
@@ -80,6 +92,7 @@ __all__ = [
     "Interrupted",
     "Invalid",
     "Leader",
+    "Leadership",
     "LeaseNotFound",
     "LockHeld",
     "Loss",

@@ -15,6 +15,7 @@ from ._codec import Data, Duration
 from ._errors import HoldLost
 from ._guard import Guarded
 from ._hold import AsyncHold, BaseHold
+from ._leadership import AsyncLeadership, BaseLeadership, Term
 from ._registration import AsyncRegistration
 from ._stream import AsyncStream
 from ._timed import AsyncTimedLock
@@ -183,6 +184,32 @@ class TimedLock:
         block(self._twin.__aexit__())
 
 
+class Leadership(BaseLeadership, Guarded):
+    """The right to work under one token, which a thread renews until the end of `with`.
+
+    Nothing interrupts the block, so use `check`, `lost` or `on_lost`. If the leadership was lost
+    while the block ran, leaving the block raises `HoldLost`.
+    """
+
+    _twin: AsyncLeadership
+
+    def __init__(self, twin: AsyncLeadership) -> None:
+        super().__init__(twin)
+        self.name = twin.name
+
+    lost = _blocking(AsyncLeadership.lost)
+
+    def _term(self) -> Term:
+        return self._twin._term()
+
+    def _enter(self) -> None:
+        block(self._twin._enter())
+
+    def _exit(self, error: object) -> None:
+        if (loss := block(self._term().end())) and error is None:
+            raise HoldLost(self.name, loss)
+
+
 class Candidate:
     """One candidate in an election, until `leave` or the end of `with`.
 
@@ -194,6 +221,14 @@ class Candidate:
 
     step = _blocking(AsyncCandidate.step)
     leave = _blocking(AsyncCandidate.leave)
+
+    def lead(self, *, grace: Duration, wait: Duration | None = None) -> Leadership:
+        """Returns a context manager that waits for its turn, and leads until its block has ended.
+
+        `grace` is the time that the work needs to stop. After `wait`, entering raises the last
+        error, which is `LockHeld` for a standby.
+        """
+        return Leadership(self._twin.lead(grace=grace, wait=wait))
 
     def __enter__(self) -> Self:
         return self

@@ -1,6 +1,7 @@
 """A candidate that leads an election one step at a time, through `/v1/lead/{name}`.
 
-Nothing runs in the background, so a program that hangs stops leading.
+For single steps nothing runs in the background, so a program that hangs stops leading.
+`_leadership.py` renews the steps of long work.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from typing import TYPE_CHECKING
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
 from ._errors import Connect, Error, LockHeld
+from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
+from ._threads import native_thread
 from ._wait import NEVER, now, sleep_until
 from .messages import LeadAnswer
 
@@ -37,6 +40,11 @@ class _Candidacy:
     pid: int
     token: int | None = None
     has_left: bool = False
+    term: Term | None = None
+
+    def __post_init__(self) -> None:
+        self.mutex = native_thread.RLock()
+        """Lets only one thread begin a term."""
 
     def is_inherited(self) -> bool:
         # Servers such as uWSGI fork without running Python's hooks.
@@ -44,6 +52,14 @@ class _Candidacy:
 
     def is_active(self) -> bool:
         return not (self.has_left or self.is_inherited())
+
+    def end(self, resignation: Call) -> Call | None:
+        """Ends the steps. Returns the request to send, unless running work must stop first."""
+        self.has_left = True
+        if term := self.term:
+            term.resignation = resignation
+            term.lose(LEFT)
+        return None if term and term.is_working else resignation
 
 
 class Step:
@@ -87,8 +103,19 @@ class AsyncCandidate:
         an `Error` if repeating the request will not help. Earlier steps stay valid in all cases,
         even if this call is cancelled.
         """
-        length, give_up = seconds(length), deadline_after(wait)
+        outcome = await self._step(seconds(length), deadline_after(wait))
+        return outcome if isinstance(outcome, Step) else None
 
+    def lead(self, *, grace: Duration, wait: Duration | None = None) -> AsyncLeadership:
+        """Returns a context manager that waits for its turn, and leads until its block has ended.
+
+        `grace` is the time that the work needs to stop. After `wait`, entering raises the last
+        error, which is `LockHeld` for a standby.
+        """
+        return AsyncLeadership(self, seconds(grace), wait)
+
+    async def _step(self, length: float, give_up: float) -> Step | Error | None:
+        """Returns the last error at `give_up`, and None after a concurrent `leave`."""
         # With a new id after `leave`, a DELETE that arrives late cannot end the new step.
         candidacy = self._candidacy
         if candidacy is None or not candidacy.is_active():
@@ -106,7 +133,7 @@ class AsyncCandidate:
                 candidacy.token = outcome.token
                 return Step(outcome, sent + length, candidacy)
             if now() >= give_up:
-                break
+                return outcome
             # An early refusal means that it is this candidate's turn, so only a second one pauses.
             paced_from = sent_before if isinstance(outcome, LockHeld) else sent
             await sleep_until(min(paced_from + _REPEAT_AFTER, give_up))
@@ -116,6 +143,7 @@ class AsyncCandidate:
         """Ends the current step and leaves the queue, so stop the work first.
 
         If this fails, the queue entry expires by itself. A later `step` joins the queue again.
+        During a block of `lead`, this tells the work to stop, and the block's end hands over.
         """
         if call := self._end(self._candidacy):
             await call.within(retry_for=self._daemon.retry_for).fetch()
@@ -138,14 +166,18 @@ class AsyncCandidate:
         candidacy.has_left = True
         if candidacy.token is not None:
             call = self._daemon.call("DELETE", "/v1/elections/", self._name, token=candidacy.token)
-            with contextlib.suppress(Error):  # The queue entry expires by itself.
-                await call.fetch(now() + LEAVE_WITHIN)
+            if candidacy.end(call):
+                with contextlib.suppress(Error):  # The queue entry expires by itself.
+                    await call.fetch(now() + LEAVE_WITHIN)
+
+    def _step_request(self, candidacy: _Candidacy, length: float) -> Call:
+        query = {"for": duration_text(length), "id": candidacy.id, "value": self._value}
+        return self._daemon.call("POST", "/v1/lead/", self._name, **query)
 
     async def _request(
         self, candidacy: _Candidacy, length: float, wait: float
     ) -> LeadAnswer | Error:
-        query = {"for": duration_text(length), "id": candidacy.id, "value": self._value}
-        call = self._daemon.call("POST", "/v1/lead/", self._name, **query)
+        call = self._step_request(candidacy, length)
         if wait > 0:
             call.waiting(min(wait, _REQUEST_WAIT_MAX))
 
@@ -169,5 +201,4 @@ class AsyncCandidate:
         """Ends the steps of this process, and returns the request that tells the daemon."""
         if candidacy is None or candidacy.is_inherited():
             return None
-        candidacy.has_left = True
-        return self._daemon.call("DELETE", "/v1/lead/", self._name, id=candidacy.id)
+        return candidacy.end(self._daemon.call("DELETE", "/v1/lead/", self._name, id=candidacy.id))

@@ -5,6 +5,7 @@ lock does not depend on its connection: if the connection breaks, the thread req
 entry again, and the last confirmation remains valid in the meantime.
 """
 
+import abc
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
@@ -14,8 +15,8 @@ from ._call import Call, Lines, trusted_seconds
 from ._codec import Json
 from ._errors import Error, LeaseNotFound
 from ._own_lease import OwnLease
-from ._threads import native_thread
-from ._wait import NEVER, DeadlinePassed, Wakeup, in_thread, now, sleep_until
+from ._threads import native_thread, start_for_program
+from ._wait import NEVER, DeadlinePassed, Wakeup, block, in_thread, now, sleep_until
 from .messages import HoldState, Loss
 
 _log = logging.getLogger("quorumd")
@@ -33,11 +34,10 @@ EXPIRED = Loss(kind="expired", reason="its lease was not confirmed in time")
 _INHERITED = Loss(kind="released", reason="it belongs to the process that forked this one")
 
 
-class Standing:
-    """The state of a held lock, shared by all threads. A loss is final."""
+class Validity(abc.ABC):
+    """The state of a held lock or leadership, shared by all threads. A loss is final."""
 
-    def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
-        self.lease = lease
+    def __init__(self, valid_until: float, grace: float) -> None:
         self.grace = grace
         self._state = HoldState(condition="held", valid_until=valid_until)
         self.latest_deadline = valid_until
@@ -45,6 +45,10 @@ class Standing:
         self._listeners: list[Callable[[], None]] = []
         # Reentrant, because a signal handler may use the `Hold`.
         self._mutex = native_thread.RLock()
+
+    @abc.abstractmethod
+    def is_inherited(self) -> bool:
+        """Returns True in a forked child."""
 
     def state(self) -> HoldState:
         """Reads the clock itself, because the follower may not have run since a pause."""
@@ -54,7 +58,7 @@ class Standing:
         self.update(lambda state: _lost(state, loss))
 
     def update(self, change: Callable[[HoldState], HoldState]) -> HoldState:
-        if self.lease.is_inherited:  # The fork may have copied the mutex while it was locked.
+        if self.is_inherited():  # The fork may have copied the mutex while it was locked.
             return _lost(self._state, _INHERITED)
         with self._mutex:
             old = self._state
@@ -86,6 +90,25 @@ class Standing:
                 if state.loss or wanted(state) or now() >= deadline:
                     return state
                 await wakeup.wait(min(deadline, state.valid_until - self.grace))
+
+    def on_lost(self, token: int, callback: Callable[[Loss], object]) -> None:
+        def wait() -> None:
+            loss = block(self.until(lambda _: False, NEVER)).loss
+            if loss and loss.kind != "released":
+                callback(loss)
+
+        start_for_program(f"quorumd on_lost {token}", wait)
+
+
+class Standing(Validity):
+    """The state of a lock under a lease of this process."""
+
+    def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
+        super().__init__(valid_until, grace)
+        self.lease = lease
+
+    def is_inherited(self) -> bool:
+        return self.lease.is_inherited
 
 
 def _lost(state: HoldState, loss: Loss) -> HoldState:

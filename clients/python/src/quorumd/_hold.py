@@ -14,12 +14,11 @@ from ._call import WriteOptions
 from ._child import Argument, Child, RunOptions
 from ._codec import Data, Duration, deadline_after, seconds, to_bytes
 from ._errors import Error, HoldLost, Invalid, LeaseNotFound
-from ._follower import LEASE_ENDED, RELEASED, Standing
+from ._follower import LEASE_ENDED, RELEASED, Standing, Validity
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
-from ._threads import start_for_program
 from ._txn import Compare
-from ._wait import NEVER, block, in_this_loop, now
+from ._wait import NEVER, in_this_loop, now
 from .messages import HoldState, Loss, ReleaseAnswer
 
 if TYPE_CHECKING:
@@ -101,13 +100,7 @@ class BaseHold:
 
     def on_lost(self, callback: Callable[[Loss], object]) -> None:
         """Calls a function in another thread when the lock is lost, but not after a release."""
-
-        def wait() -> None:
-            loss = block(self._standing.until(lambda _: False, NEVER)).loss
-            if loss and loss.kind != "released":
-                callback(loss)
-
-        start_for_program(f"quorumd on_lost {self.token}", wait)
+        self._standing.on_lost(self.token, callback)
 
     def note(self) -> HoldNote:
         """Returns what another process needs to take over a lock with `outlives_process`."""
@@ -131,7 +124,7 @@ class AsyncHold(BaseHold, AsyncOwner):
     def __init__(self, name: str, token: int, place: str, standing: Standing) -> None:
         super().__init__(name, token, place, standing)
         self._seen = standing.state()
-        self._block: _Block | None = None
+        self._block: CancelOnLoss | None = None
 
     async def lost(self, timeout: Duration | None = None) -> Loss | None:
         """Waits until the lock is lost or released. Returns None if it is still held after
@@ -215,7 +208,7 @@ class AsyncHold(BaseHold, AsyncOwner):
         if self._block:
             raise RuntimeError("a Hold can be entered only once")
         await self._enter()
-        self._block = _Block(self._standing)
+        self._block = CancelOnLoss(self._standing)
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
@@ -225,10 +218,10 @@ class AsyncHold(BaseHold, AsyncOwner):
             raise HoldLost(self.name, loss) from error
 
 
-class _Block:
+class CancelOnLoss:
     """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline."""
 
-    def __init__(self, standing: Standing) -> None:
+    def __init__(self, standing: Validity) -> None:
         task = asyncio.current_task()
         assert task
         self._task = task

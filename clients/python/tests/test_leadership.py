@@ -1,0 +1,154 @@
+"""`candidate.lead`, whose steps a thread renews. The process tests run its recipes under faults."""
+
+import asyncio
+import contextlib
+import queue
+import socket
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import quorumd
+from harness import PATIENCE, Case, document, refusal, serve, some, until
+
+
+def granted(token: int) -> bytes:
+    return document(name="a", token=token, revision=9)
+
+
+class WithScript(unittest.TestCase):
+    def daemon(self, *responses: bytes) -> str:
+        """Returns a socket that sends these responses, and then those that the test adds."""
+        self.requests = requests = queue.Queue[bytes]()
+        self.responses = script = queue.Queue[bytes]()
+        for response in responses:
+            script.put(response)
+
+        def respond(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError):
+                requests.put(connection.recv(65536))
+                connection.sendall(script.get())
+
+        return serve(self, respond)
+
+    def candidate(self, *responses: bytes) -> quorumd.Candidate:
+        return quorumd.Client(self.daemon(*responses)).with_pid().candidate("a", "v")
+
+    def last_of(self, count: int) -> bytes:
+        """Waits for this many requests, and checks that no further one follows."""
+        requests = [self.requests.get(timeout=PATIENCE) for _ in range(count)]
+        self.assertRaises(queue.Empty, self.requests.get, timeout=0.7)
+        return requests[-1]
+
+    def test_a_refusal_or_a_new_token_stops_the_work_and_the_requests(self) -> None:
+        for response in refusal(409, "lock_held"), refusal(403, "forbidden"), granted(8):
+            candidate, losses = self.candidate(granted(7), response), queue.Queue[quorumd.Loss]()
+            with self.assertRaises(quorumd.HoldLost), candidate.lead(grace=2) as leadership:
+                leadership.on_lost(losses.put)
+                self.assertEqual(losses.get(timeout=PATIENCE).kind, "reported")
+                self.assertRegex(self.last_of(2), rb"for=6000ms&id=\w+&value=v&pid=\d+&timeout")
+
+    def test_transient_errors_are_retried(self) -> None:
+        errors = [refusal(status, "any") for status in (429, 503, 504)]
+        candidate = self.candidate(granted(7), *errors, b"", granted(7), granted(8))
+        with self.assertRaisesRegex(quorumd.HoldLost, "token 8"), candidate.lead(grace=2) as it:
+            it.lost(PATIENCE)
+
+    def test_the_block_is_cancelled_while_a_request_hangs(self) -> None:
+        async def main() -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7)), timeout=10 * PATIENCE)
+            async with client.candidate("a").lead(grace=3600):
+                await asyncio.sleep(PATIENCE)
+                self.fail("the block was not cancelled")
+
+        self.assertRaises(quorumd.HoldLost, asyncio.run, main())
+
+    def test_a_suspend_is_a_loss_that_no_late_grant_takes_back(self) -> None:
+        with self.assertRaises(quorumd.HoldLost), self.candidate(granted(7)).lead(grace=2) as it:
+            self.last_of(2)
+            with mock.patch("quorumd._follower.now", return_value=quorumd.now() + 4):
+                self.assertRaises(quorumd.HoldLost, it.check)
+            self.responses.put(granted(7))
+            self.assertRaises(queue.Empty, self.requests.get, timeout=0.7)
+
+    def test_no_work_begins_with_a_late_first_step(self) -> None:
+        sent_long_ago = mock.patch("quorumd._candidate.now", return_value=quorumd.now() - 4)
+        leadership = self.candidate(granted(7)).lead(grace=3600, wait=0)
+        with sent_long_ago, self.assertRaises(quorumd.TimedOut), leadership:
+            self.fail("the work has begun")
+
+    def test_a_cancelled_block_is_renewed_and_leaves_after_its_last_renewal(self) -> None:
+        client = quorumd.AsyncClient(self.daemon(granted(7), granted(7)))
+        cleaned_up = threading.Event()
+
+        async def main() -> None:
+            async with client.candidate("a") as candidate, candidate.lead(grace=2):
+                try:
+                    some(asyncio.current_task()).cancel()
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    until(lambda: self.requests.qsize() == 3)
+                    cleaned_up.set()
+
+        with ThreadPoolExecutor() as pool:
+            program = pool.submit(asyncio.run, main())
+            cleaned_up.wait(PATIENCE)
+            self.assertIn(b"POST", self.last_of(3))
+            for response in granted(7), document():
+                self.responses.put(response)
+            self.assertIn(b"DELETE /v1/lead/", self.last_of(1))
+            self.assertIsInstance(program.exception(), asyncio.CancelledError)
+
+
+class WithDaemon(Case):
+    def leader(self) -> int | None:
+        leader = self.other.election(self.name).leader
+        return leader.token if leader else None
+
+    def test_a_forced_takeover_stops_the_work_and_its_writes(self) -> None:
+        with self.client.candidate(self.name) as candidate:
+            with self.assertRaises(quorumd.HoldLost), candidate.lead(grace=PATIENCE) as first:
+                self.client.put(self.name, "1", fence=first.fence())
+                self.other.resign(self.name, first.token)
+                self.assertEqual(some(first.lost(PATIENCE)).kind, "reported")
+                with self.assertRaises(quorumd.Problem):
+                    self.client.put(self.name, "2", fence=first.fence())
+            with candidate.lead(grace=PATIENCE) as second:
+                self.assertGreater(second.token, first.token)
+
+    def test_an_exception_hands_over(self) -> None:
+        candidate = self.client.candidate(self.name)
+        with self.assertRaises(KeyError), candidate, candidate.lead(grace=3600) as leadership:
+            raise KeyError
+        until(lambda: not self.leader())
+        self.assertRaises(quorumd.HoldLost, leadership.check)
+
+    def test_leaving_stops_the_work_and_hands_over_only_after_it(self) -> None:
+        candidate = self.client.candidate(self.name)
+        with self.assertRaises(quorumd.HoldLost), candidate.lead(grace=3600) as leadership:
+            candidate.leave()
+            self.assertTrue(leadership.lost(0))
+            self.assertEqual(self.leader(), leadership.token)
+        until(lambda: not self.leader())
+
+    def test_a_second_block_a_standby_and_invalid_arguments_are_refused(self) -> None:
+        with self.client.candidate(self.name) as one, self.other.candidate(self.name) as other:
+            self.assertRaises(quorumd.Invalid, one.lead, grace=-1)
+            self.assertRaises(quorumd.Invalid, one.lead(grace=1).check)
+            self.assertRaisesRegex(quorumd.Problem, "12h", one.lead(grace=1e6).__enter__)
+            with one.lead(grace=PATIENCE):
+                self.assertRaises(quorumd.Invalid, one.lead(grace=1).__enter__)
+                self.assertRaises(quorumd.LockHeld, other.lead(grace=1, wait=0).__enter__)
+
+    def test_a_forked_child_neither_leads_nor_resigns(self) -> None:
+        program = self.program("""
+            import warnings
+            warnings.simplefilter("ignore", DeprecationWarning)
+            with client.with_pid().candidate(name) as candidate, candidate.lead(grace=2) as it:
+                if os.fork():
+                    print(os.wait()[1], it.lost(1), it.watches_pid)
+                else:
+                    assert it.lost(0) and not candidate.step(1)
+        """)
+        self.assertEqual(self.said(program), "0 None True")
