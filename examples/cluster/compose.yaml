@@ -23,7 +23,7 @@ x-app: &app
   image: python:3-slim
   command: [python3, /app/leader.py]
   user: "4711:4700"
-  # As process 1, the program would ignore SIGTERM.
+  # As process 1, a program without a handler would ignore SIGTERM.
   init: true
 
 services:

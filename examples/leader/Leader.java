@@ -1,53 +1,115 @@
-// Leader election in Java 11 or newer. Start several copies, and only one works at a time.
+// Leader election in Java 17 or newer. Start several copies, and only one works at a time.
 //
-// Java's HTTP client cannot use a unix socket, so enable the daemon's loopback port first:
-// docs/guides/applications.md#connect
-//
-//     java examples/leader/Leader.java http://127.0.0.1:7401
+//     QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock java examples/leader/Leader.java
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.io.IOException;
-import java.net.URI;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.time.Duration;
+import java.net.StandardProtocolFamily;
+import java.net.UnixDomainSocketAddress;
+import java.nio.channels.Channels;
+import java.nio.channels.SocketChannel;
 import java.util.UUID;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
 import java.util.regex.Pattern;
 
 class Leader {
-    static final HttpClient CLIENT = HttpClient.newHttpClient();
-    static final Pattern TOKEN = Pattern.compile("\"token\":(\\d+)");
+    static final String SOCKET =
+            System.getenv().getOrDefault("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock");
+    static final Pattern TOKEN = Pattern.compile("\"token\":(\\d+)[,}]");
+    static final ScheduledExecutorService TIMERS = Executors.newScheduledThreadPool(1, task -> {
+        var thread = new Thread(task);
+        thread.setDaemon(true);
+        return thread;
+    });
 
-    static long post(String url) throws IOException, InterruptedException {
-        var request = HttpRequest.newBuilder(URI.create(url))
-                .timeout(Duration.ofSeconds(5))
-                .POST(HttpRequest.BodyPublishers.noBody());
-        var response = CLIENT.send(request.build(), HttpResponse.BodyHandlers.ofString());
-        var token = TOKEN.matcher(response.body());
-        if (response.statusCode() != 200 || !token.find()) {
-            throw new IOException(response.body().strip());
+    static volatile boolean stopping;
+
+    // Status 409: it is not this copy's turn.
+    @SuppressWarnings("serial")
+    static class Refused extends IOException {
+        Refused(String body) {
+            super(body);
+        }
+    }
+
+    // Java's HTTP client cannot use a unix socket, and the daemon cannot watch a pid over TCP.
+    static String request(String method, String path) throws IOException {
+        var channel = SocketChannel.open(StandardProtocolFamily.UNIX);
+        TIMERS.schedule(() -> {
+            channel.close(); // A channel has no timeout of its own.
+            return null;
+        }, 5000, MILLISECONDS);
+
+        try (channel) {
+            channel.connect(UnixDomainSocketAddress.of(SOCKET));
+            var head = method + " " + path + " HTTP/1.1\r\nHost: q\r\nConnection: close\r\n\r\n";
+            channel.write(UTF_8.encode(head));
+            var response = new String(Channels.newInputStream(channel).readAllBytes(), UTF_8);
+            var body = response.substring(response.indexOf("\r\n\r\n") + 1).strip();
+            if (response.startsWith("HTTP/1.1 200")) {
+                return body;
+            }
+            throw response.startsWith("HTTP/1.1 409") ? new Refused(body) : new IOException(body);
+        }
+    }
+
+    static long requestStep(String path) throws IOException {
+        var token = TOKEN.matcher(request("POST", path));
+        if (!token.find()) {
+            throw new IOException("the response is incomplete");
         }
         return Long.parseLong(token.group(1));
+    }
+
+    static long monotonicMillis() {
+        return System.nanoTime() / 1_000_000;
     }
 
     // Your work goes here. Finish before the deadline, and send the token with each database write.
     static void work(long deadline, long token) {
         long now = System.currentTimeMillis();
-        long left = (deadline - System.nanoTime()) / 1_000_000;
+        long left = deadline - monotonicMillis();
         System.out.println(now + " leading with token " + token + " for " + left + " ms");
     }
 
+    // On SIGTERM, the JVM exits with status 143 as soon as this returns.
+    static void shutDown(Thread main) {
+        stopping = true;
+        try {
+            main.join(30_000); // Without a limit, System.exit in the work would hang forever.
+        } catch (InterruptedException error) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
     public static void main(String[] args) throws InterruptedException {
-        var daemon = args.length > 0 ? args[0] : "http://127.0.0.1:7401";
+        var main = Thread.currentThread();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> shutDown(main)));
+
         var id = UUID.randomUUID(); // Two copies with the same id would both lead.
-        while (true) {
-            long deadline = System.nanoTime() + 5_000_000_000L; // Read before the request.
+        // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this JVM.
+        long pid = ProcessHandle.current().pid();
+        var path = "/v1/lead/billing?for=5s&wait=1s&id=" + id + "&pid=" + pid;
+        while (!stopping) {
+            long deadline = monotonicMillis() + 5000; // Read the clock before the request.
             try {
-                work(deadline, post(daemon + "/v1/lead/billing?for=5s&id=" + id));
+                work(deadline, requestStep(path));
             } catch (IOException error) {
                 System.out.println("standing by: " + error);
+                if (error instanceof Refused) {
+                    continue; // The daemon has already waited.
+                }
             }
             Thread.sleep(1000);
+        }
+
+        try {
+            request("DELETE", path); // Without this request, the exit would count as a crash.
+        } catch (IOException error) {
+            System.out.println("cannot resign: " + error);
         }
     }
 }

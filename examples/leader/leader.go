@@ -12,6 +12,8 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 )
 
@@ -27,8 +29,12 @@ func dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "unix", socket)
 }
 
-func post(path string) (token uint64, err error) {
-	response, err := client.Post("http://q"+path, "", nil)
+func request(method, path string) (token uint64, err error) {
+	message, err := http.NewRequest(method, "http://q"+path, nil)
+	if err != nil {
+		return 0, err
+	}
+	response, err := client.Do(message)
 	if err != nil {
 		return 0, err
 	}
@@ -56,15 +62,18 @@ func work(deadline time.Time, token uint64) {
 }
 
 func main() {
+	shutdown, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
+
 	id := make([]byte, 16) // Two copies with the same id would both lead.
 	if _, err := rand.Read(id); err != nil {
 		panic(err)
 	}
 	// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 	path := fmt.Sprintf("/v1/lead/billing?for=5s&wait=1s&id=%x&pid=%d", id, os.Getpid())
-	for {
+	for shutdown.Err() == nil {
 		deadline := time.Now().Add(5 * time.Second) // Read the clock before the request.
-		if token, err := post(path); err == nil {
+		if token, err := request("POST", path); err == nil {
 			work(deadline, token)
 		} else {
 			fmt.Println("standing by:", err)
@@ -73,5 +82,10 @@ func main() {
 			}
 		}
 		time.Sleep(time.Second)
+	}
+
+	// Without this request, the exit would count as a crash.
+	if _, err := request("DELETE", path); err != nil {
+		fmt.Println("cannot resign:", err)
 	}
 }

@@ -10,8 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 const socketPath = process.env.QUORUMD_SOCKET ?? '/run/quorumd/quorumd.sock';
 
-async function post(path) {
-  const options = { socketPath, path, method: 'POST', signal: AbortSignal.timeout(5000) };
+async function request(method, path) {
+  const options = { socketPath, path, method, signal: AbortSignal.timeout(5000) };
   const response = await new Promise((resolve, reject) => {
     http.request(options, resolve).on('error', reject).end();
   });
@@ -27,12 +27,15 @@ async function work(deadline, token) {
   console.log(`${now} leading with token ${token} for ${left} ms`);
 }
 
+let stopping = false;
+for (const name of ['SIGTERM', 'SIGINT']) process.on(name, () => (stopping = true));
+
 const id = randomUUID(); // Two copies with the same id would both lead.
 // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 const path = `/v1/lead/billing?for=5s&wait=1s&id=${id}&pid=${process.pid}`;
-while (true) {
+while (!stopping) {
   const deadline = performance.now() + 5000; // Read the clock before the request.
-  const result = await post(path).catch((error) => error);
+  const result = await request('POST', path).catch((error) => error);
   if (result instanceof Error) {
     console.log(`standing by: ${result.message}`);
     if (result.cause === 409) continue; // The daemon has already waited.
@@ -41,3 +44,6 @@ while (true) {
   }
   await sleep(1000);
 }
+
+// Without this request, the exit would count as a crash.
+await request('DELETE', path).catch((error) => console.log(`cannot resign: ${error.message}`));

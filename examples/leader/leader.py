@@ -6,7 +6,9 @@ QUORUMD_SOCKET=quorumd-dev/n1/quorumd.sock python3 examples/leader/leader.py
 
 import json
 import os
+import signal
 import socket
+import threading
 import time
 import uuid
 from contextlib import closing
@@ -18,12 +20,12 @@ class Refused(HTTPException):
     """Status 409: it is not this copy's turn."""
 
 
-def post(path: str) -> Any:
+def request(method: str, path: str) -> Any:
     with closing(HTTPConnection("q")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(5)
         connection.sock.connect(os.environ.get("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock"))
-        connection.request("POST", path)
+        connection.request(method, path)
         response = connection.getresponse()
         if response.status != 200:
             kind = Refused if response.status == 409 else HTTPException
@@ -38,13 +40,17 @@ def work(deadline: float, token: int) -> None:
     print(f"{now * 1000:.0f} leading with token {token} for {left * 1000:.0f} ms", flush=True)
 
 
+stopping = threading.Event()
+for number in signal.SIGTERM, signal.SIGINT:
+    signal.signal(number, lambda *_: stopping.set())
+
 me = uuid.uuid4()  # Two copies with the same id would both lead.
 # pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 path = f"/v1/lead/billing?for=5s&wait=1s&id={me}&pid={os.getpid()}"
-while True:
+while not stopping.is_set():
     deadline = time.monotonic() + 5  # Read the clock before the request.
     try:
-        step = post(path)  # Raises unless the status is 200.
+        step = request("POST", path)  # Raises unless the status is 200.
     except (OSError, HTTPException) as error:
         print("standing by:", error, flush=True)
         if isinstance(error, Refused):
@@ -52,3 +58,8 @@ while True:
     else:
         work(deadline, step["token"])  # Nobody else leads until the deadline.
     time.sleep(1)
+
+try:
+    request("DELETE", path)  # Without this request, the exit would count as a crash.
+except (OSError, HTTPException) as error:
+    print("cannot resign:", error)

@@ -8,9 +8,9 @@ socket=${QUORUMD_SOCKET:-/run/quorumd/quorumd.sock}
 # Each curl is a new process, so the script needs an id. A PID is not unique among containers.
 id=$(</proc/sys/kernel/random/uuid)
 
-post() {
+request() { # METHOD PATH
     curl -sS --fail-with-body --max-time 5 --noproxy '*' --unix-socket "$socket" \
-        -X POST "http://q$1"
+        -X "$1" "http://q$2"
 }
 
 # $SECONDS would jump when the system time is set.
@@ -24,13 +24,20 @@ work() { # DEADLINE TOKEN
     echo "$(date +%s%3N) leading with token $2 for $(($1 - $(monotonic_ms))) ms"
 }
 
+stopping=false
+trap stopping=true TERM INT
+
 # Never send pid from a shell: its commands keep running after it is killed.
-while true; do
+path="/v1/lead/billing?for=5s&id=$id"
+until $stopping; do
     deadline=$(($(monotonic_ms) + 5000)) # Read the clock before the request.
-    if body=$(post "/v1/lead/billing?for=5s&id=$id") && [[ $body =~ \"token\":([0-9]+) ]]; then
+    if body=$(request POST "$path") && [[ $body =~ \"token\":([0-9]+) ]]; then
         work "$deadline" "${BASH_REMATCH[1]}"
     else
         echo "standing by: $body"
     fi
     sleep 1
 done
+
+# Without this request, the exit would count as a crash.
+body=$(request DELETE "$path") || echo "cannot resign: $body"
