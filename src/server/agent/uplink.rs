@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorumd_base::log;
+use quorumd_support::systemd::{NotifyState, notify};
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
@@ -29,6 +30,8 @@ const UNREADY_GRACE: Duration = Duration::from_millis(400);
 const LEAVING_GRACE: Duration = Duration::from_millis(500);
 /// So many different reasons are kept, each of which is logged once.
 const FAULTS_MAX: usize = 8;
+/// What `systemctl status` shows without a connection.
+const SEARCHING: NotifyState<'static> = NotifyState::Status("looking for a member");
 
 /// What the member's last beat has said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,10 +92,14 @@ impl Uplink {
 
     /// Runs as long as the agent serves.
     pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
+        notify(&[SEARCHING]);
         let mut session = dialer.search(|fault| self.report(fault)).await;
         loop {
             let Session { link, name, token, .. } = &session;
             log::info!(member = %link.address, %name, key = %token.key(), "connected to a member");
+            let status =
+                format!("connected to {} as {name} with key {}", link.address, token.key());
+            notify(&[NotifyState::Status(&status)]);
             self.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
             self.current.send_replace(Some((link.clone(), Health::Ready)));
             session = self.follow(session, &mut dialer).await;
@@ -129,6 +136,7 @@ impl Uplink {
             }
             if health.is_none() {
                 drop(session);
+                notify(&[SEARCHING]);
                 return search.await;
             }
         }
