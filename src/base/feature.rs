@@ -82,6 +82,8 @@ features! {
     AwaitsRestore = 7,
     /// The lease of a candidate or a timed lock has an owner, for whom the operation `End` ends it.
     Owners = 7,
+    /// A write can name a lock or an election, and is refused unless its token holds.
+    Fences = 7,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.

@@ -126,6 +126,10 @@ mutations! {
     ExitEndsAllGrants,
     /// A short extension of a timed lock ends the lock before an earlier deadline.
     ExtensionShortensLock,
+    /// A fenced write is applied if its token is first in the queue, but was never granted.
+    FenceAcceptsUnclaimed,
+    /// A fenced write is applied if its token only waits.
+    FenceAcceptsWaiter,
     /// A holder yields as soon as its interface loses the carrier.
     FlapStopsWork,
     /// A blank node queries only the first voter for the cluster, once it has seen all others.

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use super::clock::BootInstant;
 use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
+use super::fence::Fence;
 use super::messages::{Applied, Code, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
 
@@ -41,6 +42,7 @@ pub struct Client {
     priority: Priority,
     sends_pid: bool,
     takes_over: bool,
+    fence: Option<Arc<Fence>>,
     /// The error that replaces every response of an agent.
     agent_refusal: Option<&'static str>,
 }
@@ -304,6 +306,7 @@ impl Client {
             priority: Priority::Application,
             sends_pid: false,
             takes_over: false,
+            fence: None,
             agent_refusal: None,
         }
     }
@@ -353,6 +356,18 @@ impl Client {
     #[must_use]
     pub fn with_pid(&self) -> Self {
         Self { sends_pid: true, ..self.clone() }
+    }
+
+    /// Returns a client whose puts, deletes and transactions are applied only while `fence` holds.
+    /// Otherwise they fail with [`Code::LockNotHeld`]. It deletes a prefix only in a transaction.
+    #[must_use]
+    pub fn with_fence(&self, fence: Fence) -> Self {
+        Self { fence: Some(Arc::new(fence)), ..self.clone() }
+    }
+
+    /// Sends a request that changes keys, under this client's fence.
+    pub(super) async fn write_keys<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
+        self.json(&call.under(self.fence.as_deref())).await
     }
 
     /// Returns a client whose releases and revocations the voters log as an operator's action.

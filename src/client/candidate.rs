@@ -11,6 +11,7 @@ use quorumd_support::os::random_bytes;
 use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
+use super::fence::Fence;
 use super::messages::{Code, DurationText, LeadAnswer, LeaveAnswer};
 
 /// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
@@ -106,6 +107,11 @@ impl Candidate {
             }
             sent_before = Some(sent);
         }
+    }
+
+    /// Returns the condition that the token of this step still leads, for [`Client::with_fence`].
+    pub fn fence(&self, step: &Step) -> Fence {
+        Fence::election(&self.name, step.token)
     }
 
     /// Ends the current step and leaves the queue, so stop the work first. If this fails, the queue

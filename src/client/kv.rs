@@ -131,7 +131,7 @@ impl Client {
             PutCondition::Always => call,
             PutCondition::Revision(revision) => call.header("if-match", entity_tag(revision)),
         };
-        self.json(&call).await
+        self.write_keys(call).await
     }
 
     /// Deletes a key. If it does not exist, `deleted` is 0 in the response.
@@ -150,7 +150,7 @@ impl Client {
             Some(revision) => call.header("if-match", entity_tag(revision)),
             None => call,
         };
-        self.json(&call).await
+        self.write_keys(call).await
     }
 
     /// Deletes every key that begins with `prefix`, which must not be empty. One revision deletes
@@ -165,13 +165,13 @@ impl Client {
             return Err(Error::Invalid { detail });
         }
         let call = Call::new(Method::DELETE, "/v1/kv").query("prefix", prefix).write(options);
-        self.json(&call).await
+        self.write_keys(call).await
     }
 
     /// Deletes every key that the caller may delete, 1,000 in each revision.
     pub async fn delete_all(&self, options: &WriteOptions) -> Result<DeleteAnswer, Error> {
         let call = Call::new(Method::DELETE, "/v1/kv").query("prefix", "").query_if("all", true);
-        self.json(&call.write(options)).await
+        self.write_keys(call.write(options)).await
     }
 
     /// Returns a page of the keys that begin with `prefix`, in byte order.
@@ -225,7 +225,7 @@ impl Client {
         request: &TxnRequest,
         options: &WriteOptions,
     ) -> Result<TxnAnswer, Error> {
-        self.json(&Call::new(Method::POST, "/v1/txn").json(request)?.write(options)).await
+        self.write_keys(Call::new(Method::POST, "/v1/txn").json(request)?.write(options)).await
     }
 }
 

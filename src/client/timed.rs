@@ -10,6 +10,7 @@ use hyper::Method;
 use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
+use super::fence::Fence;
 use super::messages::{AcquireRequest, DurationText, Mode, ReleaseAnswer, TimedLockAnswer};
 
 /// The options of [`Client::lock_for`].
@@ -81,6 +82,11 @@ impl TimedLock {
     /// Returns the fencing token.
     pub fn token(&self) -> u64 {
         self.grant.token
+    }
+
+    /// Returns the condition that this lock is still held, for [`Client::with_fence`].
+    pub fn fence(&self) -> Fence {
+        Fence::lock(&self.name, self.grant.token)
     }
 
     /// Returns until when nobody else holds the lock.

@@ -76,6 +76,8 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let status = match (error.code(), error.applied()) {
+            // The token of a fenced write is a condition, and not what the command looks for.
+            _ if error.problem().is_some_and(|problem| problem.status == 412) => CONDITION_FAILED,
             (Some(Code::KeyNotFound | Code::LeaseNotFound | Code::LockNotHeld), _) => NOT_FOUND,
             (Some(Code::Conflict | Code::LockHeld | Code::PreconditionFailed), _)
             | (Some(Code::BarrierIncomplete), _) => CONDITION_FAILED,

@@ -2,7 +2,7 @@
 
 use quorumd_base::{Feature, Instant, LeaseId, Priority, WallMillis};
 use quorumd_engine::replica::{
-    AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Ticket,
+    AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Submitter, Ticket,
 };
 use quorumd_engine::state::{EpochStart, Operation, Outcome};
 
@@ -213,9 +213,10 @@ impl Cluster {
                 Event::Submit {
                     ticket,
                     operation,
-                    idempotency: None,
-                    agent: request.as_ref().and_then(|it| Some(it.agent?.agent)),
-                    uid: None,
+                    submitter: Submitter {
+                        agent: request.as_ref().and_then(|it| Some(it.agent?.agent)),
+                        ..Submitter::default()
+                    },
                     priority: Priority::Application,
                     deadline,
                 }

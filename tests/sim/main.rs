@@ -24,6 +24,7 @@ mod event_queue;
 mod expected_log;
 mod failover;
 mod faults;
+mod fences;
 mod flood;
 mod inherited;
 mod invariants;

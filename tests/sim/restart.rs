@@ -1,7 +1,7 @@
 //! Stops daemons by the real [`PlannedRestart`], and checks that a planned restart loses no lease.
 
 use quorumd_base::{Instant, LeaseId, Priority, Span};
-use quorumd_engine::replica::{Event, PlannedRestart, RestartStep, Ticket};
+use quorumd_engine::replica::{Event, PlannedRestart, RestartStep, Submitter, Ticket};
 use quorumd_engine::state::{Bind, NewLease, Operation};
 
 use crate::cluster::{Cluster, SimEvent};
@@ -212,9 +212,7 @@ impl Cluster {
         let event = Event::Submit {
             ticket,
             operation,
-            idempotency: None,
-            agent: None,
-            uid: None,
+            submitter: Submitter::default(),
             priority: Priority::System,
             deadline,
         };

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use quorumd_base::{Feature, LeaseId, Priority, Span, Token};
-use quorumd_engine::replica::{Event, RequestError, Ticket, TimedAction, TimedRequest, Worker};
+use quorumd_engine::replica::{
+    Event, RequestError, Submitter, Ticket, TimedAction, TimedRequest, Worker,
+};
 use quorumd_engine::state::{
     Bind, Holder, IdempotencyKey, Operation, Outcome, Owner, Refusal, WaitPolicy,
 };
@@ -353,9 +355,11 @@ impl Cluster {
             Event::Submit {
                 ticket,
                 operation,
-                idempotency,
-                agent: matches!(submitted, Submitted::ForAgent(_)).then_some(agent_locks::HOST),
-                uid: None,
+                submitter: Submitter {
+                    idempotency,
+                    agent: matches!(submitted, Submitted::ForAgent(_)).then_some(agent_locks::HOST),
+                    ..Submitter::default()
+                },
                 priority,
                 deadline,
             },

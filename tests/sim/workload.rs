@@ -10,10 +10,10 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use bytes::Bytes;
 use quorumd_base::{LeaseId, Priority, Revision, Rng, Span};
 use quorumd_engine::raft::Membership;
-use quorumd_engine::replica::{Event, Guards, RequestError, Ticket, View};
+use quorumd_engine::replica::{Event, Guards, RequestError, Submitter, Ticket, View};
 use quorumd_engine::state::{
-    Compare, CompareField, CompareOp, Condition, IdempotencyKey, Operation, Outcome, Selection,
-    Txn, TxnOperation,
+    Compare, CompareField, CompareOp, Condition, Fence, IdempotencyKey, Operation, Outcome,
+    Selection, Txn, TxnOperation,
 };
 
 use crate::bulk::Bulk;
@@ -39,6 +39,8 @@ pub struct Workload {
     pub(crate) guards: BTreeMap<usize, Guards>,
     /// The leases that each host has recorded as lost, as `host/lost_leases.rs` does.
     pub(crate) lost_leases: BTreeSet<(usize, LeaseId)>,
+    /// The fence of each operation that has one, for all its attempts.
+    pub(crate) fences: BTreeMap<u64, Fence>,
     pub(crate) keys: u64,
     pub(crate) locks: u64,
     pub(crate) think_max: u64,
@@ -159,6 +161,7 @@ impl Workload {
             is_stopped: false,
             guards: BTreeMap::new(),
             lost_leases: BTreeSet::new(),
+            fences: BTreeMap::new(),
             keys: rng.between(1, 5),
             locks: if is_about_locks { rng.between(1, 2) } else { rng.between(1, 5) },
             think_max: rng.between(10_000, if lean == Lean::Elections { 20_000 } else { longest }),
@@ -310,6 +313,12 @@ impl Cluster {
     }
 
     fn write(&mut self, client: usize, node: usize, op: (u64, Requested), operation: Operation) {
+        if op.1 != Requested::Other
+            && let Some(fence) = self.draw_fence(node)
+        {
+            self.log(|| format!("c{client} writes under {fence:?}"));
+            self.workload.fences.insert(op.0, fence);
+        }
         let named = self.rng.chance(1, 2);
         let key = IdempotencyKey::new(7, &format!("op-{}", op.0));
         let retry = Retry { op: op.0, operation: operation.clone(), key: key.clone(), left: 4 };
@@ -331,8 +340,14 @@ impl Cluster {
         let deadline = self.deadline(node);
         let uid = Some(client as u32);
         let priority = [Priority::Application, Priority::Supervisor, Priority::System][client % 3];
-        let event =
-            Event::Submit { ticket, operation, idempotency, agent: None, uid, priority, deadline };
+        let fence = self.workload.fences.get(&op).cloned().map(Box::new);
+        let event = Event::Submit {
+            ticket,
+            operation,
+            submitter: Submitter { idempotency, agent: None, fence, uid },
+            priority,
+            deadline,
+        };
         self.handle(node, event);
     }
 

@@ -27,7 +27,7 @@ pub enum Code {
     LeaseNotFound,
     /// 409: others hold the lock.
     LockHeld,
-    /// 404: no queue entry has this token.
+    /// 404: no queue entry has this token. 412: the token of a fenced write does not hold.
     LockNotHeld,
     /// 405: the path exists, but not with this method.
     MethodNotAllowed,

@@ -96,13 +96,16 @@ pub struct FullElectionView {
     pub history: Option<Vec<PastHolder>>,
     #[serde(default)]
     pub revision: u64,
+    /// Only in the response to a long poll.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
 }
 
 impl FullElectionView {
     pub fn new(view: ElectionView, describe: impl Fn(Place) -> MaybeTimed<Place>) -> Self {
         let ElectionView { name, leader, candidates, history, revision } = view;
         let candidates = candidates.into_iter().map(&describe).collect();
-        Self { name, leader: leader.map(describe), candidates, history, revision }
+        Self { name, leader: leader.map(describe), candidates, history, revision, epoch: None }
     }
 }
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, Command};
 use quorumd_client::{
-    DeleteOptions, GetOptions, HexId, ListOptions, PutCondition, PutOptions, ReadOptions, Record,
-    Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
+    Client, DeleteOptions, Fence, GetOptions, HexId, ListOptions, PutCondition, PutOptions,
+    ReadOptions, Record, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
 };
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::decode_text;
@@ -31,11 +31,38 @@ fn standard_input() -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+// The names begin with `if`, because `put KEY --token=abc` stores a value.
+#[derive(Args, Debug)]
+struct FenceArgs {
+    /// Write only if --if-token holds this lock
+    #[arg(long, value_name = "NAME", group = "fence", requires = "if_token")]
+    if_lock: Option<OsString>,
+    /// Write only if --if-token leads this election
+    #[arg(long, value_name = "NAME", group = "fence", requires = "if_token")]
+    if_election: Option<OsString>,
+    /// Fencing token for --if-lock or --if-election; the exit status is 4 if it does not hold
+    #[arg(long, value_name = "TOKEN", requires = "fence")]
+    if_token: Option<u64>,
+}
+
+impl FenceArgs {
+    fn client(&self, session: &Session) -> Client {
+        let fence = match (&self.if_lock, &self.if_election, self.if_token) {
+            (None, None, None) => return session.client.clone(),
+            (Some(name), None, Some(token)) => Fence::lock(bytes_of(name), token),
+            (None, Some(name), Some(token)) => Fence::election(bytes_of(name), token),
+            _ => unreachable!("the parser requires a token and one name"),
+        };
+        session.client.with_fence(fence)
+    }
+}
+
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   quorumctl put app/limit 20
   quorumctl put app/limit 21 --if-revision 42
+  quorumctl put app/limit 22 --if-lock deploy --if-token \"$QUORUMD_TOKEN\"
   quorumctl put app/flags -- --timeout=30s
   quorumctl put app/config - < config.json")]
 pub(crate) struct Put {
@@ -53,6 +80,8 @@ pub(crate) struct Put {
     /// Set the key only if it does not exist
     #[arg(long)]
     if_absent: bool,
+    #[command(flatten)]
+    fence: FenceArgs,
     #[command(flatten)]
     write_args: WriteArgs,
 }
@@ -108,7 +137,8 @@ impl Put {
             (None, false) => PutCondition::Always,
         };
         let options = PutOptions { condition, lease: self.lease, write: self.write_args.options() };
-        let response = session.client.put_with(bytes_of(&self.key), value, &options).await?;
+        let client = self.fence.client(session);
+        let response = client.put_with(bytes_of(&self.key), value, &options).await?;
         session.output.print(&response, format!("revision {}", response.revision))?;
         Ok(SUCCESS)
     }
@@ -173,7 +203,7 @@ pub(crate) struct Delete {
     #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
     key: Option<OsString>,
     /// Delete all keys that begin with this prefix
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["if_lock", "if_election", "if_token"])]
     prefix: Option<OsString>,
     /// Confirm that an empty prefix deletes every key
     #[arg(long, conflicts_with = "key")]
@@ -181,6 +211,8 @@ pub(crate) struct Delete {
     /// Delete the key only if it was last modified at this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "prefix")]
     if_revision: Option<u64>,
+    #[command(flatten)]
+    fence: FenceArgs,
     #[command(flatten)]
     write_args: WriteArgs,
 }
@@ -194,7 +226,7 @@ impl Delete {
         let response = match (self.key, self.prefix) {
             (Some(key), _) => {
                 let options = DeleteOptions { if_revision: self.if_revision, write };
-                session.client.delete_with(bytes_of(&key), &options).await?
+                self.fence.client(session).delete_with(bytes_of(&key), &options).await?
             }
             (None, Some(prefix)) if prefix.is_empty() && !self.all => {
                 let message = "an empty prefix matches every key: to delete them all, add --all";
@@ -298,6 +330,8 @@ pub(crate) struct Txn {
     /// JSON file with the transaction; read from standard input if omitted or "-"
     file: Option<PathBuf>,
     #[command(flatten)]
+    fence: FenceArgs,
+    #[command(flatten)]
     write_args: WriteArgs,
 }
 
@@ -317,7 +351,7 @@ impl Txn {
         let json = decode_text(&json).map_err(|error| wrong(&error))?;
         let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
 
-        let response = session.client.txn(&request, &self.write_args.options()).await?;
+        let response = self.fence.client(session).txn(&request, &self.write_args.options()).await?;
         session.output.print(&response, txn_page(&response))?;
 
         let operations = if response.succeeded { &request.then } else { &request.or_else };

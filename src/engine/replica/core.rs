@@ -183,9 +183,8 @@ impl Replica {
             }
             Event::Saved => self.checkpoint.saved(),
             Event::Snapshot(done) => self.snapshot_done(at, done),
-            Event::Submit { ticket, operation, idempotency, agent, uid, priority, deadline } => {
+            Event::Submit { ticket, operation, submitter, priority, deadline } => {
                 if self.admit(ticket, deadline) {
-                    let submitter = Submitter { idempotency, uid, agent };
                     self.submit(ticket, operation, submitter, priority, at);
                 }
             }

@@ -26,6 +26,7 @@ fn command(index: u64, value: &str) -> Command {
         floor: Sequence(1),
         idempotency: None,
         agent: None,
+        fence: None,
         uid: None,
         operation: put(&format!("old{index}"), value),
     }

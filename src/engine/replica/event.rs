@@ -2,9 +2,9 @@
 
 use quorumd_base::{Instant, LeaseId, NodeId, Priority, Revision, Token, WallMillis};
 
-use super::{AddressChange, SnapshotDone};
+use super::{AddressChange, SnapshotDone, Submitter};
 use crate::raft::PersistToken;
-use crate::state::{IdempotencyKey, Operation, QueueName};
+use crate::state::{Operation, QueueName};
 use crate::wire::{MembersAction, PeerMessage};
 
 /// The readings of both clocks at the time of an event.
@@ -129,12 +129,8 @@ pub enum Event {
         ticket: Ticket,
         /// The operation to apply.
         operation: Operation,
-        /// The caller's own name for the request, which makes retries safe.
-        idempotency: Option<IdempotencyKey>,
-        /// The user whom the changed keys remember.
-        uid: Option<u32>,
-        /// The host of the agent that has sent the write.
-        agent: Option<NodeId>,
+        /// What the log entry says about the caller.
+        submitter: Submitter,
         /// How much of the reserves the write may use.
         priority: Priority,
         /// The time at which the request times out.

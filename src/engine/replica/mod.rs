@@ -102,6 +102,7 @@ pub use members::known_peers::KnownPeers;
 pub use members::last_member::{LastMember, MemberRole, StateSummary};
 pub use options::Options;
 pub use recover::{RecoverError, Recovery};
+pub use requests::Submitter;
 pub use requests::reservations::{Origin, Reservations};
 pub use snapshots::job::{OpenSnapshots, SnapshotDone, SnapshotJob};
 pub use snapshots::{SnapshotPhase, SnapshotStatus};

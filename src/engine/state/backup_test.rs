@@ -57,8 +57,15 @@ impl Run {
         let request =
             RequestId { node: NodeId(1), boot: Boot(1), sequence: Sequence(self.sequence) };
         let floor = Sequence(self.sequence);
-        let command =
-            Command { request, floor, idempotency: None, agent: None, uid: None, operation };
+        let command = Command {
+            request,
+            floor,
+            idempotency: None,
+            agent: None,
+            fence: None,
+            uid: None,
+            operation,
+        };
         let index = self.machine.applied_index().next();
         let applied = self.machine.apply(index, Term(1), WallMillis(self.sequence), &command);
         if self.rng.chance(1, 5) {

@@ -7,7 +7,7 @@ use quorumd_base::{
 };
 
 use super::digest::name_hash;
-use super::{Candidacy, Claim, EpochStart, ManageRequest, Owner, OwnerEnd};
+use super::{Candidacy, Claim, EpochStart, Fence, ManageRequest, Owner, OwnerEnd};
 
 /// The time at which a leader appended a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub struct Command {
     pub uid: Option<u32>,
     /// The host of the agent that has sent the request to the node. It is no member. Format 6.
     pub agent: Option<NodeId>,
+    /// The token that must hold, or else the operation is refused. Format 7.
+    pub fence: Option<Box<Fence>>,
     /// The operation to execute.
     pub operation: Operation,
 }

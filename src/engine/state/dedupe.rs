@@ -81,8 +81,7 @@ impl StateMachine {
     /// first request, or a refusal if that was another one.
     pub fn repeated_outcome(&self, command: &Command) -> Option<Outcome> {
         let first = self.idempotency.find(command.idempotency.as_ref()?)?;
-        let is_retry =
-            first.fingerprint == 0 || first.fingerprint == fingerprint(&command.operation);
+        let is_retry = first.fingerprint == 0 || first.fingerprint == fingerprint(command);
         Some(if is_retry { first.outcome } else { Refusal::IdempotencyKeyReused.into() })
     }
 
@@ -186,11 +185,8 @@ impl StateMachine {
             _ => outcome.clone(),
         };
 
-        let fingerprint = if Feature::Fingerprints.is_in(self.format) {
-            fingerprint(&command.operation)
-        } else {
-            0
-        };
+        let fingerprint =
+            if Feature::Fingerprints.is_in(self.format) { fingerprint(command) } else { 0 };
         let remembered = Remembered { wall: self.wall, outcome: stored, fingerprint };
 
         self.digest.add(idempotency_hash(key, &remembered));

@@ -6,16 +6,16 @@
 
 use super::digest::Hash;
 use super::{
-    Bind, Compare, CompareField, CompareOp, Condition, Holder, Mode, NewLease, Operation,
+    Bind, Command, Compare, CompareField, CompareOp, Condition, Holder, Mode, NewLease, Operation,
     Selection, Txn, TxnOperation,
 };
 
-/// Returns the fingerprint of an operation, which is never zero. It is short, because millions are
+/// Returns the fingerprint of a command, which is never zero. It is short, because millions are
 /// in memory, and it only has to detect accidental reuse: `api/` checks what a repeated response
 /// reveals.
-pub(super) fn fingerprint(operation: &Operation) -> u32 {
+pub(super) fn fingerprint(command: &Command) -> u32 {
     let kind = Hash::new;
-    let hash = match operation {
+    let hash = match &command.operation {
         // Only the lease of a timed lock is both new and unbound.
         Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
             let hash = kind(1).queue(&acquire.queue).bytes(&acquire.value);
@@ -68,6 +68,10 @@ pub(super) fn fingerprint(operation: &Operation) -> u32 {
         | Operation::RevokeIdle { .. }
         | Operation::StartEpoch { .. }
         | Operation::Withdraw { .. } => kind(0),
+    };
+    let hash = match &command.fence {
+        Some(fence) => hash.queue(&fence.queue).word(fence.token.get()),
+        None => hash,
     };
     (hash.end() as u32).max(1)
 }

@@ -165,7 +165,11 @@ impl StateMachine {
         let author = Feature::Authors.is_in(self.format).then_some(author);
         let mut effects = Effects { wall, author, cause, ..Effects::default() };
         let outcome = match self.check_duplicate(command) {
+            // A retry gets its first outcome, even if its lock has ended since.
             Some(outcome) => outcome,
+            None if command.fence.as_ref().is_some_and(|fence| !self.holds(fence)) => {
+                Refusal::Fenced.into()
+            }
             None => {
                 let outcome = self.execute(command, &mut effects);
                 // Only the last part of a request is remembered, so that a retry continues an

@@ -104,6 +104,7 @@ pub use queue::QueuePosition;
 pub use queue::candidate::{Candidacy, Candidate};
 pub use queue::claim::Claim;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
+pub use queue::fence::Fence;
 pub use queue::history::{EndReason, Hold, HoldEnd};
 pub use queue::maintenance::ManageRequest;
 pub(crate) use queue::owner::LEADER_EXITED;

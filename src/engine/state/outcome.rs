@@ -119,6 +119,8 @@ pub enum Refusal {
     },
     /// One list of a transaction writes the same key twice.
     DuplicateKey,
+    /// The token that the write names does not hold its lock or election. Format 7.
+    Fenced,
     /// The revision does not exist yet.
     FutureRevision {
         /// The store's revision.

@@ -60,6 +60,7 @@ fn state() -> StateMachine {
             floor: Sequence(2),
             idempotency: (sequence % 3 == 0).then_some(key),
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

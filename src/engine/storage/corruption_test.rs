@@ -211,6 +211,7 @@ pub(super) fn apply_sample_commands(state: &mut StateMachine, sequence: &mut u64
             floor: Sequence(2),
             idempotency: sequence.is_multiple_of(5).then_some(key),
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

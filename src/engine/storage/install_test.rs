@@ -46,6 +46,7 @@ fn machine(entries: u64) -> StateMachine {
             floor: Sequence(number),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

@@ -392,6 +392,7 @@ fn damage_under_a_running_process_is_found_when_a_snapshot_is_read() {
             floor: Sequence(sequence),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

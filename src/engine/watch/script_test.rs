@@ -43,6 +43,7 @@ impl Node {
             floor: Sequence(index.get()),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

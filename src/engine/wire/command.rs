@@ -11,7 +11,7 @@ use super::codec::{Reader, Value, Writer, codes, message, one_of};
 use super::values::Fixed;
 use crate::state::{
     Acquire, BackupRecord, Bind, Candidacy, Claim, ClockReading, Command, Compare, CompareField,
-    CompareOp, Condition, EpochStart, Holder, IdempotencyKey, ManageRequest, Mode, NewLease,
+    CompareOp, Condition, EpochStart, Fence, Holder, IdempotencyKey, ManageRequest, Mode, NewLease,
     Operation, Owner, OwnerEnd, QueueKind, QueueName, Selection, Sidecar, Stamp, Txn, TxnOperation,
     WaitPolicy,
 };
@@ -87,10 +87,33 @@ fn read_time(bytes: &mut &[u8]) -> Result<WallMillis, WireError> {
 }
 
 message! {
-    Command { .. request, 4 floor, 5 idempotency, 6 uid, 9 agent, .. operation }
+    Command, checked by check_command {
+        .. request,
+        4 floor,
+        5 idempotency,
+        6 uid,
+        7 fence,
+        9 agent,
+        .. operation,
+    }
     RequestId { 1 node, 2 boot, 3 sequence }
     IdempotencyKey { 1 uid, 2 name }
     EpochStart { 1 epoch, 2 revision }
+    Fence { 1 queue, 2 token }
+}
+
+/// Only a write of one entry has a fence: a refusal must mean that nothing was applied.
+fn check_command(command: Command) -> Result<Command, WireError> {
+    let Some(fence) = &command.fence else { return Ok(command) };
+    if fence.queue.kind == QueueKind::Barrier {
+        return Err(WireError::Malformed("a fence that names a barrier"));
+    }
+    match command.operation {
+        Operation::Delete { selection: Selection::Key(_), .. }
+        | Operation::Put { .. }
+        | Operation::Txn(_) => Ok(command),
+        _ => Err(WireError::Malformed("a fence on an operation that takes none")),
+    }
 }
 
 one_of! {
@@ -247,6 +270,16 @@ message! {
         4 uid,
         5 info: 0..=limits::INFO_BYTES_MAX,
         6 process: 1..=limits::PROCESS_IDENTITY_BYTES_MAX,
+    }
+}
+
+impl Value for Box<Fence> {
+    fn write(&self, out: &mut Writer) {
+        Fence::write(self, out);
+    }
+
+    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
+        Fence::read(reader, rule).map(Box::new)
     }
 }
 

@@ -46,6 +46,7 @@ one_of! {
         13 IdempotencyKeyReused {},
         14 LeasePinned {},
         15 QueueClosed {},
+        16 Fenced {},
     }
 }
 

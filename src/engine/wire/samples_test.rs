@@ -309,6 +309,7 @@ pub(crate) fn command(rng: &mut Rng) -> Command {
         floor: Sequence(number(rng)),
         idempotency: maybe(rng, idempotency_key),
         agent: None,
+        fence: None,
         uid: None,
         operation: operation(rng, kind),
     }

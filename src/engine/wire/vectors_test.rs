@@ -21,8 +21,9 @@ use super::{
 };
 use crate::raft::{Body, Campaign, LogStart, Message};
 use crate::state::{
-    Author, Bind, Candidacy, Cause, Command, EndReason, EpochStart, Hold, HoldEnd, Meta, NewLease,
-    Operation, PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, Selection, Stamp,
+    Author, Bind, Candidacy, Cause, Command, Condition, EndReason, EpochStart, Fence, Hold,
+    HoldEnd, Meta, NewLease, Operation, PendingRestore, QueueKind, QueueName, Remembered, Row,
+    RowKey, Selection, Stamp,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -123,6 +124,7 @@ fn generated() -> String {
     returning_members(&mut line);
     jumps(&mut line);
     owners(&mut line);
+    line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
     lines
 }
 
@@ -443,6 +445,21 @@ fn owners(line: &mut impl FnMut(&str, &[u8])) {
     lease.owner = owner;
     let key = encode_row_key(&RowKey::Lease(lease.id));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
+}
+
+fn fenced_delete(kind: QueueKind, selection: Selection) -> bytes::Bytes {
+    let queue = QueueName { kind, name: "l".into() };
+    let fence = Some(Box::new(Fence { queue, token: Token(7) }));
+    let operation = Operation::Delete { selection, condition: Condition::None };
+    encode_command(&Command { fence, operation, ..samples::command(&mut Rng::new(3)) })
+}
+
+#[test]
+fn a_fence_names_no_barrier_and_guards_no_prefix() {
+    let is_valid = |kind, selection| decode_command(&fenced_delete(kind, selection)).is_ok();
+    assert!(is_valid(QueueKind::Election, Selection::Key("k".into())));
+    assert!(!is_valid(QueueKind::Barrier, Selection::Key("k".into())));
+    assert!(!is_valid(QueueKind::Lock, Selection::Prefix("k".into())));
 }
 
 fn lapses(line: &mut impl FnMut(&str, &[u8])) {

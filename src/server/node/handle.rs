@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use quorumd_base::{Index, Instant, LeaseId, NodeId, Priority, Revision, Span, Token, limits};
 use quorumd_engine::replica::{
-    Event, Polls, Promise, RequestError, Ticket, UnavailableReason, View,
+    Event, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
 };
-use quorumd_engine::state::{IdempotencyKey, Operation, Outcome, QueueName, Refusal};
+use quorumd_engine::state::{Fence, IdempotencyKey, Operation, Outcome, QueueName, Refusal};
 use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
 use quorumd_engine::wire::{MembersAction, MembersReply};
 use tokio::sync::{oneshot, watch};
@@ -105,8 +105,20 @@ impl Node {
     }
 
     /// Like [`submit`](Self::submit), and records `uid` as the author of the changed keys.
-    pub async fn submit_as(
+    pub fn submit_as(
         &self,
+        uid: Option<u32>,
+        operation: Operation,
+        idempotency: Option<IdempotencyKey>,
+        timeout: Span,
+    ) -> impl Future<Output = Result<Outcome, RequestError>> {
+        self.submit_under(None, uid, operation, idempotency, timeout)
+    }
+
+    /// Like [`submit_as`](Self::submit_as), but the operation is refused unless `fence` holds.
+    pub async fn submit_under(
+        &self,
+        fence: Option<Box<Fence>>,
         uid: Option<u32>,
         operation: Operation,
         idempotency: Option<IdempotencyKey>,
@@ -118,9 +130,7 @@ impl Node {
         let event = |ticket| Event::Submit {
             ticket,
             operation,
-            idempotency,
-            agent: self.agent,
-            uid,
+            submitter: Submitter { idempotency, agent: self.agent, fence, uid },
             priority,
             deadline,
         };

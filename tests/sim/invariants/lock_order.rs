@@ -4,6 +4,7 @@
 //! - Queue entries are granted in the order of the queue.
 //! - No queue entry belongs to a lease that has ended.
 //! - An expiry that a deposed leader decided ends no lease.
+//! - A write that names a token is applied if and only if that token holds.
 //! - A barrier releases all its waiters in one revision, as soon as enough of them wait.
 //!
 //! This check uses only the events of the log. `holder_exclusive.rs` checks what lock holders were
@@ -16,7 +17,7 @@ use quorumd_base::{LeaseId, Revision, Token};
 use quorumd_engine::raft::Entry;
 use quorumd_engine::state::{
     Applied, Command, EventKind, LeaseChange, Operation, Outcome, QueueKind, QueueName, Record,
-    StateMachine, queue_prefix,
+    Refusal, StateMachine, queue_prefix,
 };
 
 /// All entries in all queues.
@@ -25,6 +26,8 @@ pub struct LockOrder {
     queues: BTreeMap<Bytes, Queue>,
     /// The keys attached to each lease.
     leases: BTreeMap<LeaseId, BTreeSet<Bytes>>,
+    /// The candidates and timed locks that had to wait, and have not been granted since.
+    unclaimed: BTreeSet<Token>,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +100,8 @@ impl LockOrder {
         machine: &StateMachine,
     ) {
         self.check_expiry(entry, command, applied);
+        self.check_fence(entry, command, applied);
+        self.follow_claims(command, applied);
         let joined = match &command.operation {
             Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
                 Some((queue_prefix(&acquire.queue), acquire.slots))
@@ -140,6 +145,38 @@ impl LockOrder {
             );
         }
         self.check_queues(applied, machine);
+    }
+
+    fn check_fence(&self, entry: &Entry, command: &Command, applied: &Applied) {
+        let holds = command.fence.as_ref().is_none_or(|fence| {
+            let queue = self.queues.get(&queue_prefix(&fence.queue));
+            queue.and_then(|queue| queue.ahead(fence.queue.kind, fence.token)) == Some(0)
+                && !self.unclaimed.contains(&fence.token)
+        });
+        let is_refused = applied.outcome == Outcome::Refused(Refusal::Fenced);
+        crate::ensure!(
+            if holds { !is_refused } else { applied.events.is_none() },
+            "fenced_write",
+            "{} under {:?} is {:?}; the token holds: {holds}",
+            entry.index,
+            command.fence,
+            applied.outcome
+        );
+    }
+
+    fn follow_claims(&mut self, command: &Command, applied: &Applied) {
+        let Outcome::Acquired { token, ahead, .. } = applied.outcome else { return };
+        match command.operation {
+            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 => {
+                self.unclaimed.remove(&token);
+            }
+            Operation::AcquireTimed { .. } | Operation::Lead(_)
+                if ahead > 0 && applied.events.is_some() =>
+            {
+                self.unclaimed.insert(token);
+            }
+            _ => {}
+        }
     }
 
     fn check_expiry(&self, entry: &Entry, command: &Command, applied: &Applied) {

@@ -39,6 +39,7 @@
 //! | L9 | a node extends no lease without the entries that affect it | `holder_exclusive` |
 //! | L10 | no supervised work outlives its lease | `supervisors/mod.rs` |
 //! | L11 | steps never overlap, and a silent leader is replaced in time | `steps_exclusive` |
+//! | L12 | a fenced write is applied only while its token holds | `lock_order` |
 //! | W1 | a watch delivers revisions in order | `watch_complete` |
 //! | W2 | a watch delivers each event once | `watch_complete` |
 //! | W3 | a watch leaves no event out | `watch_complete` |

@@ -153,6 +153,8 @@ impl StoreModel {
     ) {
         let at = entry.index;
         let expected = match &command.operation {
+            // `lock_order.rs` checks that the token did not hold.
+            _ if applied.outcome == Outcome::Refused(Refusal::Fenced) => None,
             Operation::Put { key, value, lease, condition } => {
                 let holds = self.condition(key, *condition, &applied.outcome, at.get());
                 holds.then(|| vec![self.put(key, value, *lease)])

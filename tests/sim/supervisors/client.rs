@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumd_base::{LeaseId, Priority, Span, Token};
 use quorumd_client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
-use quorumd_engine::replica::{self, RequestError, Ticket};
+use quorumd_engine::replica::{self, RequestError, Submitter, Ticket};
 use quorumd_engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
 use quorumd_engine::state::{QueueEntry, QueueKind, QueueName};
 use quorumd_supervisor::Event;
@@ -140,9 +140,7 @@ impl Cluster {
             Call::Submit(operation) => replica::Event::Submit {
                 ticket,
                 operation,
-                idempotency: None,
-                agent: None,
-                uid: None,
+                submitter: Submitter::default(),
                 priority: Priority::Supervisor,
                 deadline,
             },

@@ -261,6 +261,7 @@ impl Entry {
             floor: sequence,
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

@@ -148,6 +148,7 @@ impl LastMember {
                 floor: sequence,
                 idempotency: None,
                 agent: None,
+                fence: None,
                 uid: None,
                 operation,
             };
@@ -240,6 +241,7 @@ mod tests {
             floor: Sequence(1),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation: Operation::Put {
                 key: Bytes::from(format!("k{index}")),

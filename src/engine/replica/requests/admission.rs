@@ -184,6 +184,7 @@ impl Admission {
         let needed = [
             command.operation.needed_feature(),
             command.agent.map(|_| Feature::Agents),
+            command.fence.as_ref().map(|_| Feature::Fences),
             command.operation.has_owner().then_some(Feature::Owners),
         ];
         if needed.into_iter().flatten().any(|it| !it.is_in(machine.format())) {

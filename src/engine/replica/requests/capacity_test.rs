@@ -5,7 +5,7 @@ use quorumd_base::{Boot, Epoch, NodeId, RequestId, Sequence, Span, limits};
 
 use super::capacity::{Demand, InFlight};
 use crate::replica::tests::cluster::{Cluster, lease, put};
-use crate::replica::{Event, Options, RequestError, Ticket, UnavailableReason};
+use crate::replica::{Event, Options, RequestError, Submitter, Ticket, UnavailableReason};
 use crate::state::{
     Acquire, Bind, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName, Selection,
     StateMachine, WaitPolicy,
@@ -104,9 +104,7 @@ impl Pair {
         let event = Event::Submit {
             ticket,
             operation,
-            idempotency: None,
-            agent: None,
-            uid: None,
+            submitter: Submitter::default(),
             priority,
             deadline,
         };

@@ -39,7 +39,7 @@ use quorumd_base::{Boot, Instant, NodeId, Priority, RequestId, Sequence, Span, l
 
 use crate::raft::transfer_time;
 use crate::replica::{RequestError, Ticket, UnavailableReason};
-use crate::state::{Command, IdempotencyKey, Operation};
+use crate::state::{Command, Fence, IdempotencyKey, Operation};
 use crate::wire::{ForwardRefusal, ForwardedCommand, decode_command, encode_command};
 
 /// A request that names this many leases is a *batch*.
@@ -95,11 +95,16 @@ pub(super) fn first_number(boot: Boot) -> u64 {
 }
 
 /// What a [`Command`] says about its caller. The node's own requests have none.
-#[derive(Debug, Default)]
-pub(super) struct Submitter {
-    pub(super) idempotency: Option<IdempotencyKey>,
-    pub(super) uid: Option<u32>,
-    pub(super) agent: Option<NodeId>,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Submitter {
+    /// The caller's own name for the request, which makes retries safe.
+    pub idempotency: Option<IdempotencyKey>,
+    /// The user whom the changed keys remember.
+    pub uid: Option<u32>,
+    /// The host of the agent that has sent the write.
+    pub agent: Option<NodeId>,
+    /// The token that the caller must hold when the write is applied.
+    pub fence: Option<Box<Fence>>,
 }
 
 /// A request that is finished.
@@ -162,8 +167,12 @@ impl PendingRequests {
         let ticket = finished.and_then(|finished| finished.ticket);
         // No limit may stop a request of which a part is applied.
         let priority = Priority::System;
-        let submitter =
-            Submitter { idempotency: part.idempotency.clone(), uid: part.uid, agent: part.agent };
+        let submitter = Submitter {
+            idempotency: part.idempotency.clone(),
+            uid: part.uid,
+            agent: part.agent,
+            fence: None,
+        };
         let sequence = self.add(rest, submitter, priority, now, ticket);
         let pending = self.pending.get_mut(&sequence).expect("the request was just added");
         if ticket.is_some() {
@@ -214,7 +223,7 @@ impl PendingRequests {
     fn add(
         &mut self,
         operation: Operation,
-        Submitter { idempotency, uid, agent }: Submitter,
+        Submitter { idempotency, uid, agent, fence }: Submitter,
         priority: Priority,
         now: Instant,
         ticket: Option<Ticket>,
@@ -227,7 +236,7 @@ impl PendingRequests {
 
         let request = RequestId { node: self.node, boot: self.boot, sequence };
         let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
-        let command = Command { request, floor, idempotency, agent, uid, operation };
+        let command = Command { request, floor, idempotency, agent, fence, uid, operation };
         let pending = Pending {
             ticket,
             command: encode_command(&command),

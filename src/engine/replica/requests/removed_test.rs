@@ -84,6 +84,7 @@ impl Scene {
             floor: sequence,
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

@@ -38,6 +38,7 @@ impl Store {
             floor: Sequence(1),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         }

@@ -3,7 +3,7 @@
 use quorumd_base::{Instant, LeaseId, NodeId, Priority, Span};
 
 use crate::replica::tests::cluster::{Cluster, lease, put};
-use crate::replica::{Event, Ticket};
+use crate::replica::{Event, Submitter, Ticket};
 use crate::state::{Bind, Operation, Outcome};
 
 const ROUND_TRIP: Span = Span::from_millis(1_500);
@@ -67,9 +67,7 @@ fn write() {
     survives_delay_and_loss(|_, deadline| Event::Submit {
         ticket: TICKET,
         operation: put("k", "v"),
-        idempotency: None,
-        agent: None,
-        uid: None,
+        submitter: Submitter::default(),
         priority: Priority::Application,
         deadline,
     });

@@ -15,7 +15,7 @@ use quorumd_testkit::disk::Disk;
 use crate::raft::{HardState, Member, Role};
 use crate::replica::{
     Action, Divergence, Event, Now, OpenSnapshots, Options, Recovery, Replica, RequestError,
-    SnapshotJob, Ticket,
+    SnapshotJob, Submitter, Ticket,
 };
 use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Lease, Mode, NewLease, Operation, Outcome,
@@ -424,9 +424,7 @@ impl Cluster {
             Event::Submit {
                 ticket,
                 operation,
-                idempotency,
-                agent: self.agent,
-                uid: None,
+                submitter: Submitter { idempotency, agent: self.agent, ..Submitter::default() },
                 priority: Priority::Application,
                 deadline,
             },

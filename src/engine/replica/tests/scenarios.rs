@@ -9,7 +9,7 @@ use quorumd_base::{
 use super::cluster::{Cluster, blank_log, lease, lock, put};
 use crate::raft::{Body, Entry, HardState, Payload};
 use crate::replica::{
-    Action, Event, Now, Options, PromiseState, Recovery, Replica, RequestError, Ticket,
+    Action, Event, Now, Options, PromiseState, Recovery, Replica, RequestError, Submitter, Ticket,
 };
 use crate::state::{
     Bind, Command, IdempotencyKey, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -148,6 +148,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
         floor: Sequence(1),
         idempotency: None,
         agent: None,
+        fence: None,
         uid: None,
         operation: put("k", "1"),
     };
@@ -165,9 +166,7 @@ fn new_leader_continues_from_unapplied_time_stamps() {
         Event::Submit {
             ticket,
             operation,
-            idempotency,
-            agent: None,
-            uid: None,
+            submitter: Submitter { idempotency, ..Submitter::default() },
             priority: Priority::Application,
             deadline,
         },

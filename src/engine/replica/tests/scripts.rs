@@ -14,7 +14,7 @@ use quorumd_testkit::scripts::run_all;
 
 use super::cluster::{lease, put};
 use super::script_hosts::{Hosts, Shown, text};
-use crate::replica::{Event, Options, Ticket, View};
+use crate::replica::{Event, Options, Submitter, Ticket, View};
 use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Mode, Operation, QueueEntry, QueueKind,
     QueueName, Selection, WaitPolicy,
@@ -244,9 +244,7 @@ impl Script {
         let event = Event::Submit {
             ticket,
             operation,
-            idempotency,
-            agent: None,
-            uid: None,
+            submitter: Submitter { idempotency, ..Submitter::default() },
             priority: Priority::Application,
             deadline,
         };

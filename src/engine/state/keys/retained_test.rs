@@ -39,8 +39,15 @@ impl Store {
             let index = self.machine.applied_index().next();
             let floor = Sequence(index.get());
             let request = RequestId { node, boot: Boot(1), sequence: floor };
-            let command =
-                Command { request, floor, idempotency: None, agent: None, uid, operation };
+            let command = Command {
+                request,
+                floor,
+                idempotency: None,
+                agent: None,
+                fence: None,
+                uid,
+                operation,
+            };
             let stamp = Stamp { log: WallMillis(index.get()), wall: Some(at) };
             let applied = self.machine.apply(index, Term(1), stamp, &command);
             let Some(rest) = applied.rest else { return applied.outcome };

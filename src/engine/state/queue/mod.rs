@@ -16,6 +16,7 @@ pub(super) mod barrier;
 pub(super) mod candidate;
 pub(super) mod claim;
 pub(super) mod entry_key;
+pub(super) mod fence;
 pub(super) mod history;
 pub(super) mod maintenance;
 pub(super) mod owner;

@@ -37,6 +37,7 @@ impl Log {
             floor: sequence,
             idempotency,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };

@@ -30,6 +30,7 @@ fn apply_as(
         floor: request.sequence,
         idempotency,
         agent: None,
+        fence: None,
         uid: None,
         operation,
     };

@@ -122,6 +122,12 @@ impl Model {
     }
 
     fn run(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+        if let Some(fence) = &command.fence {
+            let slots = *self.slots.get(&fence.queue).ok_or(Refusal::Fenced)?;
+            let (holders, _) = Self::split(fence.queue.kind, slots, &self.places(&fence.queue));
+            holders.iter().find(|holder| holder.token == fence.token).ok_or(Refusal::Fenced)?;
+        }
+
         let request = command.request;
         Ok(match &command.operation {
             Operation::Acquire(acquire) => self.acquire(request, acquire)?,
@@ -950,6 +956,7 @@ fn name_of(outcome: &Outcome) -> &'static str {
         Outcome::Refused(refusal) => match refusal {
             Refusal::Compacted { .. } => "refused: compacted",
             Refusal::DuplicateKey => "refused: duplicate key",
+            Refusal::Fenced => "refused: fenced",
             Refusal::FutureRevision { .. } => "refused: future revision",
             Refusal::LeaseNotFound { .. } => "refused: lease not found",
             Refusal::LockHeld { .. } => "refused: lock held",
@@ -1000,6 +1007,6 @@ fn long_random_logs_agree_with_the_model() {
         }
     }
     eprintln!("{counts:?}");
-    assert_eq!(counts.len(), 23, "some outcome never occurred: {counts:?}");
+    assert_eq!(counts.len(), 24, "some outcome never occurred: {counts:?}");
     assert!(counts.values().all(|count| *count >= 20), "some outcome is rare: {counts:?}");
 }

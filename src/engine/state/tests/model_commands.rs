@@ -10,9 +10,9 @@ use quorumd_base::{Boot, LeaseId, NodeId, RequestId, Revision, Rng, Sequence, Sp
 use super::model::Model;
 use crate::state::lease::numbered_lease;
 use crate::state::{
-    Acquire, Bind, Command, Compare, CompareField, CompareOp, Condition, Holder, IdempotencyKey,
-    Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation, WaitPolicy,
-    queue_key,
+    Acquire, Bind, Command, Compare, CompareField, CompareOp, Condition, Fence, Holder,
+    IdempotencyKey, Mode, NewLease, Operation, QueueKind, QueueName, Selection, Txn, TxnOperation,
+    WaitPolicy, queue_key,
 };
 
 /// Generates commands that are likely to have an effect in the current state of the model.
@@ -43,9 +43,23 @@ impl Generator {
             IdempotencyKey::new(uid, &format!("key-{}", self.rng.below(12)))
         });
         let operation = if booted { Operation::NodeBooted } else { self.operation(model) };
-        let command = Command { request, floor, idempotency, agent: None, uid: None, operation };
+        let fence = self.fence(model, &operation);
+        let command =
+            Command { request, floor, idempotency, agent: None, fence, uid: None, operation };
         self.sent.push(command.clone());
         command
+    }
+
+    fn fence(&mut self, model: &Model, operation: &Operation) -> Option<Box<Fence>> {
+        let is_write = matches!(
+            operation,
+            Operation::Delete { selection: Selection::Key(_), .. }
+                | Operation::Put { .. }
+                | Operation::Txn(_)
+        );
+        let (queue, token) = self.token(model);
+        let is_fenced = is_write && queue.kind != QueueKind::Barrier && self.rng.chance(1, 4);
+        is_fenced.then(|| Box::new(Fence { queue, token }))
     }
 
     fn operation(&mut self, model: &Model) -> Operation {

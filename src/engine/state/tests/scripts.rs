@@ -20,11 +20,11 @@ use quorumd_testkit::scripts::run_all;
 
 use crate::state::lease::numbered_lease;
 use crate::state::{
-    Acquire, Applied, BackupRecord, Bind, Command, Compare, CompareField, CompareOp, Condition,
-    EventKind, Hold, HoldEnd, Holder, IdempotencyKey, LeaseChange, ManageRequest, Mode, NewLease,
-    Operation, Outcome, QueueEntry, QueueKind, QueueName, RangeContent, RangeQuery, Record,
-    Refusal, RevisionEvents, Row, RowKey, Selection, StateMachine, Txn, TxnOperation, TxnResult,
-    WaitPolicy, check,
+    Acquire, Applied, BackupRecord, Bind, Candidacy, Claim, Command, Compare, CompareField,
+    CompareOp, Condition, EpochStart, EventKind, Fence, Hold, HoldEnd, Holder, IdempotencyKey,
+    LeaseChange, ManageRequest, Mode, NewLease, Operation, Outcome, QueueEntry, QueueKind,
+    QueueName, RangeContent, RangeQuery, Record, Refusal, RevisionEvents, Row, RowKey, Selection,
+    StateMachine, Txn, TxnOperation, TxnResult, WaitPolicy, check,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -44,6 +44,7 @@ caught_by!(DaemonEndsForeignLease, script("lease_ends_by_itself_only_through_its
 caught_by!(DedupeOffByOne, script("dedupe_floor_and_boot_make_requests_stale"));
 caught_by!(DisconnectReleasesLock, script("disconnected_waiter_spares_a_repeated_request"));
 caught_by!(ExpiryIgnoresTerm, script("lease_expiry_names_term_and_generation"));
+caught_by!(FenceAcceptsUnclaimed, script("fence_needs_a_claim"));
 caught_by!(HostExpiryEndsNewLease, script("lease_expiry_spares_a_host_with_newer_leases"));
 caught_by!(SharedOvertakes, script("lock_shared_waits_behind_a_waiting_writer"));
 
@@ -111,7 +112,7 @@ impl Runner {
         Ok(String::new())
     }
 
-    /// Applies an operation. A script can add `node= boot= seq= floor= key= uid=`.
+    /// Applies an operation. A script can add `node= boot= seq= floor= key= uid= under=`.
     fn apply(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<String> {
         let node: u64 = take(args, "node")?.unwrap_or(1);
         let boot: u64 = take(args, "boot")?.unwrap_or(1);
@@ -124,14 +125,17 @@ impl Runner {
         let uid = take(args, "uid")?.unwrap_or(0);
         let key: Option<String> = take(args, "key")?;
         let idempotency = key.map(|key| IdempotencyKey::new(uid, &key));
+        let fence = args.take_key("under").map(fence).transpose()?;
         let operation = self.operation(name, args)?;
-        let command = Command { request, floor, idempotency, agent: None, uid: None, operation };
+        let command =
+            Command { request, floor, idempotency, agent: None, fence, uid: None, operation };
         let index = self.machine.applied_index().next();
         let before = self.machine.revision();
         let applied = self.machine.apply(index, self.term, self.wall, &command);
         let made = applied.events.is_some();
         let after = match applied.compacted {
             Some(restored) if restored > before => restored,
+            _ if name == "jump" => self.machine.epoch_revision(),
             _ if made => before.next(),
             _ => before,
         };
@@ -178,7 +182,22 @@ impl Runner {
             "epoch" => Operation::StartEpoch { start: None },
             "restore" => self.restore(args)?,
             "compact" => Operation::Compact { revision: Revision(next(args)?) },
-            "lock" | "elect" | "meet" => self.acquire(name, args)?,
+            "lock" | "elect" | "meet" => Operation::Acquire(self.acquire(name, args)?),
+            "timed" => {
+                Operation::AcquireTimed { acquire: self.acquire("lock", args)?, owner: None }
+            }
+            "lead" => Operation::Lead(candidacy(args)?),
+            "claim" => Operation::Claim(Claim {
+                generation: take(args, "generation")?.unwrap_or(Claim::NONE_YET),
+                queue: queue_name(args)?,
+                token: Token(next(args)?),
+                ttl: Span::from_secs(10),
+                owner: None,
+            }),
+            "jump" => Operation::Jump {
+                start: EpochStart { epoch: Epoch(9), revision: Revision(next(args)?) },
+                has_lost_writes: false,
+            },
             "release" => Operation::Release {
                 by: take(args, "by")?,
                 queue: queue_name(args)?,
@@ -222,7 +241,7 @@ impl Runner {
     }
 
     /// lock|elect|meet NAME [lease=L1 | bind=B ttl=S] [slots=N] [mode=shared] [value=V] [try]
-    fn acquire(&self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Operation> {
+    fn acquire(&self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Acquire> {
         let kind = match name {
             "lock" => QueueKind::Lock,
             "meet" => QueueKind::Barrier,
@@ -245,7 +264,7 @@ impl Runner {
             Some(other) => return Err(format!("unknown argument {other}").into()),
             None => WaitPolicy::Wait,
         };
-        Ok(Operation::Acquire(Acquire { queue, holder, slots, mode, value, wait_policy }))
+        Ok(Acquire { queue, holder, slots, mode, value, wait_policy })
     }
 
     /// txn [if="FIELD KEY OP VALUE"]... [then="put K V [L1]" | "delete K" | "get K"]...
@@ -699,6 +718,31 @@ fn queue_name(args: &mut ArgumentConsumer<'_>) -> Result<QueueName> {
         other => return Err(format!("not a kind of queue: {other:?}").into()),
     };
     Ok(QueueName { kind, name: value(&next::<String>(args)?) })
+}
+
+/// under="lock|election NAME TOKEN"
+fn fence(text: &str) -> Result<Box<Fence>> {
+    let (kind, name, token) = match Vec::from_iter(text.split(' '))[..] {
+        ["election", name, token] => (QueueKind::Election, name, token),
+        ["lock", name, token] => (QueueKind::Lock, name, token),
+        _ => return Err(format!("not a fence: {text}").into()),
+    };
+    let queue = QueueName { kind, name: value(name) };
+    Ok(Box::new(Fence { queue, token: Token(token.parse()?) }))
+}
+
+/// lead ELECTION IDENTITY
+fn candidacy(args: &mut ArgumentConsumer<'_>) -> Result<Candidacy> {
+    Ok(Candidacy {
+        name: value(&next::<String>(args)?),
+        identity: next(args)?,
+        ttl: Span::from_secs(10),
+        pid: None,
+        uid: 0,
+        info: String::new(),
+        value: Bytes::new(),
+        owner: None,
+    })
 }
 
 /// step STEP ELECTION [if_revision=N]

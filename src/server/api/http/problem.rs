@@ -195,6 +195,17 @@ impl ApiError {
         failure
     }
 
+    /// 412: the token that a write names does not hold. A 404 would seem to be about the key, and
+    /// `precondition_failed` would make a compare-and-swap loop try again.
+    fn fenced() -> Self {
+        let mut failure = Self::not_held(
+            "the token does not hold this lock or lead this election, so nothing was written: stop \
+             the work, and acquire it again",
+        );
+        failure.0.problem.status = StatusCode::PRECONDITION_FAILED.as_u16();
+        failure
+    }
+
     /// 412: the current state does not allow the request, for the reason in `detail`.
     pub fn precondition_unmet(detail: impl Into<String>) -> Self {
         Self::new(Code::PreconditionFailed, detail)
@@ -309,7 +320,8 @@ impl ApiError {
         describe: impl Fn(Place) -> MaybeTimed<Place>,
     ) -> Response<Body> {
         let Inner { mut problem, allow, stamp: store_version } = *self.0;
-        let (status, _, name) = describe_code(problem.code);
+        let status = problem.status;
+        let (.., name) = describe_code(problem.code);
         problem.type_uri = Some(format!("/problems/{name}"));
         let holders = problem.holders.take().map(|all| all.into_iter().map(describe).collect());
         let mut text = Vec::new();
@@ -442,6 +454,7 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
         match refusal {
             Refusal::Compacted { compact_revision } => Self::compacted(compact_revision),
             Refusal::DuplicateKey => Self::invalid("a transaction may not write one key twice"),
+            Refusal::Fenced => Self::fenced(),
             Refusal::FutureRevision { revision } => Self::future(revision),
             Refusal::LeaseNotFound { .. } => Self::lease_not_found(),
             Refusal::LockHeld { .. } => Self::lock_held(holders),

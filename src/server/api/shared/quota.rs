@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorumd_engine::replica::RequestError;
-use quorumd_engine::state::{Operation, Outcome, Txn};
+use quorumd_engine::state::{Fence, Operation, Outcome, Txn};
 use tokio::time::{Instant, timeout_at};
 
 use super::bound::ReleaseGuard;
@@ -15,8 +15,19 @@ use crate::host::{Claim, Counted, Quota, Room};
 impl Context {
     /// Submits an operation within the requester's quotas and timeout. `author` is recorded for the
     /// changed keys.
-    pub async fn submit(
+    pub fn submit(
         &self,
+        requester: &Requester<'_>,
+        author: Option<u32>,
+        operation: Operation,
+    ) -> impl Future<Output = Result<Outcome, ApiError>> {
+        self.submit_under(None, requester, author, operation)
+    }
+
+    /// Like [`submit`](Self::submit), but the operation is refused unless `fence` holds.
+    pub async fn submit_under(
+        &self,
+        fence: Option<Box<Fence>>,
         requester: &Requester<'_>,
         author: Option<u32>,
         operation: Operation,
@@ -24,7 +35,8 @@ impl Context {
         let started = Instant::now();
         let claims = self.claim_quotas(requester, &operation).await?;
         let Requester { idempotency, timeout, .. } = requester.since(started);
-        let outcome = self.node.submit_as(author, operation, idempotency.cloned(), timeout).await?;
+        let outcome =
+            self.node.submit_under(fence, author, operation, idempotency.cloned(), timeout).await?;
         claims.into_iter().for_each(Claim::finish);
         Ok(outcome)
     }
