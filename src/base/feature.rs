@@ -120,6 +120,8 @@ features! {
     Audit = 6,
     /// The names of removed members are stored in reserved keys.
     FormerMembers = 6,
+    /// Members keep a record of each election and job behind the agents of a rule.
+    RuleRecords = 7,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

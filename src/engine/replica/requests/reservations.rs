@@ -86,7 +86,7 @@ pub(super) enum Permission {
     Admin,
     Campaign(Bytes),
     Lock(Bytes),
-    /// Keeping the names of agents, which every member may do.
+    /// Keeping the names of agents and the records of their rules, which every member may do.
     Member,
     /// Moving the service under the lock or election of this name, as a learner does to reboot.
     Move(Bytes),
@@ -361,6 +361,10 @@ fn write(range: &KeyRange) -> Permission {
         && let Some(rest) = key.strip_prefix(SERVICE_REPORT_PREFIX.as_bytes())
         && let Some(end) = rest.iter().position(|byte| *byte == b'/')
     {
+        // `@RULE` stands for agents, which a learner may serve too.
+        if rest.starts_with(b"@") {
+            return Permission::Member;
+        }
         return Permission::ReportOrAdmin(key.slice_ref(&rest[..end]));
     }
     if let KeyRange::Key(key) = range
