@@ -3,7 +3,7 @@
 import json
 import re
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import UnixStreamServer
 from threading import Thread
@@ -70,6 +70,11 @@ class GitHub(UnixStreamServer):
 
 
 class Handler(BaseHTTPRequestHandler):
+    def handle(self):
+        # gh cancels its other uploads when one fails.
+        with suppress(ConnectionError):
+            super().handle()
+
     def serve(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status, response = self.server.respond(self.command, self.path, body)
