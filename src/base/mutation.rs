@@ -126,6 +126,8 @@ mutations! {
     ExitEndsAllGrants,
     /// A short extension of a timed lock ends the lock before an earlier deadline.
     ExtensionShortensLock,
+    /// A fenced write is applied although its token has left the queue.
+    FenceAcceptsFormerHolder,
     /// A fenced write is applied if its token is first in the queue, but was never granted.
     FenceAcceptsUnclaimed,
     /// A fenced write is applied if its token only waits.

@@ -92,6 +92,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),
     (Mutation::ExpiredAddressIgnored, Lean::Services),
+    (Mutation::FenceAcceptsFormerHolder, Lean::Leases),
     (Mutation::FenceAcceptsWaiter, Lean::Leases),
     (Mutation::FlapStopsWork, Lean::Services),
     (Mutation::FoundingRepeatsNumbers, Lean::Lives),

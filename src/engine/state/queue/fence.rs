@@ -22,7 +22,10 @@ pub struct Fence {
 impl StateMachine {
     /// Returns true if the token holds, alone or as one of several holders.
     pub fn holds(&self, fence: &Fence) -> bool {
-        let Some(lease) = self.entry_lease(&fence.queue, fence.token) else { return false };
+        let Some(lease) = self.entry_lease(&fence.queue, fence.token) else {
+            mutant!(FenceAcceptsFormerHolder, return true);
+            return false;
+        };
 
         let is_waiting = self.is_waiting(&fence.queue, fence.token);
         mutant!(FenceAcceptsWaiter, let is_waiting = false);
