@@ -61,7 +61,7 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 /// `GET /v1/barriers/{name}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let queue = requested_queue(context, request, QueueKind::Barrier).await?;
+    let (queue, _turn) = requested_queue(context, request, QueueKind::Barrier).await?;
     let encode = || context.render(|view, status| barrier_view(view, status, &queue));
     Ok(in_turn(&account, encode).await)
 }
@@ -69,7 +69,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 /// `GET /v1/barriers`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more) = names(context, request, QueueKind::Barrier).await?;
+    let (names, more, _turn) = names(context, request, QueueKind::Barrier).await?;
     let encode = || {
         context.render(|view, status| BarriersAnswer {
             barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),

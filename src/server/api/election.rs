@@ -27,6 +27,7 @@ use super::shared::context::{Context, StreamSlot};
 use super::shared::memory::Account;
 use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
+use super::shared::scans::Extent;
 use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::{NodeStatus, Watcher};
@@ -99,6 +100,7 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         let slot = context.stream_slot(request.caller.uid)?;
         return stream(context, slot, queue, framing, permit, account);
     }
+    let _turn = context.scan_turn(Extent::Queue(&queue), params.timeout()?).await?;
     let encode = || {
         context.render(|view, status| {
             let mut election = election_view(view, status, &queue);
@@ -112,7 +114,7 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 /// `GET /v1/elections`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more) = names(context, request, QueueKind::Election).await?;
+    let (names, more, _turn) = names(context, request, QueueKind::Election).await?;
     let encode = || {
         context.render(|view, status| ElectionsAnswer {
             elections: names.iter().map(|name| election_view(view, status, name)).collect(),

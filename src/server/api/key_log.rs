@@ -23,6 +23,7 @@ use super::kv::check_prefix;
 use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::{read_key, read_prefix};
+use super::shared::scans::Extent;
 use crate::node::{Consistency, Node, NodeStatus};
 
 /// The approximate size of a change in JSON, without its key and value.
@@ -41,6 +42,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     context.node.view().machine.check_not_skipped(last.unwrap_or_default())?;
 
+    let _turn = context.scan_turn(Extent::Unknown, params.timeout()?).await?;
     let encode = || {
         context.render(|view, status| {
             let revision = view.machine.revision();
@@ -74,12 +76,14 @@ pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiRes
     let prefix = readable_prefix(context, &request, &params)?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     context.node.view().machine.check_not_skipped(last.unwrap_or_default())?;
+    let turn = context.scan_turn(Extent::Unknown, params.timeout()?).await?;
     account.reserve_records(limit).await?;
 
     let version = StoreVersion::of(&context.node.view());
     let mut reader = LogReader::new(prefix, last.unwrap_or(version.revision), start_after, limit);
     read_in_steps(context, version, |machine| reader.step(machine)).await?;
     let page = reader.into_page();
+    drop(turn);
 
     let mut response = PrefixLogAnswer::default();
     let estimate = page.bytes + page.items.len() * CHANGE_BYTES;
@@ -110,12 +114,14 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
     let prefix = readable_prefix(context, &request, &params)?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     context.node.view().machine.check_not_skipped(since)?;
+    let turn = context.scan_turn(Extent::Unknown, params.timeout()?).await?;
     account.reserve_records(2 * limit).await?;
 
     let version = StoreVersion::of(&context.node.view());
     let mut reader = DiffReader::new(prefix, since, params.bytes("start_after"), limit);
     read_in_steps(context, version, |machine| reader.step(machine)).await?;
     let (page, unchanged) = reader.into_page();
+    drop(turn);
 
     let mut response = DiffAnswer::default();
     let estimate = page.bytes + page.items.len() * 2 * CHANGE_BYTES;

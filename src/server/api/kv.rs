@@ -18,8 +18,10 @@ use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::long_poll::{LongPoll, PollEnd};
+use super::shared::page::count_of;
 use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use super::shared::reservation;
+use super::shared::scans::Extent;
 use super::shared::views::record_view;
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
@@ -225,6 +227,8 @@ pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> Api
         return Err(ApiError::reserved());
     }
     let permit = context.permit(&request.subject, vec![write_prefix(&prefix)])?;
+    let count = [count_of(Selection::Prefix(prefix.clone()), None)];
+    let _turn = context.scan_turn(Extent::Keys(&count), timeout).await?;
     remove(context, &request, &permit, Selection::Prefix(prefix), Condition::None, timeout).await
 }
 

@@ -1,5 +1,7 @@
 //! Handles `GET /v1/kv?prefix=`: one page of keys, or a long poll for all of them.
 
+use std::slice;
+
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Epoch, Revision, limits};
@@ -19,6 +21,7 @@ use super::shared::memory::{Account, MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
 use super::shared::permit::{AccessPermit, read_prefix};
 use super::shared::poll_cache::{Encoded, Polled};
+use super::shared::scans::Extent;
 use super::shared::views::record_view;
 
 const PAGE_PARAMETERS: &[&str] = &[
@@ -66,7 +69,10 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     }
 
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let turn = context.scan_turn(Extent::Keys(slice::from_ref(&query)), params.timeout()?).await?;
     let (page, version) = read(context, &account, &query).await?;
+    drop(turn);
+
     let estimate = json_bytes(&page.records);
     let response = PrefixAnswer::new(list_view(page, content), None);
     Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
@@ -122,11 +128,21 @@ async fn respond_to_poll(
 ) -> ApiResult {
     let cache = &context.poll_cache;
     let respond = |Encoded { body, version }| encoded_json(StatusCode::OK, body, version);
-    if let Some(shared) = cache.get(&polled, oldest) {
+    let mut shared = cache.get(&polled, oldest);
+    let mut turn = None;
+    if shared.is_none() {
+        let extent = Extent::Keys(slice::from_ref(query));
+        turn = context.scan_turn(extent, limits::TIMEOUT_DEFAULT).await?;
+        // The poll that had the turn before may have read the same keys.
+        shared = cache.get(&polled, oldest);
+    }
+    if let Some(shared) = shared {
+        drop(turn);
         return Ok(fit(account, shared.body.len(), || respond(shared.clone())).await?);
     }
 
     let (page, version) = read(context, account, query).await?;
+    drop(turn);
     if page.more {
         let rest = format!(
             "keys, or of {} bytes: poll a longer prefix, or use GET /v1/watch",

@@ -14,6 +14,7 @@ use super::http::response::{StoreVersion, json};
 use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::page::limit;
+use super::shared::scans::Extent;
 use super::shared::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
@@ -24,6 +25,9 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let keys = context.node.view().machine.lease(lease).map_or(0, |lease| lease.keys.len());
+    let _turn = context.scan_turn(Extent::Entries(keys), params.timeout()?).await?;
+
     let status = context.node.status();
     let promise = context.node.promise_for_holder(lease);
     let (response, store_version) = {
@@ -48,6 +52,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let all = context.may_use_all_leases(&request.subject);
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
 
+    let _turn = context.scan_turn(Extent::Unknown, params.timeout()?).await?;
     let account = request.account();
     let caller_uid = request.caller.uid;
     let encode = || {

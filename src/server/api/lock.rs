@@ -65,7 +65,7 @@ pub(super) fn slots_and_mode(request: &AcquireRequest) -> Result<(u32, Mode), Ap
 /// `GET /v1/locks/{name}`
 pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let queue = requested_queue(context, request, QueueKind::Lock).await?;
+    let (queue, _turn) = requested_queue(context, request, QueueKind::Lock).await?;
     let encode = || {
         context.render(|view, status| {
             let mut lock = lock_view(view, status, &queue);
@@ -91,7 +91,7 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> FullLockView
 /// `GET /v1/locks`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more) = names(context, request, QueueKind::Lock).await?;
+    let (names, more, _turn) = names(context, request, QueueKind::Lock).await?;
     let encode = || {
         context.render(|view, status| {
             let locks = names.iter().map(|name| lock_view(view, status, name)).collect();

@@ -8,7 +8,8 @@ use quorumd_client::messages::{
 };
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
-    Compare, CompareField, CompareOp, Operation, Outcome, Selection, Txn, TxnOperation, TxnResult,
+    Compare, CompareField, CompareOp, Operation, Outcome, RangeQuery, Selection, Txn, TxnOperation,
+    TxnResult,
 };
 use tokio::time::Instant;
 
@@ -19,8 +20,9 @@ use super::http::room::fit;
 use super::http::{body, params};
 use super::shared::context::Context;
 use super::shared::memory::json_bytes;
-use super::shared::page::count_keys;
+use super::shared::page::{count_keys, count_of};
 use super::shared::permit::{Requester, write_key};
+use super::shared::scans::Extent;
 use super::shared::views::record_view;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
@@ -41,11 +43,14 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let started = Instant::now();
     context.check_lease_owners(&requester, leases).await?;
 
+    let patience = requester.since(started).timeout;
+    let turn = context.scan_turn(Extent::Keys(&prefixes_of(&txn)), patience).await?;
     account.reserve_records(count_reads(context, &txn).await).await?;
     let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
     let outcome = run_txn(context, &requester.since(started), txn).await;
+    drop(turn);
     let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
 
     match context.accepted_outcome(outcome)? {
@@ -85,6 +90,16 @@ async fn count_reads(context: &Context, txn: &Txn) -> usize {
         }
     }
     records
+}
+
+/// Returns a count of each prefix that a transaction may read or delete.
+fn prefixes_of(txn: &Txn) -> Vec<RangeQuery> {
+    let counts = txn.then.iter().chain(&txn.or_else).filter_map(|operation| match operation {
+        TxnOperation::Get(keys @ Selection::Prefix(_))
+        | TxnOperation::Delete(keys @ Selection::Prefix(_)) => Some(count_of(keys.clone(), None)),
+        _ => None,
+    });
+    counts.collect()
 }
 
 fn result_bytes(result: &TxnResult) -> usize {

@@ -22,8 +22,9 @@ use super::http::response::{StoreVersion, stamp};
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
 use super::shared::memory::{Account, Room, json_bytes};
-use super::shared::page::count_keys;
+use super::shared::page::{count_keys, count_of};
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
+use super::shared::scans::Extent;
 use super::shared::views::record_view;
 use crate::node::{Clock, Consistency, Subscription, Topic, Watcher};
 
@@ -333,7 +334,11 @@ impl Stream {
     /// Waits for the memory that one part of a snapshot needs, unless it is reserved already.
     async fn reserve_snapshot(&mut self) {
         if self.snapshot_room.is_none() {
+            let count = [count_of(self.keys.clone(), None)];
+            let turn = self.context.scan_turn_of_stream(Extent::Keys(&count)).await;
             let keys = count_keys(&self.context, self.keys.clone(), None).await;
+            drop(turn);
+
             let room = self.account.stream_records(keys.min(limits::LIST_KEYS_MAX)).await;
             self.snapshot_room = Some(room);
         }

@@ -12,6 +12,20 @@ use crate::pki::Pin;
 /// Maximum number of keys in one rule.
 const KEYS_MAX: usize = 256;
 
+// The default limits fit 1,000 workers on one member, and as many again during a rollout.
+
+/// Each worker is a candidate, and holds or awaits a lock.
+const LEASES_DEFAULT: u64 = 5_000;
+/// Each worker polls its settings, and awaits a lock.
+const STREAMS_DEFAULT: u64 = 5_000;
+/// Each worker takes a lock every second.
+const RATE_DEFAULT: u64 = 2_000;
+
+const _: () = assert!(
+    2 * STREAMS_DEFAULT + LEASES_DEFAULT < limits::PENDING_REQUESTS_MAX as u64,
+    "the open requests of one rule, with those of its holders, must leave room for other rules"
+);
+
 /// The settings for agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Agents {
@@ -88,22 +102,23 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AgentRuleOptions
         }
     };
 
-    let leases = (0, limits::LEASES_MAX as u64);
+    let max_leases = section.number("max_leases", report, (0, limits::LEASES_MAX as u64));
     let rule = AgentRuleOptions {
+        has_default_leases: max_leases.given().is_none(),
         rights: AccessRuleOptions {
             name,
             read: patterns(&mut section, "read", report),
             write: patterns(&mut section, "write", report),
             lock: patterns(&mut section, "lock", report),
             campaign: patterns(&mut section, "campaign", report),
-            max_leases: Some(section.number("max_leases", report, leases).or(1_000)),
+            max_leases: Some(max_leases.or(LEASES_DEFAULT)),
             max_bytes: Some(section.size("max_bytes", report, (1 << 10, 1 << 36)).or(16 << 20)),
             ..AccessRuleOptions::default()
         },
         keys: keys.into_iter().flatten().collect(),
         max_connections: section.number("max_connections", report, (1, 100_000)).or(1_000),
-        max_streams: section.number("max_streams", report, (1, 1_000_000)).or(4_000),
-        max_rate: section.number("max_rate", report, (1, 1_000_000)).or(500),
+        max_streams: section.number("max_streams", report, (1, 1_000_000)).or(STREAMS_DEFAULT),
+        max_rate: section.number("max_rate", report, (1, 1_000_000)).or(RATE_DEFAULT),
     };
     section.close(report);
     rule

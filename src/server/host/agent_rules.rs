@@ -13,12 +13,17 @@ use super::AccessRuleOptions;
 
 /// Far above the ids that hosts give to their users and containers.
 const UIDS: Range<u32> = 4_100_000_000..4_200_000_000;
+/// Stands for the default of `max_leases` in a fingerprint. It is the default of 0.5.0, so that
+/// members with the same file agree during an upgrade.
+const DEFAULT_LEASES_MARK: Option<u64> = Some(1_000);
 
 /// One rule for agents. Its own limits count on each member, and those of `rights` in the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentRuleOptions {
     /// Its name, patterns and quotas.
     pub rights: AccessRuleOptions,
+    /// True if the rule does not set `max_leases`.
+    pub has_default_leases: bool,
     /// The keys of its tokens.
     pub keys: BTreeSet<String>,
     /// The largest number of agents.
@@ -55,9 +60,11 @@ pub(crate) fn is_agent_uid(uid: u32) -> bool {
 
 /// Returns a text that is equal on members with the same keys, rights and quotas, in any order.
 pub(super) fn fingerprint<'a>(rules: impl Iterator<Item = &'a AgentRuleOptions>) -> String {
-    let rules = BTreeSet::from_iter(rules.map(|AgentRuleOptions { rights, keys, .. }| {
+    let rules = BTreeSet::from_iter(rules.map(|rule| {
+        let AgentRuleOptions { rights, keys, .. } = rule;
+        let leases = if rule.has_default_leases { DEFAULT_LEASES_MARK } else { rights.max_leases };
         let lists = [&rights.read, &rights.write, &rights.lock, &rights.campaign];
-        (&rights.name, keys, lists.map(BTreeSet::from_iter), rights.max_leases, rights.max_bytes)
+        (&rights.name, keys, lists.map(BTreeSet::from_iter), leases, rights.max_bytes)
     }));
     let json = serde_json::to_vec(&rules).expect("texts and numbers can be serialized");
     BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, &json))

@@ -1,6 +1,7 @@
 //! Tests agents, and the port on which members serve them.
 
 mod clients;
+mod defaults;
 mod failover;
 mod forwarding;
 mod grants;
@@ -8,6 +9,7 @@ mod left_behind;
 mod limits;
 mod linger;
 mod port;
+mod runaway;
 mod tokens;
 mod uplink;
 mod views;

@@ -179,6 +179,23 @@ impl StateMachine {
         Ok(reader.into_page())
     }
 
+    /// Returns at how many keys a query must look, including deleted ones, but at most `max`.
+    pub fn scan_length(&self, query: &RangeQuery, max: usize) -> usize {
+        let revision = query.at.unwrap_or(self.revision);
+        let (start_after, limit) = match query.content {
+            RangeContent::Count => (None, usize::MAX),
+            RangeContent::Keys | RangeContent::Records => {
+                (query.start_after.as_deref(), query.limit)
+            }
+        };
+        let mut found = 0;
+        let keys = self.keys.scan(&query.selection, start_after).take_while(|(_, history)| {
+            found += usize::from(history.at(revision).is_some_and(|it| it.content.is_some()));
+            found <= limit
+        });
+        keys.take(max).count()
+    }
+
     /// Returns the selected records whose keys lie after `start_after`, in key order, at one
     /// revision. The iterator reads no more records than the caller takes.
     pub fn records<'a>(

@@ -20,6 +20,9 @@ use crate::host::AgentRuleOptions;
 const BURST: Duration = Duration::from_secs(1);
 /// That share is one of so many.
 const SHARES: u32 = 16;
+/// For how long a poll beyond the rate is delayed rather than refused. That is enough for all of
+/// `max_streams` at the default limits.
+const POLL_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Bytes are charged afterwards, and block a rule for at most so long.
 const DEBT_MAX: Duration = Duration::from_secs(60);
 /// So many bytes of a request cost as much as a request. All members store them.
@@ -37,6 +40,9 @@ pub(super) enum Class {
     Ordinary,
     /// Renewals and releases.
     Holder,
+    /// Long polls, whose rate depends on how often others change the keys. A delayed poll returns
+    /// several changes at once. While they are open, they count as ordinary requests.
+    Poll,
 }
 
 /// Counts things up to a limit that a reload may change.
@@ -67,17 +73,17 @@ pub(super) struct Budget {
 }
 
 /// The budgets, by [`Class`].
-pub(super) type Budgets = [Arc<Budget>; 2];
+pub(super) type Budgets = [Arc<Budget>; 3];
 
 impl Budget {
-    /// Adds `cost` to the debt. Returns false instead if the debt has reached `credit`.
-    fn spend(&self, cost: Duration, credit: Duration, now: Instant) -> bool {
+    /// Adds `cost` to the debt. Returns the debt before, or `None` if that has reached `credit`.
+    fn spend(&self, cost: Duration, credit: Duration, now: Instant) -> Option<Duration> {
         let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
         let debt = paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         if debt < credit {
             *paid_at = Some(now + (debt + cost).min(DEBT_MAX));
         }
-        debt < credit
+        (debt < credit).then_some(debt)
     }
 }
 
@@ -86,6 +92,7 @@ pub(super) struct Ticket {
     of_rule: Arc<Budget>,
     of_agent: Arc<Budget>,
     max_rate: f64,
+    delay: Duration,
     _slots: (Slot, Slot),
 }
 
@@ -97,11 +104,14 @@ impl Ticket {
         of_rule_and_agent: [&Budgets; 2],
         now: Instant,
     ) -> Result<Self, &'static str> {
-        let [of_rule, of_agent] = of_rule_and_agent.map(|it| it[class as usize].clone());
-        let leases = match class {
-            Class::Ordinary => 0,
-            Class::Holder => rule.rights.max_leases.unwrap_or(0),
+        let budgets = |class: Class| of_rule_and_agent.map(|it| &it[class as usize]);
+        let (leases, delay_max) = match class {
+            Class::Ordinary => (0, Duration::ZERO),
+            Class::Holder => (rule.rights.max_leases.unwrap_or(0), Duration::ZERO),
+            Class::Poll => (0, POLL_DELAY_MAX),
         };
+        let [of_rule, of_agent] =
+            budgets(if class == Class::Poll { Class::Ordinary } else { class });
         let _slots = (
             of_agent.open.take(OPEN_PER_AGENT_MAX.into()).ok_or("streams of one agent")?,
             of_rule.open.take(rule.max_streams + leases).ok_or("max_streams")?,
@@ -109,14 +119,23 @@ impl Ticket {
 
         let rate = rule.max_rate + RENEWALS_PER_LEASE * leases;
         let cost = Duration::from_secs(1).div_f64(rate as f64);
-        let credit = if of_agent.spend(cost * SHARES, BURST, now) { 2 * BURST } else { BURST };
-        if !of_rule.spend(cost, credit, now) {
-            return Err("max_rate");
-        }
+        let [of_rule, of_agent] = budgets(class);
+        let is_within_share = of_agent.spend(cost * SHARES, BURST, now).is_some();
+        let credit = if is_within_share { 2 * BURST } else { BURST };
+        let debt = of_rule.spend(cost, credit + delay_max, now).ok_or("max_rate")?;
+        let delay = debt.saturating_sub(credit);
 
         // Bytes are charged afterwards, and their debt must not block renewals.
-        let [of_rule, of_agent] = of_rule_and_agent.map(|it| it[Class::Ordinary as usize].clone());
-        Ok(Self { of_rule, of_agent, max_rate: rule.max_rate as f64, _slots })
+        let payer = if class == Class::Holder { Class::Ordinary } else { class };
+        let [of_rule, of_agent] = budgets(payer).map(Arc::clone);
+        Ok(Self { of_rule, of_agent, max_rate: rule.max_rate as f64, delay, _slots })
+    }
+
+    /// Waits until the request fits the rate.
+    pub(super) async fn until_due(&self) {
+        if !self.delay.is_zero() {
+            tokio::time::sleep(self.delay).await;
+        }
     }
 
     pub(super) fn charge_received(&self, bytes: usize) {
@@ -188,6 +207,19 @@ impl HttpBody for ChargedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn polls_beyond_the_rate_wait_for_a_bounded_time_and_block_no_other_request() {
+        let rule = AgentRuleOptions { max_rate: 100, max_streams: 1, ..Default::default() };
+        let [shared, own] = <[Budgets; 2]>::default();
+        let now = Instant::now();
+        let delay = |class| Ticket::new(&rule, class, [&shared, &own], now).ok().map(|it| it.delay);
+
+        let delays = Vec::from_iter(std::iter::from_fn(|| delay(Class::Poll)));
+        assert_eq!(delays.len(), 400);
+        assert_eq!([100, 200, 399].map(|poll| delays[poll].as_millis()), [0, 1_000, 2_990]);
+        assert_eq!(delay(Class::Ordinary), Some(Duration::ZERO));
+    }
 
     #[test]
     fn the_bytes_of_a_renewal_block_no_other_renewal() {

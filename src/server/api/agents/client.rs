@@ -184,6 +184,7 @@ impl Client {
         if query_bytes >= FREE_QUERY_BYTES {
             ticket.charge_received(query_bytes);
         }
+        ticket.until_due().await;
         let ticket = Arc::new(ticket);
         let charge = Charge::Request(ticket.clone());
         request.body.meter(move |bytes| ticket.charge_received(bytes));

@@ -29,6 +29,8 @@ const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Offer {
     Read,
+    /// A read that waits for a change.
+    Poll,
     Write,
     /// A write that adds a queue entry.
     Enter,
@@ -53,6 +55,7 @@ impl Offer {
 
         Ok(match route.usage {
             Usage::Closed => return Err(closed(route)),
+            Usage::Read if request.has_param("wait_after") => Self::Poll,
             Usage::Read => Self::Read,
             Usage::Write => Self::Write,
             Usage::Hold => Self::Hold,
@@ -67,6 +70,7 @@ impl Offer {
     pub(super) fn class(self) -> Class {
         match self {
             Self::Hold | Self::EndGrant => Class::Holder,
+            Self::Poll => Class::Poll,
             Self::Read | Self::Write | Self::Enter | Self::Report | Self::Status => Class::Ordinary,
         }
     }
@@ -116,7 +120,7 @@ impl Offer {
             Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
                 names::record(context).await?;
             }
-            Self::Read | Self::Write | Self::Enter | Self::Hold => {}
+            Self::Read | Self::Poll | Self::Write | Self::Enter | Self::Hold => {}
         }
         Ok(route::respond(context, request).await)
     }

@@ -20,6 +20,7 @@ use super::counters::RequestMetrics;
 use super::grants::Grants;
 use super::handovers::Handovers;
 use super::poll_cache::PollCache;
+use super::scans::Scans;
 use super::services::Services;
 use super::usage;
 use super::views::entry_view;
@@ -99,6 +100,7 @@ pub struct Context {
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
     pub poll_cache: Arc<PollCache>,
+    pub scans: Arc<Scans>,
     /// Why the request has only a spare connection, on which it must not wait.
     shortage: Option<Shortage>,
     /// The number of open streams of each user.
@@ -147,6 +149,7 @@ impl Context {
             grants,
             handovers: Arc::default(),
             poll_cache: Arc::default(),
+            scans: Arc::default(),
             shortage: None,
             streams: Arc::default(),
         }

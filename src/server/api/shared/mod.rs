@@ -3,7 +3,7 @@
 //!
 //! - Every request: `services.rs` comes from the daemon, `context.rs` adds the limits and
 //!   `counters.rs` the metrics. `permit.rs` and `reservation.rs` say what the caller may do.
-//! - Large requests and responses: `memory/`.
+//! - Large requests and responses: `memory/`, and `scans.rs` for the time that agents take.
 //! - Reading: `page.rs`, `views.rs`, and `long_poll.rs` with `poll_cache.rs` for long polls.
 //! - Acquiring: `waiter.rs` joins the queue of a lock, election or barrier, and `queue.rs` finds
 //!   and removes a queue entry. The entry's lease comes from `new_lease.rs`, and `bound.rs` ends it
@@ -31,6 +31,7 @@ pub(super) mod quota;
 pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod restore_wait;
+pub(super) mod scans;
 pub(super) mod services;
 pub(super) mod split;
 pub(super) mod taken_names;

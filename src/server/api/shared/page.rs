@@ -45,9 +45,13 @@ pub async fn count_keys(context: &Context, selection: Selection, at: Option<Revi
     if let Selection::Key(_) = selection {
         return 1;
     }
+    read_page(context, &count_of(selection, at)).await.map_or(0, |(page, _)| page.count as usize)
+}
+
+/// Returns the query that counts these keys.
+pub fn count_of(selection: Selection, at: Option<Revision>) -> RangeQuery {
     let content = RangeContent::Count;
-    let query = RangeQuery { selection, start_after: None, limit: 0, bytes_max: 0, at, content };
-    read_page(context, &query).await.map_or(0, |(page, _)| page.count as usize)
+    RangeQuery { selection, start_after: None, limit: 0, bytes_max: 0, at, content }
 }
 
 /// Returns the largest number of items on a page.

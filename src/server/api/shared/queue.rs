@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::page::limit;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
+use super::scans::{Extent, ScanTurn};
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::api::http::request::ApiRequest;
@@ -23,12 +24,13 @@ pub async fn requested_queue(
     context: &Context,
     request: ApiRequest,
     kind: QueueKind,
-) -> Result<QueueName, ApiError> {
+) -> Result<(QueueName, Option<ScanTurn>), ApiError> {
     let queue = request.queue(kind)?;
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![read_queue(&queue)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    Ok(queue)
+    let turn = context.scan_turn(Extent::Queue(&queue), params.timeout()?).await?;
+    Ok((queue, turn))
 }
 
 /// Returns the names of a page of queues, and true if more follow. An agent gets those of its rule.
@@ -36,7 +38,7 @@ pub async fn names(
     context: &Context,
     request: ApiRequest,
     kind: QueueKind,
-) -> Result<(Vec<QueueName>, bool), ApiError> {
+) -> Result<(Vec<QueueName>, bool, Option<ScanTurn>), ApiError> {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let limit = limit(&params)?;
     let after = params.bytes("start_after");
@@ -49,6 +51,7 @@ pub async fn names(
         }
     };
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let turn = context.scan_turn(Extent::Unknown, params.timeout()?).await?;
 
     // Filtering all queues would delay writes, however few of them the caller may read.
     let mut names = BTreeSet::new();
@@ -63,7 +66,7 @@ pub async fn names(
         names.extend(within.filter(|queue| Some(&queue.name) > after.as_ref()).take(limit + 1));
     }
     let more = names.len() > limit;
-    Ok((names.into_iter().take(limit).collect(), more))
+    Ok((names.into_iter().take(limit).collect(), more, turn))
 }
 
 /// Releases the queue entry with the requested token, in a lock or an election.

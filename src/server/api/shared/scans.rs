@@ -1,0 +1,138 @@
+//! Limits the time for which the agents of one rule can make this member scan its state.
+//!
+//! A scan costs its rule one request, however many keys it counts. So a rule's scans run one at a
+//! time, in the order of their arrival, with pauses in between. No other request waits for them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorumd_base::Span;
+use quorumd_engine::state::{QueueName, RangeQuery, StateMachine};
+use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
+use tokio::time::{Duration, Instant, sleep_until, timeout};
+
+use super::context::Context;
+use crate::api::http::problem::ApiError;
+
+/// A request that looks at no more keys than this is no scan.
+const FREE_KEYS: usize = 256;
+/// The same for the entries of a queue or the keys of a lease, which take longer to show.
+const FREE_ENTRIES: usize = 64;
+/// A rule scans for one of so many parts of the time. That is elapsed time and not processor time,
+/// so scans get less of a member that is busy.
+const PARTS: u32 = 4;
+/// How far a rule may get ahead of its part without a pause.
+const BURST: Duration = Duration::from_secs(1);
+/// The longest pause, because an election or a stalled host makes any scan slow.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// At how much of the state a request looks.
+#[derive(Clone, Copy)]
+pub enum Extent<'a> {
+    Keys(&'a [RangeQuery]),
+    Queue(&'a QueueName),
+    Entries(usize),
+    /// Only the scan itself can tell.
+    Unknown,
+}
+
+impl Extent<'_> {
+    fn is_small(self, machine: &StateMachine) -> bool {
+        match self {
+            Self::Keys(queries) => {
+                let spend = |left: usize, it| left.checked_sub(machine.scan_length(it, left + 1));
+                queries.iter().try_fold(FREE_KEYS, spend).is_some()
+            }
+            Self::Queue(queue) => machine.queue_length(queue) <= FREE_ENTRIES,
+            Self::Entries(count) => count <= FREE_ENTRIES,
+            Self::Unknown => false,
+        }
+    }
+}
+
+/// For each rule, the moment at which its past scans are paid for. Locking it takes the turn.
+#[derive(Default)]
+pub struct Scans(Mutex<BTreeMap<String, Arc<FairMutex<Instant>>>>);
+
+/// The permission to scan. Its rule pays for the time until it is dropped.
+pub struct ScanTurn {
+    paid_at: OwnedMutexGuard<Instant>,
+    began: Instant,
+}
+
+impl Drop for ScanTurn {
+    fn drop(&mut self) {
+        *self.paid_at = paid_after(*self.paid_at, self.began, Instant::now());
+    }
+}
+
+fn paid_after(paid_at: Instant, began: Instant, ended: Instant) -> Instant {
+    (paid_at.max(began) + (ended - began) * PARTS).min(ended + BURST + PAUSE_MAX)
+}
+
+impl Scans {
+    async fn turn(&self, rule: &str) -> ScanTurn {
+        let of_rule = {
+            let mut rules = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let unused = || Arc::new(FairMutex::new(Instant::now()));
+            rules.entry(rule.to_owned()).or_insert_with(unused).clone()
+        };
+        let paid_at = of_rule.lock_owned().await;
+        if *paid_at > Instant::now() + BURST {
+            sleep_until(*paid_at - BURST).await;
+        }
+        ScanTurn { paid_at, began: Instant::now() }
+    }
+}
+
+impl Context {
+    /// Waits for the turn of an agent's scan. Other requests get `None` at once. The turn comes
+    /// before the room for records, so that waiting scans occupy none.
+    pub async fn scan_turn(
+        &self,
+        extent: Extent<'_>,
+        patience: Span,
+    ) -> Result<Option<ScanTurn>, ApiError> {
+        let Some(rule) = self.scanning_rule(extent) else { return Ok(None) };
+
+        // Boxing keeps the rare wait from enlarging every request.
+        let turn = Box::pin(timeout(patience.as_duration(), self.scans.turn(rule))).await;
+        turn.map(Some).map_err(|_| {
+            self.metrics.count_agent_refusal(rule, "scans");
+            ApiError::too_many(format!(
+                "a limit of `agents.rules.{rule}` has been reached (scans): count or list many \
+                 keys less often, or allow a longer \"timeout\""
+            ))
+        })
+    }
+
+    /// The same for a stream that has begun, and can no longer be refused.
+    pub async fn scan_turn_of_stream(&self, extent: Extent<'_>) -> Option<ScanTurn> {
+        Some(Box::pin(self.scans.turn(self.scanning_rule(extent)?)).await)
+    }
+
+    fn scanning_rule(&self, extent: Extent<'_>) -> Option<&str> {
+        let (_, rule) = self.agent.as_ref()?.name.rsplit_once('@')?;
+        (!extent.is_small(&self.node.view().machine)).then_some(rule)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn constant_scans_get_their_part_and_a_stall_costs_one_pause() {
+        let start = Instant::now();
+        let scan = Duration::from_millis(10);
+        let (mut now, mut paid_at) = (start, start);
+        for _ in 0..1_000 {
+            paid_at = paid_after(paid_at, now, now + scan);
+            now = (now + scan).max(paid_at - BURST);
+        }
+        assert_eq!(now - start, Duration::from_secs(39));
+
+        let ended = now + Duration::from_secs(500);
+        assert_eq!(paid_after(paid_at, now, ended) - BURST, ended + PAUSE_MAX);
+    }
+}
