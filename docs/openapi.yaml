@@ -3340,11 +3340,12 @@ components:
       required: ["token","revision"]
       type: "object"
     ReloadAnswer:
-      description: "The response to `POST /v1/reload`."
+      description: "The response to `POST /v1/reload`, with its warnings."
       examples:
       - {"changed":["access"]}
       properties:
         changed: {"description":"The settings and files that have changed. Empty if nothing has.","items":{"type":"string"},"type":"array"}
+        warnings: {"description":"What may be unintended in the current configuration. Absent if there is nothing.","items":{"type":"string"},"type":"array"}
       required: ["changed"]
       type: "object"
     ReportAnswer:

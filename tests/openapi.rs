@@ -48,7 +48,7 @@ const ANSWERS: &[Root] = roots! {
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
     LeaseMessage LeaveAnswer PrefixAnswer Timed TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
-    Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
+    Problem PutAnswer Record ReleaseAnswer FullReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
     DiffAnswer JumpsAnswer PrefixLogAnswer

@@ -7,8 +7,9 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
 use super::messages::{
-    ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer, LeaderAnswer,
-    LeaderRequest, MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
+    ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer, FullReloadAnswer,
+    LeaderAnswer, LeaderRequest, MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer,
+    StatusAnswer,
 };
 use super::stream::Messages;
 
@@ -74,6 +75,11 @@ impl Client {
     /// Reloads the daemon's configuration, certificates and token. If one of them is wrong, this
     /// fails, and the daemon keeps using the previous ones.
     pub async fn reload(&self) -> Result<ReloadAnswer, Error> {
+        self.json(&Call::new(Method::POST, "/v1/reload")).await
+    }
+
+    /// Like [`reload`](Self::reload), and also returns the warnings about the configuration.
+    pub async fn full_reload(&self) -> Result<FullReloadAnswer, Error> {
         self.json(&Call::new(Method::POST, "/v1/reload")).await
     }
 

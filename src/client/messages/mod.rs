@@ -64,8 +64,9 @@ pub use members::{
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
 pub use node::{
-    CertificateView, ClusterAnswer, ClusterMemberView, FullClusterAnswer, HealthNote, LinkView,
-    NodeRole, NodeState, ReloadAnswer, SilentMember, SnapshotView, StatusAnswer, StorageView,
+    CertificateView, ClusterAnswer, ClusterMemberView, FullClusterAnswer, FullReloadAnswer,
+    HealthNote, LinkView, NodeRole, NodeState, ReloadAnswer, SilentMember, SnapshotView,
+    StatusAnswer, StorageView,
 };
 #[doc(hidden)]
 pub use placement::{Drained, Exclusion, Move};

@@ -152,6 +152,25 @@ pub struct ReloadAnswer {
     pub changed: Vec<String>,
 }
 
+/// The response to `POST /v1/reload`, with its warnings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ReloadAnswer"))]
+#[non_exhaustive]
+pub struct FullReloadAnswer {
+    /// The settings and files that have changed. Empty if nothing has.
+    pub changed: Vec<String>,
+    /// What may be unintended in the current configuration. Absent if there is nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+impl FullReloadAnswer {
+    #[doc(hidden)]
+    pub fn new(changed: Vec<String>, warnings: Vec<String>) -> Self {
+        Self { changed, warnings }
+    }
+}
+
 /// The response to `GET /v1/status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -10,7 +10,7 @@ use quorumd_client::{
 };
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
-use quorumd_support::terminal::escaped;
+use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -110,7 +110,10 @@ pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), 
 }
 
 pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.reload().await?;
+    let response = session.client.full_reload().await?;
+    for warning in &response.warnings {
+        print_note(&format!("{warning} (warning)"));
+    }
     let text = match response.changed.as_slice() {
         // The daemon usually notices a changed file before a person has typed this command.
         [] if std::io::stdout().is_terminal() => {

@@ -108,7 +108,7 @@ impl<B> Drop for Observed<B> {
 /// How a caller has connected.
 enum Entrance {
     Loopback(LoopbackAuth),
-    /// The loopback port, as a user who could not use the unix socket.
+    /// The loopback port, as a user whom it does not admit.
     Refused,
     Unix,
 }
@@ -258,13 +258,7 @@ impl Agent {
         let (parts, body) = request.map(RequestBody::new).into_parts();
         match entrance {
             Entrance::Loopback(auth) => auth.check(&parts)?,
-            Entrance::Refused => {
-                return Err(ApiError::forbidden(format!(
-                    "user {} may not use this port: it serves the agent's user and the group of \
-                     its socket",
-                    caller.uid
-                )));
-            }
+            Entrance::Refused => return Err(not_admitted(caller.uid)),
             Entrance::Unix => {}
         }
 
@@ -337,6 +331,18 @@ impl Agent {
             Relay::Once | Relay::Again | Relay::Lease => Ok(uplink.forward(&call).await?.0),
         }
     }
+}
+
+fn not_admitted(uid: u32) -> ApiError {
+    let advice = if uid == Caller::unknown().uid {
+        "this ID also stands for all unknown users, so run the program as another user".to_owned()
+    } else {
+        format!(
+            "TCP does not show the groups of a process, and the agent's user database does not \
+             list this user in the socket's group. Start the agent with `--http-uids {uid}`"
+        )
+    };
+    ApiError::forbidden(format!("user {uid} may not use this port: {advice}, or use the socket"))
 }
 
 fn plain(line: &'static str) -> Reply {

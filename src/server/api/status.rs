@@ -7,8 +7,8 @@ use http::StatusCode;
 use quorumd_base::{Epoch, NodeId, Revision};
 use quorumd_client::messages::health::{HealthCode, Severity};
 use quorumd_client::messages::{
-    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, ReloadAnswer,
-    SnapshotView, StatusAnswer, StorageView,
+    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, SnapshotView,
+    StatusAnswer, StorageView,
 };
 use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
@@ -80,10 +80,10 @@ pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult 
     // A closed queue drops the request, which ends the wait for its response.
     let _ = context.services.reloads.send(payload).await;
     let stopping = |_| Err("the daemon cannot reload its files now: it is stopping".to_owned());
-    let changed = response.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
+    let reloaded = response.await.unwrap_or_else(stopping).map_err(ApiError::precondition_unmet)?;
     let status = context.node.current_status();
     let store_version = StoreVersion { revision: status.revision, epoch: status.epoch };
-    Ok(json(StatusCode::OK, &ReloadAnswer { changed }, store_version))
+    Ok(json(StatusCode::OK, &reloaded, store_version))
 }
 
 fn status_view(node: &Node, status: &NodeStatus) -> StatusAnswer {

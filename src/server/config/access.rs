@@ -230,6 +230,17 @@ fn range(value: &Value) -> Result<(u32, u32), String> {
     if first <= last { Ok((first, last)) } else { Err(wrong()) }
 }
 
+/// Reads one user id, or a range of them, from the command line.
+pub(crate) fn uid_or_range(text: &str) -> Result<(u32, u32), String> {
+    let both_ends = if text.contains('-') { text.to_owned() } else { format!("{text}-{text}") };
+    let (first, last) = range(&Value::Text(both_ends))
+        .map_err(|_| "a numeric user ID, or a range such as 1000-1999")?;
+    if first == last {
+        refuse_overflow(first)?;
+    }
+    Ok((first, last))
+}
+
 fn unit(text: &str) -> Result<String, String> {
     let good = text.contains('.') && !text.contains(['/', '\0']) && text.len() <= UNIT_BYTES_MAX;
     let expected = "the name of a systemd unit, such as \"web-*.service\"";

@@ -28,6 +28,7 @@ mod own_address;
 mod config_test;
 
 pub use access::empty_access;
+pub(crate) use access::uid_or_range;
 pub use agents::Agents;
 pub use check::{load, parse};
 pub(crate) use declared::has_data;

@@ -23,8 +23,8 @@ use super::signals::StopSignals;
 use super::sockets::LocalSocket;
 use super::watchdog::Watchdog;
 use crate::agent::{self, Options, Sockets};
-use crate::config::{SOCKET_MODE, SOCKET_PATH, Socket};
-use crate::host::{AccessOptions, AccessRules};
+use crate::config::{SOCKET_MODE, SOCKET_PATH, Socket, uid_or_range};
+use crate::host::{AccessOptions, AccessRuleOptions, AccessRules};
 use crate::pki::AgentToken;
 use crate::telemetry::{self, LogOptions};
 
@@ -46,12 +46,17 @@ pub struct AgentOptions {
     /// /run/quorumd/quorumd.sock]
     #[arg(long, value_name = "PATH")]
     socket: Option<String>,
-    /// The group that may use the socket and the loopback port [default: the agent's group]
+    /// The group that may use the socket [default: the agent's group]
     #[arg(long, value_name = "GROUP")]
     socket_group: Option<String>,
-    /// Also serve local programs on this loopback address
+    /// Also serve local programs on this loopback address, if they run as root, as the agent's
+    /// user, or as a user whom the user database lists in the socket's group
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<SocketAddr>,
+    /// Further users that may use the loopback port, such as those of other containers: IDs or
+    /// ranges, separated by commas, as in 1000,2000-2999
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = uids, requires = "http")]
+    http_uids: Vec<(u32, u32)>,
     /// After SIGTERM or SIGINT, keep serving for at most this long while callers lead, or hold
     /// locks or leases. New holders are refused, and a second signal stops the agent
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
@@ -60,6 +65,10 @@ pub struct AgentOptions {
 
 fn duration(text: &str) -> Result<Span, String> {
     values::duration(text).map_err(|wanted| format!("expected {wanted}"))
+}
+
+fn uids(text: &str) -> Result<(u32, u32), String> {
+    uid_or_range(text.trim()).map_err(|wanted| format!("expected {wanted}"))
 }
 
 /// Also accepts any other host with a port, such as `0.0.0.0:7403`, which no token may have.
@@ -99,8 +108,7 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
         let cleanup = local.cleanup(&socket);
 
         let serving = async {
-            let sockets =
-                Sockets { unix: local.listener, tcp: loopback(given.http, &socket).await? };
+            let sockets = Sockets { unix: local.listener, tcp: loopback(given, &socket).await? };
             let directory = options.directory.clone();
             log::info!(socket = %socket.path.display(), "the agent has started");
             notify(&[NotifyState::Ready]);
@@ -113,16 +121,20 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
     })
 }
 
-/// Opens the port for the same users that can use the socket.
+/// Opens the port for the users in the socket's group, and for those of `--http-uids`.
 async fn loopback(
-    address: Option<SocketAddr>,
+    given: &AgentOptions,
     socket: &Socket,
 ) -> anyhow::Result<Option<(TcpListener, Arc<AccessRules>)>> {
-    let Some(address) = address else { return Ok(None) };
+    let Some(address) = given.http else { return Ok(None) };
     let listener =
         TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-    let socket_groups = [socket.path.metadata()?.gid()].into();
-    let rules = AccessRules::new(&AccessOptions { socket_groups, ..AccessOptions::default() });
+
+    let group =
+        AccessRuleOptions { gids: vec![socket.path.metadata()?.gid()], ..Default::default() };
+    let users = |uids: &(u32, u32)| AccessRuleOptions { uids: vec![*uids], ..Default::default() };
+    let rules = Some(given.http_uids.iter().map(users).chain([group]).collect());
+    let rules = AccessRules::new(&AccessOptions { rules, ..AccessOptions::default() });
     Ok(Some((listener, Arc::new(rules))))
 }
 

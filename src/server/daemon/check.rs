@@ -3,6 +3,7 @@
 //! It reads the same files as a start: configuration, certificates and token. It opens neither the
 //! data directory, which a running daemon may have locked, nor any port.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -110,7 +111,12 @@ fn check_before_first_start(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_success(path: &Path, Config { name, cluster, .. }: &Config) {
+fn print_success(path: &Path, config: &Config) {
+    // This may be intended, and `doctor` takes each warning on standard output for a problem.
+    for warning in config.access_options().lost_rights() {
+        let _ = writeln!(std::io::stderr(), "quorumd: {warning} (warning)");
+    }
+    let Config { name, cluster, .. } = config;
     print_line(&format!("{}: node {name} of cluster {cluster} can start", path.display()));
 }
 

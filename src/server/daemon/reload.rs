@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::log;
+use quorumd_client::messages::FullReloadAnswer;
 use quorumd_support::file_watch::FileWatch;
 use quorumd_support::systemd::{NotifyState, notify};
 use ring::digest::{SHA256, digest};
@@ -85,6 +86,7 @@ impl Reloader {
         let advice_on_edits = source.advice_on_edits();
         let path = source.path;
         log_file_warnings(&config, &path, &tls.credentials());
+        log_lost_rights(&config);
         let options = watch::Sender::new(config.api_options());
         let enroll_options = watch::Sender::new(Arc::new(check::enroll_options(&config, &path)));
         Ok(Self {
@@ -157,8 +159,11 @@ impl Reloader {
                     let _ = self.reload(host).await;
                 }
                 Cause::Caller(request) => {
+                    let changed = self.reload(host).await;
+                    // The file has usually been applied before, so these do not depend on a change.
+                    let warnings = self.config.access_options().lost_rights();
                     // The caller may have left.
-                    let _ = request.send(self.reload(host).await);
+                    let _ = request.send(changed.map(|it| FullReloadAnswer::new(it, warnings)));
                 }
             }
         }
@@ -320,6 +325,9 @@ impl Reloader {
         self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
         let rules = AccessRules::new(&config.access_options()).with_agents(&config.agents.rules);
         host.set_access(rules.with_empty_section(empty_access));
+        if self.config.access != config.access {
+            log_lost_rights(&config);
+        }
 
         self.config = config;
         Ok(changed)
@@ -352,6 +360,12 @@ impl Reloader {
         let in_force: Vec<SystemTime> =
             self.tls.expiries().iter().map(|expiry| expiry.not_after).collect();
         self.reported_urgency.retain(|(_, not_after), _| in_force.contains(not_after));
+    }
+}
+
+fn log_lost_rights(config: &Config) {
+    for warning in config.access_options().lost_rights() {
+        log::warn!("{warning}");
     }
 }
 

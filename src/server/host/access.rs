@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use nix::unistd::Group;
 use quorumd_base::{JOB_KEY_PREFIX, KeyRange, NamePattern};
 
 use super::Caller;
@@ -23,7 +24,7 @@ pub struct AccessOptions {
     /// The configured rules. `None` if the configuration has no section `access`: then the groups
     /// in `socket_groups` may do everything except administer the cluster.
     pub rules: Option<Vec<AccessRuleOptions>>,
-    /// The groups that may use the socket. Only used if there are no rules.
+    /// The groups that may use the socket. They have rights of their own only without `rules`.
     pub socket_groups: BTreeSet<u32>,
 }
 
@@ -64,6 +65,34 @@ impl AccessOptions {
     /// Returns an error with the reason if a text is not a valid pattern.
     pub fn check_pattern(text: &str) -> Result<(), &'static str> {
         NamePattern::parse(text).map(drop)
+    }
+
+    /// Returns a warning for each group whose default rights the rules end without replacing them.
+    pub(crate) fn lost_rights(&self) -> Vec<String> {
+        let Some(rules) = &self.rules else { return Vec::new() };
+        let has_rule = |gid: u32| rules.iter().any(|rule| rule.is_for_whole_group(gid));
+        let warning = |gid: u32| {
+            let (key, group) = match Group::from_gid(gid.into()) {
+                Ok(Some(group)) => ("group", group.name),
+                _ => ("gid", gid.to_string()),
+            };
+            format!(
+                "with `access`, the group {group} has lost its default rights, so its programs get \
+                 403 unless another rule matches them. If that is not intended, add a rule such as \
+                 `apps: {{{key}: {group}, read: '*', write: '*', lock: '*', campaign: '*'}}`"
+            )
+        };
+        self.socket_groups.iter().copied().filter(|gid| !has_rule(*gid)).map(warning).collect()
+    }
+}
+
+impl AccessRuleOptions {
+    fn is_for_whole_group(&self, gid: u32) -> bool {
+        self.gids == [gid]
+            && self.uids.is_empty()
+            && self.unit.is_none()
+            && self.cgroup.is_none()
+            && self.unknown.is_none()
     }
 }
 

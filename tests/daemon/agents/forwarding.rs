@@ -3,8 +3,10 @@
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 
+use super::port::one_voter;
+use crate::api::access::{Caller, can_send_as_other_users};
 use crate::support::agents::{ALL, AgentCluster};
-use crate::support::harness::{Port, expect_ctl, wait_until};
+use crate::support::harness::{Port, expect_ctl, quorumd, wait_until};
 use crate::support::http::{ask, get, post, put, read_answer};
 
 #[test]
@@ -75,4 +77,45 @@ fn without_members_an_agent_says_why_and_applies_nothing() {
 
     (0..3).for_each(|node| site.cluster.run(node));
     agent.until_ready();
+}
+
+#[test]
+fn the_port_admits_the_listed_users_and_tells_others_how_to_be_admitted() {
+    if !can_send_as_other_users() {
+        return;
+    }
+    let site = one_voter(&[("shop", ALL)]);
+    let port = Port::reserve();
+    let options =
+        format!("--socket-group 4300 --http {} --http-uids 4100,4200-70000", port.address);
+    let _agent = site.agent_with("shop", "pod", &Vec::from_iter(options.split(' ')));
+
+    for (uid, status, words) in [
+        (0, "200", "ready"),
+        (4_100, "200", "ready"),
+        (4_200, "200", "ready"),
+        (4_101, "403", "`--http-uids 4101`"),
+        (65_534, "403", "as another user"),
+    ] {
+        let mut curl = Caller::new(uid, &[4_300]).command("curl");
+        curl.args(["-sS", "--noproxy", "*", "--max-time", "20", "-w", "%{http_code}"]);
+        let output = curl.arg(format!("http://{}/readyz", port.address)).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(text.ends_with(status) && text.contains(words), "user {uid}: {text}");
+    }
+}
+
+#[test]
+fn a_list_of_users_that_cannot_work_is_refused() {
+    for (list, words) in [
+        ("app", "numeric"),
+        ("2-1", "range"),
+        ("1,", "numeric"),
+        ("65534", "never"),
+        ("1", "required"),
+    ] {
+        let output = quorumd().args(["agent", "--http-uids", list]).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && said.contains(words), "{list}: {said}");
+    }
 }

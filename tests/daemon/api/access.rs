@@ -680,3 +680,35 @@ fn rules_outlast_a_half_written_file_until_a_reload_is_requested() {
     post(&node.socket, "/v1/reload", "").expect(200);
     assert!(!has_rules());
 }
+
+#[test]
+fn check_reload_and_the_log_say_that_a_first_rule_ends_the_rights_of_the_group() {
+    let cluster = open_cluster("");
+    let node = &cluster.nodes[0];
+    let original = fs::read_to_string(&node.config).unwrap();
+    let warnings = |access: &str| {
+        fs::write(&node.config, format!("{original}\n{access}")).unwrap();
+        post(&node.socket, "/v1/reload", "").expect(200);
+        let checked = quorumd().args(["check", "--config"]).arg(&node.config).output().unwrap();
+        let reloaded = quorumctl(&node.socket).arg("reload").output().unwrap();
+        [checked, reloaded].map(|Output { status, stdout, stderr }| {
+            // `doctor` would report that as a problem.
+            assert!(status.success() && !String::from_utf8_lossy(&stdout).contains("rights"));
+            String::from_utf8(stderr).unwrap()
+        })
+    };
+    assert_eq!(warnings(""), ["", ""]);
+
+    let gid = rustix::process::getegid().as_raw();
+    let mut access = format!("access:\n  one: {{uid: 4100, gid: {gid}, read: a}}\n");
+    let said = warnings(&access);
+    let lost = "has lost its default rights";
+    assert!(said.iter().all(|text| text.contains(lost)), "{said:?}");
+    wait_until("the daemon logs it", || node.log().contains(lost).then_some(()));
+
+    for (number, line) in said[0].lines().enumerate() {
+        let advised = line.rsplit('`').nth(1).unwrap();
+        access = format!("{access}  g{number}-{advised}\n");
+    }
+    assert_eq!(warnings(&access), ["", ""]);
+}

@@ -24,6 +24,10 @@ use super::route;
 use crate::api::shared::context::Context;
 use crate::host::{Caller, Denied, Subject};
 
+/// Explains why a process may be served on the socket, and yet be refused here.
+const ONLY_THE_USER: &str = "this port knows only the user of a process and the groups that \
+                             `id USER` prints, so a container needs a rule with its `uid`";
+
 /// The checks for requests on the port.
 #[derive(Clone)]
 pub struct LoopbackAuth {
@@ -58,7 +62,8 @@ impl LoopbackAuth {
             let subject = request.subject.clone();
             if let Err(denied) = admitted.get_or_try_init(|| admit(context, subject)).await {
                 // Users without rights must not occupy connections by repeating their requests.
-                let mut response = ApiError::from(denied).into_response();
+                let refusal = ApiError::from(denied).with_advice(Some(ONLY_THE_USER));
+                let mut response = refusal.into_response();
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 return Ok(response);
             }
