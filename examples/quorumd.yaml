@@ -164,8 +164,8 @@ log:
 # everything.
 #
 # Without this section, members of the group `quorumd` and of the socket's group may do everything
-# except administer the cluster. With this section, only what a rule allows is allowed: see
-# docs/reference/configuration.md.
+# except administer the cluster. With this section, these groups lose those rights, and only what a
+# rule allows is allowed: see docs/reference/configuration.md.
 ##access:
   # Each rule has a name, which errors mention. These keys select the callers, and all of them must
   # match: user, uid, uids, group, gid, unit, cgroup. The other keys contain the names that the
@@ -187,10 +187,10 @@ log:
       ##lock: ["shop/*"]
       # The default limits on each member: agents, open requests, and requests per second.
       ##max_connections: 1000
-      ##max_streams: 4000
-      ##max_rate: 500
+      ##max_streams: 5000
+      ##max_rate: 2000
       # The default limits in the whole cluster.
-      ##max_leases: 1000
+      ##max_leases: 5000
       ##max_bytes: 16MiB
 
 # The maximum time to stop after SIGTERM: to finish pending requests and to close streams. 0s to
