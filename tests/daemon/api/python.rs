@@ -72,6 +72,7 @@ modules! {
     test_asyncio,
     test_children,
     test_endings,
+    test_fences,
     test_holds,
     test_interruptions,
     test_keys,

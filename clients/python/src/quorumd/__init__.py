@@ -35,11 +35,13 @@ from ._errors import (
     Invalid,
     LeaseNotFound,
     LockHeld,
+    LockNotHeld,
     PreconditionFailed,
     Problem,
     TimedOut,
     Unexpected,
 )
+from ._fence import Fence
 from ._hold import AsyncHold, HoldNote
 from ._leadership import AsyncLeadership
 from ._registration import AsyncRegistration
@@ -83,6 +85,7 @@ __all__ = [
     "Connect",
     "Delete",
     "Error",
+    "Fence",
     "Forbidden",
     "Get",
     "Hold",
@@ -95,6 +98,7 @@ __all__ = [
     "Leadership",
     "LeaseNotFound",
     "LockHeld",
+    "LockNotHeld",
     "Loss",
     "PreconditionFailed",
     "Problem",

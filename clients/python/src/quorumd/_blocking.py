@@ -13,6 +13,7 @@ from ._candidate import AsyncCandidate
 from ._client import AsyncClient
 from ._codec import Data, Duration
 from ._errors import HoldLost
+from ._fence import Fence
 from ._guard import Guarded
 from ._hold import AsyncHold, BaseHold
 from ._leadership import AsyncLeadership, BaseLeadership, Term
@@ -173,6 +174,10 @@ class TimedLock:
     def remaining(self) -> float:
         """Returns the seconds until the deadline, or 0 after `release` and in a forked child."""
         return self._twin.remaining()
+
+    def fence(self) -> Fence:
+        """Returns the `fence` for writes that only the holder of this lock may make."""
+        return self._twin.fence()
 
     extend = _blocking(AsyncTimedLock.extend)
     release = _blocking(AsyncTimedLock.release)

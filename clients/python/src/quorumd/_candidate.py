@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
 from ._errors import Connect, Error, LockHeld
+from ._fence import Fence
 from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
 from ._threads import native_thread
@@ -65,16 +66,23 @@ class _Candidacy:
 class Step:
     """A time during which nobody else leads, unless an operator forces a takeover."""
 
-    def __init__(self, granted: LeadAnswer, valid_until: float, candidacy: _Candidacy) -> None:
+    def __init__(
+        self, name: bytes, granted: LeadAnswer, valid_until: float, candidacy: _Candidacy
+    ) -> None:
         self.token = granted.token
         """The fencing token, which stays the same for as long as the candidate leads."""
         self.watches_pid = granted.watches_pid
         """True if the step ends when this process exits: see `with_pid`."""
+        self._name = name
         self._valid_until = valid_until
         self._candidacy = candidacy
 
     def __repr__(self) -> str:
         return f"<Step token={self.token} remaining={self.remaining():.3f}>"
+
+    def fence(self) -> Fence:
+        """Returns the `fence` for writes that only this leader may make."""
+        return Fence("election", self._name, self.token)
 
     def remaining(self) -> float:
         """Returns the seconds until the step ends, or 0 after `leave` and in a forked child."""
@@ -131,7 +139,7 @@ class AsyncCandidate:
                 break
             if isinstance(outcome, LeadAnswer):
                 candidacy.token = outcome.token
-                return Step(outcome, sent + length, candidacy)
+                return Step(self._name, outcome, sent + length, candidacy)
             if now() >= give_up:
                 return outcome
             # An early refusal means that it is this candidate's turn, so only a second one pauses.

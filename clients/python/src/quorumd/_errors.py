@@ -95,6 +95,10 @@ class LockHeld(Problem):
     """The lock or election was not free within `wait`. `problem.holders` are those who hold it."""
 
 
+class LockNotHeld(Problem):
+    """The token, such as that of a `fence`, does not hold its lock or lead its election."""
+
+
 class PreconditionFailed(Problem):
     """`if_absent` or `if_revision` does not hold. `problem.mod_revision` is that of the key."""
 
@@ -105,5 +109,6 @@ BY_CODE: dict[str, type[Problem]] = {
     "forbidden": Forbidden,
     "lease_not_found": LeaseNotFound,
     "lock_held": LockHeld,
+    "lock_not_held": LockNotHeld,
     "precondition_failed": PreconditionFailed,
 }

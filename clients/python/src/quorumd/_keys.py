@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from ._call import Daemon, ReadOptions, WriteOptions
 from ._codec import Data, Duration, seconds, target, to_bytes
 from ._errors import Invalid, Problem
+from ._fence import Fence, fence_query
 from ._stream import AsyncStream, opening
 from ._txn import Compare, TxnOperation
 from ._watch import AsyncWatch, CurrentWatch, KeyWatch, Mirroring, StaleMirroring
@@ -54,25 +55,31 @@ class KeyRequests:
         lease: str | None = None,
         if_absent: bool = False,
         if_revision: int | None = None,
+        fence: Fence | None = None,
         **options: Unpack[WriteOptions],
     ) -> PutAnswer:
         """Sets a key. With `lease`, the key is deleted when that lease ends.
 
         Raises `PreconditionFailed` if the key exists despite `if_absent`, or if its `mod_revision`
-        is not `if_revision`.
+        is not `if_revision`. Raises `LockNotHeld` unless `fence` holds, as do `delete` and `txn`.
         """
-        call = self._daemon.call("PUT", "/v1/kv/", key, lease=lease).write(**options)
+        call = self._daemon.call("PUT", "/v1/kv/", key, lease=lease, **fence_query(fence))
         call.body = to_bytes(value)
         if if_absent:
             call.headers["if-none-match"] = "*"
-        return await call.if_revision(if_revision).answer(PutAnswer)
+        return await call.if_revision(if_revision).write(**options).answer(PutAnswer)
 
     async def delete(
-        self, key: Data, *, if_revision: int | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: Data,
+        *,
+        if_revision: int | None = None,
+        fence: Fence | None = None,
+        **options: Unpack[WriteOptions],
     ) -> DeleteAnswer:
         """Deletes a key. If it does not exist, `deleted` is 0 in the response."""
-        call = self._daemon.call("DELETE", "/v1/kv/", key).if_revision(if_revision)
-        return await call.write(**options).answer(DeleteAnswer)
+        call = self._daemon.call("DELETE", "/v1/kv/", key, **fence_query(fence))
+        return await call.if_revision(if_revision).write(**options).answer(DeleteAnswer)
 
     async def delete_prefix(self, prefix: Data, **options: Unpack[WriteOptions]) -> DeleteAnswer:
         """Deletes every key that begins with `prefix`, 1,000 in each revision."""
@@ -135,15 +142,21 @@ class KeyRequests:
         compares: Iterable[Compare] = (),
         then: Iterable[TxnOperation] = (),
         or_else: Iterable[TxnOperation] = (),
+        *,
+        fence: Fence | None = None,
         **options: Unpack[WriteOptions],
     ) -> TxnAnswer:
         """Executes `then` if all comparisons hold, and otherwise `or_else`, in one revision."""
+        compares = tuple(compares)
+        if any(isinstance(compare, Fence) for compare in compares):
+            raise Invalid("a Fence is not a comparison: pass it as `fence=`")
+
         request = {
             "if": [compare._json() for compare in compares],
             "then": [operation._json() for operation in then],
             "else": [operation._json() for operation in or_else],
         }
-        call = self._daemon.call("POST", "/v1/txn").json(**request)
+        call = self._daemon.call("POST", "/v1/txn", **fence_query(fence)).json(**request)
         return await call.write(**options).answer(TxnAnswer)
 
     async def log(

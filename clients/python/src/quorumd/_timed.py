@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from ._call import Call, Daemon, pauses, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, to_bytes
 from ._errors import Error, Invalid
+from ._fence import Fence
 from ._own_lease import LEAVE_WITHIN
 from ._wait import NEVER, now, sleep_until
 from .messages import TimedLockAnswer
@@ -98,11 +99,15 @@ class AsyncTimedLock:
         """Returns the seconds until the deadline, or 0 after `release` and in a forked child."""
         return max(0.0, self._valid_until - now()) if self._is_active() else 0.0
 
+    def fence(self) -> Fence:
+        """Returns the `fence` for writes that only the holder of this lock may make."""
+        return Fence("lock", self._name, self.token)
+
     async def extend(self, seconds: Duration) -> None:
         """Keeps the lock for at least `seconds` from now.
 
-        Raises a `Problem` with the code `lock_not_held` if the lock has ended. After any other
-        error, the earlier deadline still holds.
+        Raises `LockNotHeld` if the lock has ended. After any other error, the earlier deadline
+        still holds.
         """
         if not self._is_active():
             raise Invalid("the lock was released, or belongs to the parent process")
