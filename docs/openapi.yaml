@@ -157,6 +157,9 @@ paths:
         - {$ref: "#/components/parameters/If-Match"}
         - {$ref: "#/components/parameters/If-None-Match"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/fence_lock"}
+        - {$ref: "#/components/parameters/fence_election"}
+        - {$ref: "#/components/parameters/fence_token"}
       requestBody:
         description: The new value.
         content:
@@ -192,6 +195,9 @@ paths:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/If-Match"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/fence_lock"}
+        - {$ref: "#/components/parameters/fence_election"}
+        - {$ref: "#/components/parameters/fence_token"}
       responses:
         "200":
           description: The key does not exist any more.
@@ -309,6 +315,9 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/fence_lock"}
+        - {$ref: "#/components/parameters/fence_election"}
+        - {$ref: "#/components/parameters/fence_token"}
       requestBody:
         required: true
         content:
@@ -841,6 +850,16 @@ paths:
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
+        - name: wait_after
+          in: query
+          description: >-
+            Respond when the leader or its value has changed since this revision, or at `timeout`.
+            Pass 0 at first, and then the last `revision`. Not together with `watch=true`.
+          schema: {$ref: "#/components/schemas/Number"}
+        - name: epoch
+          in: query
+          description: The epoch of `wait_after`. With another epoch, the response comes at once.
+          schema: {$ref: "#/components/schemas/Number"}
       responses:
         "200":
           description: The election, or a stream of its leaders.
@@ -2075,6 +2094,23 @@ components:
       required: true
       description: The id of the lease.
       schema: {$ref: "#/components/schemas/HexId"}
+    fence_lock:
+      name: lock
+      in: query
+      description: Write only if `token` holds this lock. Not together with `election`.
+      schema: {type: string, minLength: 1, maxLength: 1024}
+    fence_election:
+      name: election
+      in: query
+      description: Write only if `token` leads this election.
+      schema: {type: string, minLength: 1, maxLength: 1024}
+    fence_token:
+      name: token
+      in: query
+      description: >-
+        The fencing token for `lock` or `election`. If it does not hold, the status is 412 with the
+        code `lock_not_held`.
+      schema: {$ref: "#/components/schemas/Number"}
     consistency:
       name: consistency
       in: query
@@ -2578,7 +2614,7 @@ components:
         - `lagged`: The last message of a stream: the reader was too slow.
         - `lease_not_found`: 404: the lease has ended or never existed.
         - `lock_held`: 409: others hold the lock.
-        - `lock_not_held`: 404: no queue entry has this token.
+        - `lock_not_held`: 404: no queue entry has this token. 412: the token of a fenced write does not hold.
         - `method_not_allowed`: 405: the path exists, but not with this method.
         - `no_leader`: 503: there is no leader. The request was not applied.
         - `no_such_route`: 404: the path does not exist.
@@ -2701,6 +2737,7 @@ components:
       - {"candidates":[],"leader":null,"name_base64":"/w==","revision":60}
       properties:
         candidates: {"description":"The other candidates, in the order in which they will lead.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        epoch: {"description":"Only with `wait_after`: the epoch of `revision`.","format":"int64","type":"integer"}
         history: {"description":"The last leaders before the current one, newest first. Absent in `GET /v1/elections`.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
         leader: {"anyOf":[{"$ref":"#/components/schemas/Place"},{"type":"null"}],"description":"The queue entry of the leader, with the value that it publishes. Null if there is no leader."}
         name: {"description":"The name of the election.","type":"string"}

@@ -75,6 +75,10 @@ fn the_schemas_are_those_of_the_types() {
                 `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
         });
     }
+    schemas["ElectionView"]["properties"]["epoch"] = json!({
+        "description": "Only with `wait_after`: the epoch of `revision`.",
+        "format": "int64", "type": "integer",
+    });
     schemas["TokenView"]["properties"]["ephemeral_ms"] = json!({
         "description": "The silence after which the token's hosts are removed, in milliseconds. \
             Present for an ephemeral token in the list.",
