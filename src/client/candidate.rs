@@ -1,23 +1,26 @@
 //! A candidate that leads an election one step at a time, through `/v1/lead/{name}`.
 //!
-//! Nothing runs in the background, so a program that hangs stops leading.
+//! For single steps nothing runs in the background, so a program that hangs stops leading.
+//! `leadership.rs` renews the steps of long work.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
 use quorumd_support::os::random_bytes;
+use tokio::task::JoinHandle;
 
 use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::fence::Fence;
+use super::leadership::{Leadership, RENEW_WITHIN};
 use super::messages::{Code, DurationText, LeadAnswer, LeaveAnswer};
 
 /// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Shortest time from one request to its repetition, because a request can fail at once.
-const REPEAT_AFTER: Duration = Duration::from_millis(200);
+pub(super) const REPEAT_AFTER: Duration = Duration::from_millis(200);
 
 /// One candidate in an election, with an id of its own.
 ///
@@ -29,6 +32,8 @@ pub struct Candidate {
     name: Bytes,
     value: Option<Bytes>,
     random_id: u128,
+    /// The task of the last [`Leadership`], which may still wait for a response.
+    renewals: Option<JoinHandle<()>>,
 }
 
 /// A time during which nobody else leads. Only [`Candidate::leave`], a forced takeover, and the
@@ -59,6 +64,7 @@ impl Client {
             name: Bytes::copy_from_slice(name.as_ref()),
             value: None,
             random_id: u128::from_le_bytes(random_bytes()),
+            renewals: None,
         }
     }
 }
@@ -75,12 +81,8 @@ impl Candidate {
     /// error means that repeating the request will not help. Earlier steps stay valid in all cases,
     /// even if this future is dropped.
     pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
-        // The request has whole milliseconds, and the step must not be longer than was requested.
-        let length = Duration::new(length.as_secs(), length.subsec_millis() * 1_000_000);
-        let mut request = self.call(Method::POST).query("for", DurationText(length).to_string());
-        if let Some(value) = &self.value {
-            request = request.query("value", value);
-        }
+        let length = whole_millis(length);
+        let request = self.step_request(length);
 
         let give_up = BootInstant::now() + wait;
         let mut sent_before = None;
@@ -114,10 +116,59 @@ impl Candidate {
         Fence::election(&self.name, step.token)
     }
 
+    /// Waits like [`Candidate::step`], and then keeps leading for work of any length.
+    ///
+    /// `grace` is the time that the work needs to stop after [`Leadership::lost`]. Each step lasts
+    /// 4 s longer than that, so that an outage of 3 s stops nothing.
+    pub async fn lead(
+        &mut self,
+        grace: Duration,
+        wait: Duration,
+    ) -> Result<Option<Leadership<'_>>, Error> {
+        let give_up = BootInstant::now() + wait;
+        let grace = whole_millis(grace);
+        let length = grace.saturating_add(RENEW_WITHIN);
+        self.finish_renewals().await;
+
+        let first = loop {
+            match self.step(length, give_up.remaining()).await? {
+                // A late response may leave no time to work.
+                Some(step) if step.remaining() > grace => break step,
+                _ if give_up.remaining().is_zero() => return Ok(None),
+                _ => {}
+            }
+        };
+
+        let request = self.step_request(length);
+        let (leadership, renewals) =
+            Leadership::begin(self.client.clone(), request, first, grace, self.fence(&first));
+        self.renewals = Some(renewals);
+        Ok(Some(leadership))
+    }
+
     /// Ends the current step and leaves the queue, so stop the work first. If this fails, the queue
     /// entry expires by itself.
-    pub async fn leave(self) -> Result<LeaveAnswer, Error> {
+    pub async fn leave(mut self) -> Result<LeaveAnswer, Error> {
+        self.finish_renewals().await;
         self.client.json(&self.call(Method::DELETE)).await
+    }
+
+    /// A renewal that arrived after the `DELETE` would join the queue again.
+    async fn finish_renewals(&mut self) {
+        if let Some(renewals) = &mut self.renewals {
+            // The task never ends if its runtime is no longer driven, as in a forked child.
+            let _ = tokio::time::timeout(RENEW_WITHIN, &mut *renewals).await;
+            renewals.abort();
+        }
+        self.renewals = None;
+    }
+
+    fn step_request(&self, length: Duration) -> Call {
+        let request = self.call(Method::POST).query("for", DurationText(length).to_string());
+        match &self.value {
+            Some(value) => request.query("value", value),
+            None => request,
+        }
     }
 
     fn call(&self, method: Method) -> Call {
@@ -125,4 +176,9 @@ impl Candidate {
         let id = format!("{}-{:032x}", std::process::id(), self.random_id);
         Call::new(method, "/v1/lead/").name(&self.name).query("id", id)
     }
+}
+
+/// A request has whole milliseconds, and a step must not be longer than was requested.
+fn whole_millis(length: Duration) -> Duration {
+    Duration::new(length.as_secs(), length.subsec_millis() * 1_000_000)
 }

@@ -13,6 +13,7 @@
 //!   survives restarts of the daemon.
 //! - A [`TimedLock`] takes one request, and ends by itself if its holder hangs.
 //! - A [`Candidate`] leads one [`Step`] at a time, and operators can move or pause it as a service.
+//!   For long work, a [`Leadership`] renews the steps in the background.
 //!
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
@@ -38,6 +39,7 @@ mod fence;
 mod hold;
 mod key_log;
 mod kv;
+mod leadership;
 mod lease;
 mod management;
 pub mod messages;
@@ -54,6 +56,8 @@ mod watch;
 
 #[cfg(test)]
 mod client_test;
+#[cfg(test)]
+mod leadership_test;
 
 pub use crate::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
@@ -90,6 +94,7 @@ pub use fence::Fence;
 pub use hold::{Condition, Hold, HoldNote, HoldState, Loss, StopCause};
 pub use key_log::{LogOptions, UndoOptions, Undone};
 pub use kv::{DeleteOptions, GetOptions, ListOptions, PutCondition, PutOptions};
+pub use leadership::Leadership;
 #[doc(hidden)]
 pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
