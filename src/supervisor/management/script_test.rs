@@ -53,6 +53,7 @@ impl Scene {
             floor: Sequence(0),
             idempotency: None,
             agent: None,
+            fence: None,
             uid: None,
             operation,
         };
