@@ -17,7 +17,7 @@ use crate::support::http::ask;
 const PAGE: &str = "docs/guides/applications.md";
 
 /// Returns a page's code blocks in one language.
-fn blocks(page: &str, language: &str) -> Vec<String> {
+pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
     let page = fs::read_to_string(repository(page)).unwrap();
     let blocks = page.split("```").skip(1).step_by(2);
     blocks.filter_map(|block| Some(block.strip_prefix(language)?.trim_start().to_owned())).collect()
@@ -37,7 +37,7 @@ fn with_recipes(check: impl Fn(&Cluster)) {
     }
 }
 
-fn write_recipes(cluster: &Cluster) {
+pub(super) fn write_recipes(cluster: &Cluster) {
     for block in [PAGE, "docs/reference/streams.md"].iter().flat_map(|it| blocks(it, "python")) {
         let name = block.lines().next().unwrap().strip_prefix("# ").expect("a file name");
         fs::write(cluster.directory.path().join(name), &block).unwrap();
@@ -213,6 +213,25 @@ for now in 600, 1199, 1200, 1199:
     report.time = Mock(time=lambda: now)
     report.run(Rounds(3))
 assert [it.args[1] for it in work.mock_calls] == [600, 600, 1200], work.mock_calls
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn consumer_outlasts_an_exception_and_is_renewed_during_its_shutdown() {
+    const SCRIPT: &str = r"
+import orders, threading
+stopping, renewed, seen = threading.Event(), threading.Semaphore(0), []
+def call(*request):
+    if stopping.is_set(): renewed.release()
+    return billing.call(*request)
+def consume(may_continue, token):
+    work()
+    stopping.set()
+    seen.extend([may_continue(), renewed.acquire(timeout=30), renewed.acquire(timeout=30)])
+orders.call = call
+orders.keep_leading('orders', 2, consume, stopping)
+assert seen == [False, True, True], seen
 ";
     check_recipe(SCRIPT);
 }

@@ -2,6 +2,7 @@
 //!
 //! The modules below run the other examples under faults.
 
+mod consumers;
 mod faults;
 mod languages;
 mod leaders;

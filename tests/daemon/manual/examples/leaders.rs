@@ -5,9 +5,9 @@ use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
 
-use super::languages::{LANGUAGES, PROGRAMS, command, prepare};
+use super::languages::{LANGUAGES, PROGRAMS, compile, on_socket, terminate};
 use crate::manual::group::Group;
-use crate::support::harness::{Cluster, Options, Port, has, wait_until};
+use crate::support::harness::{Cluster, Options, has, wait_until};
 use crate::support::started::until;
 
 /// The time in which a program believed that it was the only leader, in milliseconds since 1970.
@@ -29,7 +29,7 @@ struct Candidate {
 
 impl Candidate {
     fn fail(&self, fault: Signal) {
-        if fault == Signal::KILL && ["py", "mjs", "go"].contains(&self.language) {
+        if fault == Signal::KILL && self.language != "sh" {
             self.ended.set(UNIX_EPOCH.elapsed().unwrap().as_millis());
         }
         self.group.signal(fault);
@@ -59,15 +59,17 @@ impl Candidate {
     }
 }
 
-/// Starts the daemons and the programs. Java calls the first node on `port`.
-fn start(cluster: &mut Cluster, port: &Port) -> Vec<Candidate> {
-    prepare(cluster, port, &["Leader"]);
+/// Starts the daemons and the programs.
+fn start(cluster: &mut Cluster) -> Vec<Candidate> {
+    for language in LANGUAGES {
+        compile(cluster, &["Leader"], language);
+    }
     for node in 0..3 {
         cluster.run(node);
     }
 
     let start = |(language, node)| {
-        let group = Group::start(&mut command(cluster, node, port, "Leader", language));
+        let group = Group::start(&mut on_socket(cluster, node, "Leader", language));
         Candidate { language, node, group, ended: Cell::new(u128::MAX) }
     };
     LANGUAGES.into_iter().zip([0, 1, 1, 2, 2]).map(start).collect()
@@ -101,8 +103,7 @@ fn every_language_leads_and_steps_never_overlap() {
         return;
     }
     let mut cluster = Cluster::prepare(&Options::default());
-    let port = Port::reserve();
-    let candidates = start(&mut cluster, &port);
+    let candidates = start(&mut cluster);
 
     // Each round ends a leader for good, so every language gets its turn.
     let mut remaining: Vec<&Candidate> = candidates.iter().collect();
@@ -134,4 +135,32 @@ fn every_language_leads_and_steps_never_overlap() {
     last.fail(Signal::KILL);
     next_leader(&paused);
     check_steps(&candidates);
+}
+
+#[test]
+fn every_language_resigns_on_sigterm_and_all_but_bash_hand_over_when_killed() {
+    if !has(PROGRAMS) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let election = || cluster.nodes[0].get("/v1/elections/billing").json();
+    for language in LANGUAGES {
+        compile(&cluster, &["Leader"], language);
+        let lead = || {
+            let group = Group::start(&mut on_socket(&cluster, 0, "Leader", language));
+            until("the program leads", || group.said().contains("leading"));
+            group
+        };
+
+        terminate(&mut lead(), language);
+        assert!(election()["leader"].is_null(), "{language}");
+        assert_eq!(election()["history"][0]["end"], "released", "{language}");
+
+        if language != "sh" {
+            lead().signal(Signal::KILL);
+            until("nobody leads", || election()["leader"].is_null());
+            let last = election()["history"][0].to_string();
+            assert!(last.contains("its process has exited"), "{language}: {last}");
+        }
+    }
 }
