@@ -9,11 +9,17 @@ asks_etcd() {
     inside web4 systemd-run --quiet --pipe --property="$1" curl -fsS http://127.0.0.1:2379/version
 }
 
-archive() {
-    local MACHINES=web4 folder=quorumd-0-linux-any pid
+pack_archive() {
+    local folder=quorumd-0-linux-any
     mkdir "$RUN/$folder"
     cp -r "$STATIC"/{quorumd,quorumctl} "$here/../../systemd" "$RUN/$folder"
     tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$RUN" $folder
+}
+install_archive() { manual_says 'tar --extract' daemon-reload | inside "$1" env --chdir=/shared bash -e; }
+
+archive() {
+    local MACHINES=web4 pid
+    pack_archive
     boot web4 "$(number web4)"
     cp --parents /usr/lib/*/libnss_systemd.so.2 "$RUN/web4/root"
     put_file /etc/nsswitch.conf 'passwd: files systemd' 'group: files systemd' 'hosts: files'
@@ -24,7 +30,7 @@ archive() {
         --data-dir /tmp/early/data >/dev/null
     shown "with 'passwd: files systemd', the static quorumd init needs no user quorumd"
 
-    manual_says 'tar --extract' daemon-reload | inside web4 env --chdir=/shared bash -e
+    install_archive web4
     inside web4 quorumd init --name web4 --listen 127.0.0.1:7400 >/dev/null
     printf '%s\n' 'etcd: {listen: "127.0.0.1:2379"}' 'access: {known: {group: daemon, read: ["*"]}}' \
         >>"$RUN/web4/etc/quorumd.yaml"
