@@ -7,9 +7,9 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
 use super::messages::{
-    ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer, FullReloadAnswer,
-    LeaderAnswer, LeaderRequest, MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer,
-    StatusAnswer,
+    AgentsAnswer, ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer,
+    FullReloadAnswer, LeaderAnswer, LeaderRequest, MembersAnswer, MembersMessage, MembersRequest,
+    ReloadAnswer, StatusAnswer,
 };
 use super::stream::Messages;
 
@@ -27,6 +27,11 @@ impl Client {
     /// Like [`cluster`](Self::cluster), with what the leader knows about members that are down.
     pub async fn full_cluster(&self) -> Result<FullClusterAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/cluster").within(CLUSTER_TIMEOUT)).await
+    }
+
+    /// Returns the agents of all members, and the keys of their tokens. For administrators.
+    pub async fn agents(&self) -> Result<AgentsAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/agents").within(CLUSTER_TIMEOUT)).await
     }
 
     /// Returns the metrics of this node, as text for Prometheus.

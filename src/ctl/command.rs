@@ -20,6 +20,7 @@ use quorumd_support::terminal::print_note;
 use super::VERSION;
 use super::commands::access::AccessCommand;
 use super::commands::address::Address;
+use super::commands::agents::Agents;
 use super::commands::backup::BackupCommand;
 use super::commands::barrier::Barrier;
 use super::commands::ca::CaCommand;
@@ -105,8 +106,8 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     (
         "Manage the cluster",
         &[
-            "status", "top", "ui", "doctor", "debug", "members", "reload", "compact", "backup",
-            "lease",
+            "status", "top", "ui", "doctor", "debug", "members", "agents", "reload", "compact",
+            "backup", "lease",
         ],
     ),
     ("Control access", &["access", "token", "ca"]),
@@ -120,6 +121,8 @@ pub(super) enum Command {
     Access(AccessCommand),
     /// Keep a virtual IP on one host, or show which host has each virtual IP
     Address(Address),
+    /// List the connected agents, and when each key was last used
+    Agents(Agents),
     /// Back up all keys to a file, or restore them
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -396,6 +399,7 @@ impl CommandLine {
                 access.run(session).await.map_err(Failure::into_read_failure)
             }
             Command::Address(address) => address.run(session).await,
+            Command::Agents(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Backup(command) => command.run(session).await,
             Command::Barrier(barrier) => barrier.run(session).await,
             Command::Ca(command) => command.run(session).await,

@@ -38,6 +38,7 @@ impl MembersOnly {
             Command::Reboot(_) => Some(Self::Reboots),
             Command::Debug(_) | Command::Top | Command::Ui(_) => Some(Self::Diagnosis),
             Command::Access(AccessCommand::List)
+            | Command::Agents(_)
             | Command::Backup(_)
             | Command::Ca(_)
             | Command::Compact(_)

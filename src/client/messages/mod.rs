@@ -11,6 +11,7 @@
 //! are also read by people who know no Rust.
 
 mod access;
+mod agents;
 mod barrier;
 mod ca;
 #[doc(hidden)]
@@ -44,6 +45,7 @@ pub use access::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
     AccessSubject, Reservation,
 };
+pub use agents::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
 pub use barrier::{
     BarrierLeaveAnswer, BarrierMessage, BarrierReadyAnswer, BarrierRequest, BarrierView,
     BarriersAnswer,

@@ -57,7 +57,7 @@ pub(crate) struct Check {
     /// ID of the user to check [default: the user who runs this command]
     #[arg(long, value_name = "N", conflicts_with = "user")]
     uid: Option<u32>,
-    /// Name of the user to check [default: the user who runs this command]
+    /// Name of the user to check, or @RULE for an agent [default: the user who runs this command]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// ID of a supplementary group of the user's process
@@ -83,8 +83,21 @@ impl AccessCommand {
     }
 }
 
+/// Returns the user ID of `@RULE`, if this member has that rule for agents.
+pub(super) async fn uid_of_rule(session: &Session, name: &str) -> Result<Option<u32>, Failure> {
+    let rules = session.client.access_rules().await?.rules;
+    Ok(rules.iter().find(|rule| rule.name == name).and_then(|rule| Some(rule.uids.first()?.0)))
+}
+
+pub(super) fn no_such_rule(name: &str) -> Failure {
+    Failure::new(USAGE, format!("this member has no rule {name:?}: see `quorumctl access list`"))
+}
+
 impl Check {
-    async fn run(self, session: &Session) -> Result<u8, Failure> {
+    async fn run(mut self, session: &Session) -> Result<u8, Failure> {
+        if let Some(rule) = self.user.take_if(|name| name.starts_with('@')) {
+            self.uid = Some(uid_of_rule(session, &rule).await?.ok_or_else(|| no_such_rule(&rule))?);
+        }
         let question = self.question();
         let request = self.request()?;
         let response = session.client.check_access(&request).await?;

@@ -26,7 +26,7 @@ pub(crate) enum CaCommand {
     /// Replace the CA with a new one, without downtime
     #[command(after_help = "Examples:\n  quorumctl ca rotate")]
     Rotate {
-        /// Confirm that all agents then need new tokens
+        /// Confirm that all agents then need new tokens, from `quorumd agent-token --renew`
         #[arg(long)]
         force: bool,
     },

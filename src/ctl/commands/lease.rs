@@ -12,6 +12,7 @@ use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 
+use super::access::{no_such_rule, uid_of_rule};
 use super::history::{agent_rule, timed_text};
 use crate::confirm::confirm_takeover;
 use crate::output::table;
@@ -84,15 +85,16 @@ Examples:
 #[command(after_help = "\
 Examples:
   quorumctl lease revoke 1f
-  quorumctl lease revoke --user 1000")]
+  quorumctl lease revoke --user 1000
+  quorumctl lease revoke --user @shop --locks")]
 pub(crate) struct Revoke {
     /// Lease ID
     #[arg(required_unless_present = "user", conflicts_with_all = ["user", "locks"])]
     id: Option<HexId>,
-    /// Revoke the leases of this user (name or ID) on all hosts, except those of locks, elections
-    /// and barriers; --timeout then defaults to 2m
-    #[arg(long, value_parser = user_id, conflicts_with = "idempotency_key")]
-    user: Option<u32>,
+    /// Revoke the leases of this user (name, ID, or @RULE for agents) on all hosts, except those of
+    /// locks, elections and barriers; --timeout then defaults to 2m
+    #[arg(long, value_parser = Owner::parse, conflicts_with = "idempotency_key")]
+    user: Option<Owner>,
     /// With --user, also revoke the leases of locks, elections and barriers, except those of the
     /// supervisors and jobs in `quorumctl services`
     #[arg(long, requires = "user")]
@@ -130,9 +132,9 @@ impl LeaseCommand {
                 session.output.print(&response, list_table(&response.leases))?;
                 Ok(SUCCESS)
             }
-            Self::Revoke(revoke) => match (revoke.id, revoke.user) {
+            Self::Revoke(revoke) => match (revoke.id, &revoke.user) {
                 (Some(id), _) => revoke.one_lease(session, id).await,
-                (None, Some(uid)) => revoke.user_leases(session, uid).await,
+                (None, Some(owner)) => revoke.user_leases(session, owner).await,
                 (None, None) => unreachable!("the command line requires an ID or --user"),
             },
         }
@@ -150,10 +152,17 @@ impl Revoke {
         Ok(SUCCESS)
     }
 
-    async fn user_leases(&self, session: &Session, uid: u32) -> Result<u8, Failure> {
+    async fn user_leases(&self, session: &Session, owner: &Owner) -> Result<u8, Failure> {
+        let (uid, name) = match owner {
+            Owner::Rule(rule) => {
+                (find_rule(session, rule).await.map_err(Failure::into_read_failure)?, rule.clone())
+            }
+            Owner::User(uid) => (*uid, format!("user {uid}")),
+        };
+
         // Even without --locks there can be holders, because programs can make locks from keys.
         if !self.yes {
-            confirm_takeover(&format!("revoking the leases of user {uid}"))?;
+            confirm_takeover(&format!("revoking the leases of {name}"))?;
         }
 
         let scope = if self.locks { RevokeScope::WithLocks } else { RevokeScope::WithoutLocks };
@@ -173,10 +182,33 @@ impl Revoke {
     }
 }
 
-/// Parses the ID or the name of a user.
-fn user_id(text: &str) -> Result<u32, String> {
-    let by_name = || Some(User::from_name(text).ok()??.uid.as_raw());
-    text.parse().ok().or_else(by_name).ok_or_else(|| "this host has no such user".to_owned())
+/// Whose leases to revoke.
+#[derive(Clone, Debug)]
+enum Owner {
+    /// `@RULE`.
+    Rule(String),
+    User(u32),
+}
+
+impl Owner {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        if text.starts_with('@') {
+            return Ok(Self::Rule(text.to_owned()));
+        }
+        let by_name = || Some(User::from_name(text).ok()??.uid.as_raw());
+        let uid = text.parse().ok().or_else(by_name);
+        uid.map(Self::User).ok_or("this host has no such user; for a rule's agents, write @RULE")
+    }
+}
+
+/// Returns the user ID of `@RULE`. The leases of a rule outlast its deletion, and still name it.
+async fn find_rule(session: &Session, rule: &str) -> Result<u32, Failure> {
+    if let Some(uid) = uid_of_rule(session, rule).await? {
+        return Ok(uid);
+    }
+    let leases = session.client.leases().await?.leases;
+    let lease = leases.iter().find(|it| agent_rule(it.node.as_deref()).as_deref() == Some(rule));
+    lease.map(|lease| lease.uid).ok_or_else(|| no_such_rule(rule))
 }
 
 /// Returns what a new lease is bound to. `quorumctl` itself ends at once, so the default process is

@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 pub(super) mod address;
+pub(super) mod agents;
 pub(super) mod backup;
 pub(super) mod barrier;
 pub(super) mod ca;

@@ -420,7 +420,7 @@ fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.
-fn age(time: Duration) -> String {
+pub(crate) fn age(time: Duration) -> String {
     match time.as_secs() {
         secs @ ..60 => format!("{secs}s"),
         secs @ ..3_600 => format!("{}m", secs / 60),

@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::names::MemberNames;
-use crate::api::for_agent::protocol::{Beat, HOST_HEADER, SESSION_PATH};
-use crate::pki::{AgentToken, PkiError};
+use crate::api::for_agent::protocol::{Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER};
+use crate::pki::{AgentToken, Pin, PkiError};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
@@ -74,6 +74,8 @@ pub(super) struct Session {
     pub(super) link: Arc<Link>,
     /// Where the member has said that others serve agents.
     pub(super) hints: Vec<String>,
+    /// The CAs that members trust, as far as the agent knows.
+    pub(super) cas: Vec<Pin>,
     /// What the members call this agent.
     pub(super) name: String,
     pub(super) token: AgentToken,
@@ -124,6 +126,9 @@ impl Session {
                 if !beat.addresses.is_empty() {
                     self.hints = beat.addresses;
                 }
+                if !beat.cas.is_empty() {
+                    self.cas = beat.cas.iter().filter_map(|pin| Pin::parse(pin)).collect();
+                }
                 if self.dispatcher.is_some() {
                     return Ok(beat.ready);
                 }
@@ -159,8 +164,9 @@ impl Session {
         address: String,
         host: String,
         token: AgentToken,
+        cas: Vec<Pin>,
     ) -> Result<Self, Fault> {
-        let handshake = Self::handshake(tcp, address, host, token);
+        let handshake = Self::handshake(tcp, address, host, token, cas);
         timeout(ATTEMPT_TIMEOUT, handshake).await.map_err(|_| Fault::Silent)?
     }
 
@@ -169,8 +175,9 @@ impl Session {
         address: String,
         host: String,
         token: AgentToken,
+        cas: Vec<Pin>,
     ) -> Result<Self, Fault> {
-        let tls = token.client_config()?;
+        let tls = token.client_config_with(&cas)?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
         let stream = TlsConnector::from(tls).connect(tcp.peer_addr()?.ip().into(), tcp).await;
@@ -188,8 +195,11 @@ impl Session {
 
         let host = host.parse().expect("the name of a node is a valid header");
         let link = Arc::new(Link { address, host, sender });
-        let request = Request::get(format!("{ORIGIN}{SESSION_PATH}")).body(Full::default());
-        let (head, beats) = link.send(request.expect("the URL is valid")).await?.into_parts();
+        let request = Request::get(format!("{ORIGIN}{SESSION_PATH}"))
+            .header(VERSION_HEADER, quorumd_base::VERSION)
+            .header(CA_HEADER, token.ca().to_string())
+            .body(Full::default());
+        let (head, beats) = link.send(request.expect("its parts are valid")).await?.into_parts();
         if !head.status.is_success() {
             let body = Limited::new(beats, MESSAGE_BYTES_MAX).collect().await.ok();
             let problem =
@@ -199,6 +209,7 @@ impl Session {
         Ok(Self {
             link,
             hints: Vec::new(),
+            cas,
             name: String::new(),
             token,
             beats,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Options;
 use super::dial::{Fault, Session, connect, jittered};
 use super::names::MemberNames;
-use crate::pki::AgentToken;
+use crate::pki::{AgentToken, Pin};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
 const STAGGER: Duration = Duration::from_millis(400);
@@ -34,6 +34,9 @@ pub(super) struct Dialer {
     options: Options,
     names: MemberNames,
     hints: Vec<String>,
+    /// The CAs that the last member trusted. Members trust a new CA before any of them uses it, so
+    /// a running agent outlasts a rotation.
+    cas: Vec<Pin>,
     /// The member that the agent is leaving.
     last: Option<String>,
     /// The pass of the last result. The next search begins with the next IP address of each name.
@@ -71,10 +74,11 @@ struct Attempt {
 
 impl Dialer {
     pub(super) fn new(options: Options) -> Self {
-        let (names, hints, last, token_error) = Default::default();
+        let (names, hints, cas, last, token_error) = Default::default();
         let last_pass = usize::from(random_u64() as u16);
         let token_read_at = Instant::now();
-        let dialer = Self { options, names, hints, last, last_pass, token_read_at, token_error };
+        let dialer =
+            Self { options, names, hints, cas, last, last_pass, token_read_at, token_error };
         // DNS may be down by the time that the agent needs a second member.
         for address in dialer.addresses(Source::Configured) {
             dialer.names.look_up(address);
@@ -85,6 +89,9 @@ impl Dialer {
     /// Remembers what the next search needs from the current session.
     pub(super) fn learn(&mut self, session: &Session) {
         self.hints.clone_from(&session.hints);
+        if session.token.ca() == self.options.token.ca() {
+            self.cas.clone_from(&session.cas);
+        }
         self.last = Some(session.link.address.clone());
     }
 
@@ -122,7 +129,8 @@ impl Dialer {
                     Ok(tcp) => {
                         accepted_at = Instant::now();
                         let (host, token) = (self.options.name.clone(), self.options.token.clone());
-                        let session = Session::open(tcp, attempt.address.clone(), host, token);
+                        let (address, cas) = (attempt.address.clone(), self.cas.clone());
+                        let session = Session::open(tcp, address, host, token, cas);
                         opening.spawn(async { (attempt, session.await) });
                         continue;
                     }
@@ -194,7 +202,13 @@ impl Dialer {
         }
         let logged = self.token_error.take();
         match AgentToken::load(file).map_err(|error| error.to_string()) {
-            Ok(token) => self.options.token = token,
+            Ok(token) => {
+                // The old CA may be compromised, so nothing that it has vouched for stays trusted.
+                if token.ca() != self.options.token.ca() {
+                    self.cas.clear();
+                }
+                self.options.token = token;
+            }
             Err(error) => {
                 if logged.as_ref() != Some(&error) {
                     let key = self.options.token.key();

@@ -27,9 +27,9 @@ pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult 
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
     if !is_forced && super::cluster::serves_agents(context, time_limit).await {
         return Err(ApiError::precondition_unmet(
-            "agents trust only the current CA, so after a rotation they keep their connections but \
-             cannot make new ones: run `quorumctl ca rotate --force`, and give all agents new \
-             tokens from `quorumd agent-token` before you restart a member",
+            "the tokens of agents name the current CA, so after a rotation no agent can start with \
+             them, and agents of 0.5.0 cannot reconnect: run `quorumctl ca rotate --force`, and \
+             then give all agents new tokens from `quorumd agent-token NEW --renew OLD`",
         ));
     }
     let seen = context.services.enrolment.rotate().await?;

@@ -12,6 +12,7 @@ use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{
     ClusterAnswer, ClusterMemberView, FullClusterAnswer, Incarnation, MemberView, StatusAnswer,
 };
+use quorumd_engine::replica::MemberStatus;
 use quorumd_support::os::millis_since_1970;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -156,6 +157,14 @@ fn compare_agent_rules(responses: &mut [(ClusterMemberView, Extras, bool)]) {
     for (member, ..) in responses.iter_mut().filter(|(_, it, _)| it.agent_rules.is_some()) {
         member.status.iter_mut().for_each(|status| status.health.push(note.clone()));
     }
+}
+
+/// Returns the fingerprint of a member's rules, if it responds and serves agents.
+pub(super) async fn agent_rules_of(node: &Node, member: &MemberStatus) -> Option<String> {
+    let text = member_status::poll(node, member).await?;
+    let status: StatusAnswer = serde_json::from_slice(&text).ok()?;
+    let extras: Extras = serde_json::from_slice(&text).ok()?;
+    extras.agent_rules.filter(|_| status.incarnation == Incarnation(member.node.get()))
 }
 
 /// Returns the name of a member if its daemon responds now.

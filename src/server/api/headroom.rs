@@ -19,24 +19,32 @@ use crate::host::{AccessRules, Consumer, Counted, Quota, Usage};
 /// From this share of a limit on, the status shows a problem.
 const WARNING_PERCENT: u64 = 90;
 /// Largest number of limits in the status.
-const NOTES_MAX: usize = 10;
+pub(super) const NOTES_MAX: usize = 10;
 
 /// One limit and its use.
 pub(super) struct Reading {
     /// The label in the metrics.
-    name: String,
+    pub name: String,
     /// The code of the problem in the status.
-    code: HealthCode,
-    usage: Usage,
+    pub code: HealthCode,
+    pub usage: Usage,
+}
+
+pub(super) fn is_nearly_reached(usage: &Usage) -> bool {
+    usage.used > 0 && usage.used * 100 >= usage.max * WARNING_PERCENT
 }
 
 /// Returns a problem for each limit that is nearly reached.
-pub(super) fn health(readings: &[Reading]) -> Vec<HealthNote> {
+pub(super) fn health(readings: &[Reading], rules: &AccessRules) -> Vec<HealthNote> {
     let mut notes = Vec::new();
     for Reading { name, code, usage } in readings {
-        if usage.used > 0 && usage.used * 100 >= usage.max * WARNING_PERCENT {
-            let detail =
+        if is_nearly_reached(usage) {
+            let mut detail =
                 if *name == usage.limit { usage.to_string() } else { format!("{name}: {usage}") };
+            let largest = usage.largest.map(|consumer| consumer.uid);
+            if let Some(rule) = rules.agent_rules().find(|rule| Some(rule.uid()) == largest) {
+                detail += &format!(" (the agents of @{})", rule.rights.name);
+            }
             notes.push(code.note(detail));
         }
     }
@@ -46,7 +54,7 @@ pub(super) fn health(readings: &[Reading]) -> Vec<HealthNote> {
     notes
 }
 
-pub(super) fn register_metrics(readings: Vec<Reading>, registry: &mut Registry) {
+pub(super) fn register_metrics(readings: impl Iterator<Item = Reading>, registry: &mut Registry) {
     let ratios = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
     let consumers = Family::<[(&str, String); 1], Gauge>::default();
     for Reading { name, usage, .. } in readings {

@@ -33,7 +33,9 @@ pub(super) async fn metrics(context: &Context, request: ApiRequest) -> ApiResult
         observations.reboots.register(registry);
         health::register_metrics(&problems(&own, &views), registry);
         services::register_metrics(views, own.time_ms, registry);
-        headroom::register_metrics(observations.limits, registry);
+        observations.agents.register(registry);
+        let limits = observations.limits.into_iter().chain(observations.agents.readings());
+        headroom::register_metrics(limits, registry);
         for (name, help, value) in [
             (
                 "bound_processes",

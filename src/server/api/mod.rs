@@ -65,7 +65,9 @@ mod user_leases;
 mod waiter_test;
 mod watch;
 
+pub(crate) use agents::list::agents_for_member;
 pub use agents::port::AgentPort;
+pub use agents::roster::Roster;
 pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};

@@ -68,6 +68,7 @@ fn services(node: &Node, directory: &Path) -> Services {
     };
     Services {
         serves_agents: false,
+        agents: Default::default(),
         host: Host::new(node.clone(), AccessRules::new(&AccessOptions::default())),
         enrolment: Enrolment::start(node, watch::channel(options.into()).1),
         reloads: mpsc::channel(1).0,

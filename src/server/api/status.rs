@@ -14,6 +14,7 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
+use super::agents::compare;
 use super::health::identity::copied_volume;
 use super::health::symptoms::{self, Observations};
 use super::health::{check_ready, relay};
@@ -61,6 +62,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
     view.notes.extend(enrolment.notes().map(note));
     view.notes.extend(copied_volume(host.node()).map(|detail| note(("copied_volume", detail))));
     view.notes.extend(holder_notes::notes(host));
+    observations.agents.add_to(&mut view, &services.agents);
     observations.reboots.add_to(&mut view);
     view
 }
@@ -69,6 +71,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
 pub(super) fn own_status(services: &Services, observations: &Observations) -> StatusAnswer {
     let mut view = status_of(services, observations);
     view.notes.extend(departed::notes(services.host.node()));
+    view.health.extend(compare::note(services));
     relay::add_to(&mut view, services.host.node());
     view
 }

@@ -14,7 +14,7 @@ use quorumd_support::yaml::values;
 use super::check;
 use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run_options::CONFIG;
-use crate::pki::{AgentToken, Authority};
+use crate::pki::{AgentToken, Authority, Pin};
 
 /// The port of a member whose address has none.
 const PORT: u16 = 7403;
@@ -28,18 +28,23 @@ error is a terminal, it shows a whole rule to paste, which is named after the fi
 Examples:
   quorumd agent-token shop.token --members q1,q2,q3 --secret-file cluster.secret
   quorumd agent-token shop.token --members q1,q2,q3    # as root on a member
-  quorumd agent-token shop.token                       # prints the key again")]
+  quorumd agent-token shop.token                       # prints the key again
+  quorumd agent-token new.token --renew shop.token     # after a change of the CA")]
 pub struct AgentTokenOptions {
-    /// File of the token. With --members, it is created with mode 0600
+    /// File of the token. With --members or --renew, it is created with mode 0600
     file: PathBuf,
     /// Where members serve agents, separated by commas: HOST, reached at HOST:7403, or HOST:PORT
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = address)]
+    #[arg(group = "creation")]
     members: Vec<String>,
+    /// Copy this token, but for the cluster's current CA. The key stays, so no rule changes
+    #[arg(long, value_name = "OLD_FILE", group = "creation")]
+    renew: Option<PathBuf>,
     /// The file from `quorumd secret`
-    #[arg(long, value_name = "FILE", requires = "members", conflicts_with = "config")]
+    #[arg(long, value_name = "FILE", requires = "creation", conflicts_with = "config")]
     secret_file: Option<PathBuf>,
     /// Without the secret: the configuration file of a member on this host
-    #[arg(long, requires = "members", default_value = CONFIG)]
+    #[arg(long, requires = "creation", default_value = CONFIG)]
     config: PathBuf,
 }
 
@@ -62,7 +67,7 @@ pub fn agent_token(options: &AgentTokenOptions) -> ExitCode {
     report_result(find_or_create(options).map(|token| {
         print_line(&token.key());
         // Scripts may take the key from both streams together.
-        if io::stderr().is_terminal() {
+        if io::stderr().is_terminal() && options.renew.is_none() {
             let _ = writeln!(io::stderr(), "{}", rule(&options.file, &token));
         }
     }))
@@ -92,10 +97,18 @@ agents:
 }
 
 fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
-    let AgentTokenOptions { file, members, secret_file, config } = options;
+    let AgentTokenOptions { file, members, renew, .. } = options;
     let usage = |error| Err(Failure::new(ExitCode::Usage, error));
     if file == Path::new("-") {
         return usage(anyhow!("the token needs a file, because the output is its key"));
+    }
+    if let Some(old) = renew {
+        let (cluster, pin) = current_ca(options)?;
+        let Some(token) = AgentToken::load(old)?.renewed(&cluster, pin) else {
+            return usage(anyhow!("{} is not a token of the cluster {cluster:?}", old.display()));
+        };
+        token.save(file)?;
+        return Ok(token);
     }
     if members.is_empty() && file.exists() {
         return Ok(AgentToken::load(file)?);
@@ -105,20 +118,22 @@ fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
         return usage(anyhow!("a new token needs --members, with 1 to {most} addresses"));
     }
 
-    let token = if let Some(secret_file) = secret_file {
-        let authority = Authority::load_secret(secret_file)?;
-        AgentToken::create(authority.cluster(), authority.pin(), members.clone())
-    } else {
-        let (config, _) = check::read(config).map_err(|Failure { code, error }| {
-            Failure::new(
-                code,
-                anyhow!("{error}; give --secret-file, or a member's file as --config"),
-            )
-        })?;
-        let pin = check::credentials(&config)?.issuer();
-        let pin = pin.context("no CA in `tls.ca` has signed this node's certificate")?;
-        AgentToken::create(&config.cluster, pin, members.clone())
-    };
+    let (cluster, pin) = current_ca(options)?;
+    let token = AgentToken::create(&cluster, pin, members.clone());
     token.save(file)?;
     Ok(token)
+}
+
+/// Returns the name of the cluster, and the pin of its CA.
+fn current_ca(options: &AgentTokenOptions) -> Result<(String, Pin), Failure> {
+    if let Some(secret_file) = &options.secret_file {
+        let authority = Authority::load_secret(secret_file)?;
+        return Ok((authority.cluster().to_owned(), authority.pin()));
+    }
+    let (config, _) = check::read(&options.config).map_err(|Failure { code, error }| {
+        Failure::new(code, anyhow!("{error}; give --secret-file, or a member's file as --config"))
+    })?;
+    let pin = check::credentials(&config)?.issuer();
+    let pin = pin.context("no CA in `tls.ca` has signed this node's certificate")?;
+    Ok((config.cluster, pin))
 }

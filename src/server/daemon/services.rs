@@ -1,10 +1,13 @@
 //! Builds the services around a node that has started.
 
+use std::sync::Arc;
+
 use quorumd_base::log;
+use quorumd_engine::wire::JoinRequest;
 use tokio::sync::mpsc;
 
 use super::reload::Reloader;
-use crate::api::{ReloadRequest, Services, status_for_member};
+use crate::api::{ReloadRequest, Services, agents_for_member, status_for_member};
 use crate::enroll::Enrolment;
 use crate::host::{AccessRules, Host, sees_all_users};
 use crate::node::Node;
@@ -42,6 +45,7 @@ pub(super) fn start(
         enrolment: Enrolment::start(&node, reloader.enroll_options()),
         host: Host::new(node, rules),
         serves_agents: config.agents.listen.is_some(),
+        agents: Arc::default(),
         reloads,
         reload_refused: reloader.refused(),
     };
@@ -49,7 +53,12 @@ pub(super) fn start(
     tokio::spawn(joins.serve(move |requester, request| {
         let services = for_hosts.clone();
         async move {
-            let status = status_for_member(&services);
+            let status = async {
+                match &request {
+                    JoinRequest::Agents { cursor } => agents_for_member(&services, cursor),
+                    _ => status_for_member(&services).await,
+                }
+            };
             services.enrolment.answer(&requester, &request, status).await
         }
     }));

@@ -1,8 +1,9 @@
-//! Requests the status of another member.
+//! Requests the status or the agents of another member.
 //!
 //! `issuer.rs` handles such requests. `api/cluster.rs` knows what a status contains.
 
 use bytes::Bytes;
+use quorumd_engine::replica::MemberStatus;
 use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 
 use crate::node::{NO_MAJORITY, Node};
@@ -27,7 +28,33 @@ impl NoStatus {
 
 /// Returns the status of the member `name` at `address` as JSON. May take some seconds.
 pub(crate) async fn request(node: &Node, name: &str, address: &str) -> Result<Bytes, NoStatus> {
-    Err(match node.ask_member(name, address, &JoinRequest::Status).await {
+    send(node, name, address, &JoinRequest::Status).await
+}
+
+/// Like [`request`], but makes no further connection to find out why there is no status.
+pub(crate) async fn poll(node: &Node, member: &MemberStatus) -> Option<Bytes> {
+    match node.ask_member(&member.name, &member.address, &JoinRequest::Status).await {
+        Ok(JoinAnswer::Status { json }) => Some(json),
+        _ => None,
+    }
+}
+
+/// Returns a page of a member's agents as JSON.
+pub(crate) async fn request_agents(
+    node: &Node,
+    member: &MemberStatus,
+    cursor: Bytes,
+) -> Result<Bytes, NoStatus> {
+    send(node, &member.name, &member.address, &JoinRequest::Agents { cursor }).await
+}
+
+async fn send(
+    node: &Node,
+    name: &str,
+    address: &str,
+    request: &JoinRequest,
+) -> Result<Bytes, NoStatus> {
+    Err(match node.ask_member(name, address, request).await {
         Ok(JoinAnswer::Status { json }) => return Ok(json),
         Ok(JoinAnswer::Refused(JoinRefusal::NotReady)) => {
             let there = node.introduce(name, address).await;

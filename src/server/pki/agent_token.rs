@@ -45,6 +45,12 @@ impl AgentToken {
         Self { parts: JoinToken::create(cluster, pin, addresses.clone()), addresses }
     }
 
+    /// Returns the token with the same key for another CA, or `None` if it is of another cluster.
+    pub(crate) fn renewed(mut self, cluster: &str, pin: Pin) -> Option<Self> {
+        self.parts.pin = pin;
+        (self.parts.cluster == cluster).then_some(self)
+    }
+
     /// Reads a token from a file.
     pub fn load(path: &Path) -> Result<Self, PkiError> {
         let invalid = |why: &str| PkiError::Form { path: path.to_owned(), why: why.to_owned() };
@@ -72,10 +78,24 @@ impl AgentToken {
         agent_key(&self.key_pair().cert[0])
     }
 
+    /// Returns the pin of the CA that the token names.
+    pub(crate) fn ca(&self) -> Pin {
+        self.parts.pin
+    }
+
     /// Returns the TLS settings for dialing a member, which must be a node of the token's cluster
     /// with a certificate from the pinned CA.
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, PkiError> {
-        let mut client = pinned::config(self.parts.pin, Some(self.parts.cluster.clone()))?;
+        self.client_config_with(&[])
+    }
+
+    /// The same, but the certificate may also be from one of `other_cas`.
+    pub(crate) fn client_config_with(
+        &self,
+        other_cas: &[Pin],
+    ) -> Result<Arc<ClientConfig>, PkiError> {
+        let pins = [&[self.parts.pin], other_cas].concat();
+        let mut client = pinned::config(pins, Some(self.parts.cluster.clone()))?;
         client.alpn_protocols = vec![ALPN_AGENT.to_vec()];
         client.client_auth_cert_resolver =
             Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(self.key_pair())));

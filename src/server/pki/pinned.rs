@@ -26,14 +26,15 @@ use super::{ALPN_JOIN, Pin, PkiError, peer_identity};
 /// Returns the TLS settings for dialing a member without a certificate. The member's CA must have
 /// `pin`.
 pub fn pinned_client(pin: Pin) -> Result<Arc<ClientConfig>, PkiError> {
-    config(pin, None).map(Arc::new)
+    config(vec![pin], None).map(Arc::new)
 }
 
-/// The same. With `cluster`, the certificate must also name a node of that cluster.
-pub(super) fn config(pin: Pin, cluster: Option<String>) -> Result<ClientConfig, PkiError> {
+/// The same for any of several CAs. With `cluster`, the certificate must also name a node of that
+/// cluster.
+pub(super) fn config(pins: Vec<Pin>, cluster: Option<String>) -> Result<ClientConfig, PkiError> {
     let provider = Arc::new(default_provider());
     let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(PinnedVerifier { pin, cluster, algorithms });
+    let verifier = Arc::new(PinnedVerifier { pins, cluster, algorithms });
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|source| PkiError::Usage { path: "(pinned)".into(), source })?
@@ -47,10 +48,10 @@ pub(super) fn config(pin: Pin, cluster: Option<String>) -> Result<ClientConfig, 
     Ok(client)
 }
 
-/// Verifies a chain against the certificate in it whose key has the pin.
+/// Verifies a chain against the certificate in it whose key has one of the pins.
 #[derive(Debug)]
 struct PinnedVerifier {
-    pin: Pin,
+    pins: Vec<Pin>,
     cluster: Option<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -69,10 +70,15 @@ impl ServerCertVerifier for PinnedVerifier {
         if intermediates.len() > limits::JOIN_CHAIN_MAX || all.any(|one| one.len() > bytes_max) {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
-        let root = intermediates.iter().find(|it| Pin::of(it) == Some(self.pin));
-        let root = root.ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
-        roots.add(root.clone().into_owned())?;
+        for certificate in intermediates {
+            if Pin::of(certificate).is_some_and(|pin| self.pins.contains(&pin)) {
+                roots.add(certificate.clone().into_owned())?;
+            }
+        }
+        if roots.is_empty() {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;

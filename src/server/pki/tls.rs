@@ -53,6 +53,10 @@ pub struct TlsConfigs {
     pub join_client: Arc<ClientConfig>,
     /// Settings for accepted connections of agents.
     pub agent_server: Arc<ServerConfig>,
+    /// The pin of the CA that has signed this node's certificate, as text.
+    pub(crate) issuer: Option<String>,
+    /// The pins of all trusted CAs, as text.
+    pub(crate) trusted: Vec<String>,
     verifier: Arc<ChainVerifier>,
 }
 
@@ -111,6 +115,8 @@ fn configs(credentials: &Credentials) -> Result<TlsConfigs, Error> {
         join_server: Arc::new(pinned_server(credentials, Arc::new(hosts), ALPN_JOIN)?),
         agent_server: Arc::new(pinned_server(credentials, Arc::new(agents), ALPN_AGENT)?),
         join_client: Arc::new(join_client),
+        issuer: credentials.issuer().as_ref().map(Pin::to_string),
+        trusted: credentials.trusted().iter().map(Pin::to_string).collect(),
         verifier,
     })
 }

@@ -198,6 +198,7 @@ fn commands_for_members_name_the_alternative() {
         "status --cluster",
         "members",
         "services",
+        "agents",
         "doctor",
         "top",
         "drain n1",

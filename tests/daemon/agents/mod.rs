@@ -9,6 +9,8 @@ mod left_behind;
 mod limits;
 mod linger;
 mod port;
+mod roster;
+mod rotation;
 mod runaway;
 mod tokens;
 mod uplink;

@@ -18,7 +18,7 @@ use crate::support::http::{get, put};
 
 /// Runs `quorumd` in a directory, and returns what it has printed.
 #[track_caller]
-fn run(directory: &Path, status: i32, line: &str) -> String {
+pub(super) fn run(directory: &Path, status: i32, line: &str) -> String {
     let output = quorumd().current_dir(directory).args(line.split(' ')).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(status), "{line}: {text}");

@@ -121,7 +121,7 @@ impl Agent {
         self.until_ready();
     }
 
-    pub(super) fn spawn(&mut self) {
+    pub fn spawn(&mut self) {
         let log = self.socket.with_file_name("log");
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = quorumd();

@@ -70,6 +70,14 @@ codes! {
         "the programs that the rule was meant for have no access";
     AddressConflict = "address_conflict", Critical, Any, "quorumctl services NAME",
         "clients may reach the wrong machine";
+    AgentCaOutdated = "agent_ca_outdated", Warning, Any, "quorumctl agents",
+        "these agents cannot connect after a restart; renew their tokens with `quorumd \
+         agent-token NEW --renew OLD`";
+    AgentLimit = "agent_limit", Warning, Any, "quorumctl agents",
+        "at the limit, applications behind agents get errors; stop what uses it up, or raise it on \
+         all members";
+    AgentRefused = "agent_refused", Notice, Any, "quorumctl agents",
+        "the applications behind that agent may have no access to the cluster";
     AgentRulesDiffer = "agent_rules_differ", Warning, There, "quorumctl reload",
         "an agent's rights depend on its member, and a revoked token may still work";
     AwaitsRestore = "awaits_restore", Critical, Any, "quorumctl backup restore FILE",

@@ -76,6 +76,10 @@ pub(super) struct Budget {
 pub(super) type Budgets = [Arc<Budget>; 3];
 
 impl Budget {
+    pub(super) fn open_requests(&self) -> u64 {
+        self.open.0.load(Ordering::Relaxed)
+    }
+
     /// Adds `cost` to the debt. Returns the debt before, or `None` if that has reached `credit`.
     fn spend(&self, cost: Duration, credit: Duration, now: Instant) -> Option<Duration> {
         let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,12 +1,13 @@
 //! Checks each request of a connected agent against its rule.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
@@ -14,6 +15,7 @@ use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
 use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
 use super::protocol::{ALIVE_PATH, HOST_HEADER, SESSION_PATH};
+use super::roster::{Connection, Greeting, Handshake, Rejection, Roster};
 use super::routes::Offer;
 use super::session;
 use crate::api::http::body::RequestBody;
@@ -44,11 +46,11 @@ pub(super) struct RuleUse {
 /// One connected agent.
 pub(super) struct Client {
     pub subject: Arc<Subject>,
-    key: String,
+    connection: Arc<Connection>,
+    roster: Arc<Roster>,
     shared: Arc<Shared>,
     activity: Arc<Activity>,
     of_rule: Arc<RuleUse>,
-    budgets: Budgets,
     sessions: Count,
     /// The context of its last request.
     context: Mutex<Option<Arc<Context>>>,
@@ -57,15 +59,17 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Admits the agent that has proved this key.
+    /// Admits the agent that has made this handshake.
     pub(super) fn admit(
         context: &Context,
         shared: Arc<Shared>,
-        key: String,
+        handshake: Handshake,
         activity: Arc<Activity>,
     ) -> Result<Self, ApiError> {
         let rules = context.services.host.access();
-        let subject = rules.agent(&key).ok_or_else(|| unlisted(context, &key))?;
+        let subject = rules.agent(&handshake.key).ok_or_else(|| unlisted(context, &handshake))?;
+        let roster = context.services.agents.clone();
+        roster.note_key_use(&handshake.key);
         let rule = rules.agent_rule(&subject).expect("these rules have the key");
         let of_rule = {
             let mut uses = shared.rules.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,11 +83,11 @@ impl Client {
         connected.inc();
         Ok(Self {
             subject: Arc::new(subject),
-            key,
+            connection: roster.enter(&rule.rights.name, handshake),
+            roster,
             shared,
             activity,
             of_rule,
-            budgets: Budgets::default(),
             sessions: Count::default(),
             context: Mutex::default(),
             connected,
@@ -109,6 +113,11 @@ impl Client {
         let mut response = result.unwrap_or_else(|error| {
             if method.is_safe() { error } else { error.with_applied() }.into_response()
         });
+
+        if let StatusCode::TOO_MANY_REQUESTS | StatusCode::INSUFFICIENT_STORAGE = response.status()
+        {
+            self.connection.refusals.fetch_add(1, Ordering::Relaxed);
+        }
 
         // Otherwise a caller that retries at once would fill the connection with refused uploads.
         if !response.status().is_success() {
@@ -141,7 +150,9 @@ impl Client {
         };
         let member = self.shared.contexts.borrow().clone();
         let rules = member.services.host.access();
-        let rule = rules.agent_rule(&self.subject).ok_or_else(|| unlisted(&member, &self.key))?;
+        let rule = rules
+            .agent_rule(&self.subject)
+            .ok_or_else(|| unlisted(&member, &self.connection.handshake))?;
         let context = self.context(&member, rule, &request)?;
         let exceeded = |limit| exceeded(&member, rule, limit);
 
@@ -173,7 +184,7 @@ impl Client {
         }
 
         let offer = Offer::of(&context, &mut request)?;
-        let budgets = [&self.of_rule.budgets, &self.budgets];
+        let budgets = [&self.of_rule.budgets, &self.connection.budgets];
         let query_bytes = request.parts.uri.query().map_or(0, str::len);
         let body_bytes = request.body.announced_bytes().unwrap_or(u64::MAX);
         let is_small = body_bytes.saturating_add(query_bytes as u64) <= HOLDER_BYTES_MAX;
@@ -204,8 +215,10 @@ impl Client {
         }
 
         let host = last.as_ref().and_then(|it| it.agent.clone()).or_else(|| {
-            let name = request.parts.headers.get(HOST_HEADER)?.to_str().ok()?;
-            is_node_name(name).then(|| Arc::new(AgentHost::new(&rule.rights.name, name)))
+            let headers = &request.parts.headers;
+            let name = headers.get(HOST_HEADER)?.to_str().ok().filter(|name| is_node_name(name))?;
+            self.connection.greeting.get_or_init(|| Greeting::new(name, headers));
+            Some(Arc::new(AgentHost::new(&rule.rights.name, name)))
         });
         let invalid = || ApiError::invalid(format!("{HOST_HEADER} must be {NODE_NAME_RULE}"));
         Ok(last.insert(member.for_agent(host.ok_or_else(invalid)?)).clone())
@@ -215,10 +228,12 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.connected.dec();
+        self.roster.leave(&self.connection);
     }
 }
 
-fn unlisted(context: &Context, key: &str) -> ApiError {
+fn unlisted(context: &Context, Handshake { key, ip, .. }: &Handshake) -> ApiError {
+    context.services.agents.note_rejection(Rejection::UnknownKey, *ip);
     context.metrics.count_agent_refusal("", "unknown key");
     ApiError::forbidden(format!(
         "the agent's token is unknown or revoked: no rule in the member's `agents.rules` has its \
@@ -229,6 +244,7 @@ fn unlisted(context: &Context, key: &str) -> ApiError {
 fn exceeded(context: &Context, rule: &AgentRuleOptions, limit: &'static str) -> ApiError {
     let rule = &rule.rights.name;
     context.metrics.count_agent_refusal(rule, limit);
+    context.services.agents.note_reached_limit(rule, limit);
     ApiError::too_many(format!(
         "a limit of `agents.rules.{rule}` has been reached ({limit}): try again later"
     ))

@@ -2,13 +2,20 @@
 //!
 //! `port.rs` accepts a connection within the limits of `handshakes.rs`. `client.rs` checks each
 //! request against `routes.rs` and `budget.rs`, and the usual handlers then check its rights.
+//!
+//! `roster.rs` knows who is connected. Operators see that through `list.rs`, and the problems
+//! through `report.rs` and `compare.rs`.
 
 mod budget;
 mod client;
+pub(super) mod compare;
 pub(super) mod grants;
 mod handshakes;
+pub(super) mod list;
 pub(super) mod names;
 pub(super) mod port;
 pub(crate) mod protocol;
+pub(super) mod report;
+pub(super) mod roster;
 mod routes;
 mod session;

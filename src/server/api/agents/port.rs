@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorumd_base::{limits, log};
 use quorumd_support::accept::next_connection;
 use rustix::process::{Resource, getrlimit};
+use rustls::AlertDescription;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
@@ -25,7 +26,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::budget::OPEN_PER_AGENT_MAX;
 use super::client::{Client, RuleUse};
+use super::compare::compare_rules;
 use super::handshakes::{Handshakes, Stranger};
+use super::roster::{Handshake, Rejection};
 use super::session::{self, News};
 use crate::api::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use crate::api::http::problem::ApiError;
@@ -94,6 +97,7 @@ impl AgentPort {
                 biased;
                 () = context.stopped() => {}
                 never = session::publish(&context, port, is_leaving, publisher) => match never {},
+                never = compare_rules(&context.services) => match never {},
                 never = accept(listener, shared, &mut connections) => match never {},
             }
             while connections.join_next().await.is_some() {}
@@ -105,6 +109,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, tasks: &mut JoinSet<
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let handshakes = Handshakes::new(STRANGERS_MAX.min(files / 8) as usize);
     let metrics = shared.contexts.borrow().metrics.clone();
+    let roster = shared.contexts.borrow().services.agents.clone();
     let warn = |error: &io::Error| log::warn!(%error, "cannot accept an agent");
     loop {
         let (socket, from) = tokio::select! {
@@ -116,6 +121,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, tasks: &mut JoinSet<
         let activity = Arc::new(Activity::new());
         if u64::from(socket.as_raw_fd().unsigned_abs()) >= files / 2 {
             metrics.count_agent_refusal("", "open files");
+            roster.note_rejection(Rejection::OpenFiles, from.ip());
         } else if let Some(stranger) = handshakes.enter(from.ip(), activity.clone()) {
             tasks.spawn(serve(shared.clone(), socket, activity, stranger));
         } else {
@@ -161,12 +167,14 @@ async fn admit(
     stranger: Stranger,
 ) -> Option<(Socket, Arc<Client>)> {
     socket.set_nodelay(true).ok()?;
+    let ip = socket.peer_addr().ok()?.ip().to_canonical();
 
     // Each step has its own time, so that a long wait for the turn does not waste the handshake.
     let limit = limits::HANDSHAKE_TIMEOUT.as_duration();
     timeout(limit, socket.peek(&mut [0])).await.ok()?.ok().filter(|bytes| *bytes > 0)?;
 
-    let acceptor = TlsAcceptor::from(context.node.tls().current().agent_server.clone());
+    let settings = context.node.tls().current();
+    let acceptor = TlsAcceptor::from(settings.agent_server.clone());
     let begin = |socket| {
         let mut handshake =
             acceptor.accept_with(socket, |tls| tls.set_buffer_limit(Some(UNSENT_BYTES_MAX)));
@@ -178,12 +186,20 @@ async fn admit(
         Poll::Pending => timeout(limit, handshake).await.ok()?,
     };
 
-    let failed = |error: &io::Error| log::debug!(%error, "the handshake of an agent failed");
+    let failed = |error: &io::Error| {
+        log::debug!(%error, "the handshake of an agent failed");
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        if cause == Some(&rustls::Error::AlertReceived(AlertDescription::UnknownCA)) {
+            context.metrics.count_agent_refusal("", "other CA");
+            context.services.agents.note_rejection(Rejection::OtherCa, ip);
+        }
+    };
     let socket = socket.inspect_err(failed).ok()?;
     let key = agent_key(socket.get_ref().1.peer_certificates()?.first()?);
     let socket = MonitoredSocket::new(Box::new(socket), activity.clone());
 
-    match Client::admit(context, shared, key, activity.clone()) {
+    let handshake = Handshake { ip, key, ca: settings.issuer.clone() };
+    match Client::admit(context, shared, handshake, activity.clone()) {
         Ok(client) => return Some((socket, Arc::new(client))),
         Err(refusal) => timeout(limit, Box::pin(refuse(socket, refusal))).await.ok()?,
     }

@@ -25,6 +25,10 @@ pub const BEAT_EVERY: Duration = Duration::from_millis(500);
 pub const AGENT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent");
 /// The name of the agent's host, in every request.
 pub const HOST_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-host");
+/// The agent's version, in the request for its session.
+pub const VERSION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-version");
+/// The pin of the CA that the agent's token names, in the same request.
+pub const CA_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-ca");
 /// A random number, under which the agent later ends this grant of a timed lock.
 pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
 /// The generation of a timed lock's lease, in the response with a grant.
@@ -53,6 +57,9 @@ pub struct Beat {
     /// Where other members may serve agents. Only in the first beat, and after a change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
+    /// The pins of the CAs that the member trusts. Only in the first beat, and after a change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cas: Vec<String>,
 }
 
 /// What an agent adds to a request of its candidate.

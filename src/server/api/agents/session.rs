@@ -20,11 +20,14 @@ use crate::api::shared::context::Context;
 use crate::enroll::split_block;
 use crate::node::Topic;
 
+/// Keeps a beat far below the size that agents accept, whatever `tls.ca` contains.
+const CAS_MAX: usize = 256;
+
 /// What this member tells all agents.
 #[derive(Default, PartialEq)]
 pub(super) struct News {
     beat: Beat,
-    /// The same without addresses.
+    /// The same without addresses and CAs.
     repeated: Bytes,
 }
 
@@ -49,7 +52,9 @@ pub(super) async fn publish(
         let ready = !*is_leaving.borrow_and_update() && is_ready(context);
         let beat = Beat { ready, ..Beat::default() };
         let repeated = Framing::Ndjson.encode(None, &beat);
-        let next = News { beat: Beat { addresses: other_voters(context, port), ..beat }, repeated };
+        let cas = context.node.tls().current().trusted.iter().take(CAS_MAX).cloned().collect();
+        let next =
+            News { beat: Beat { addresses: other_voters(context, port), cas, ..beat }, repeated };
         if *news.borrow() != next {
             news.send_replace(next);
         }

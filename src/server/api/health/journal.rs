@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::relay;
 use super::symptoms::Observations;
+use crate::api::agents::compare;
 use crate::api::services;
 use crate::api::shared::context::Context;
 use crate::api::shared::services::Services;
@@ -57,6 +58,7 @@ impl Journal {
         let node = services.host.node();
         if node.status().replica.role != Role::Leader {
             let mut status = status_of(services, observations);
+            status.health.extend(compare::note(services));
             relay::add_to(&mut status, node);
             self.logged_until_ms = status.time_ms;
             self.seen.retain(|(code, service, _), _| {

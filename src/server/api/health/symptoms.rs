@@ -8,6 +8,7 @@ use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::Role;
 
 use super::{identity, supervisors};
+use crate::api::agents::report::AgentReport;
 use crate::api::etcd::alarm_note;
 use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
@@ -22,6 +23,7 @@ use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};
 /// What the status and the metrics both show, and what is costly to find out.
 pub(in crate::api) struct Observations {
     files: Vec<HealthNote>,
+    pub agents: AgentReport,
     pub limits: Vec<Reading>,
     pub reboots: RebootReport,
 }
@@ -32,7 +34,12 @@ impl Observations {
         let for_reader = services.clone();
         let files = services.enrolment.file_notes.refresh(move || of_files(&for_reader)).await;
         let reboots = RebootReport::of(services.host.node());
-        Self { files, limits: headroom::readings(services), reboots }
+        Self {
+            files,
+            agents: AgentReport::of(services),
+            limits: headroom::readings(services),
+            reboots,
+        }
     }
 }
 
@@ -53,7 +60,7 @@ pub(in crate::api) fn of_host(
     notes.extend_from_slice(&observations.files);
     notes.extend(alarm_note(host.node()));
     if status.replica.removed.is_none() {
-        notes.extend(headroom::health(&observations.limits));
+        notes.extend(headroom::health(&observations.limits, &host.access()));
         notes.extend(enrolment.missing_voters(status).map(|it| HealthCode::VoterMissing.note(it)));
     }
 

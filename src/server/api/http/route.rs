@@ -19,8 +19,8 @@ use crate::api::shared::context::Context;
 use crate::api::shared::restore_wait;
 use crate::api::shared::views::with_timed;
 use crate::api::{
-    access, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list, lead,
-    lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,
+    access, agents, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list,
+    lead, lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,
     user_leases, watch,
 };
 use crate::host::RequiredRight;
@@ -160,6 +160,7 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/reports/{*rest}"          Rules         Report Once   services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
     GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
+    GET    "/v1/agents"                   Administrator Closed Again  agents::list::list;
     GET    "/v1/members"                  Anyone        Closed Again  members::list;
     PUT    "/v1/members"                  Administrator Closed Once   members::put;
     POST   "/v1/members/cancel"           Administrator Closed Once   members::cancel;

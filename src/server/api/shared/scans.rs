@@ -99,6 +99,7 @@ impl Context {
         let turn = Box::pin(timeout(patience.as_duration(), self.scans.turn(rule))).await;
         turn.map(Some).map_err(|_| {
             self.metrics.count_agent_refusal(rule, "scans");
+            self.services.agents.note_reached_limit(rule, "scans");
             ApiError::too_many(format!(
                 "a limit of `agents.rules.{rule}` has been reached (scans): count or list many \
                  keys less often, or allow a longer \"timeout\""

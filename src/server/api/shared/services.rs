@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorumd_client::messages::FullReloadAnswer;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::api::Roster;
 use crate::enroll::Enrolment;
 use crate::host::Host;
 
@@ -19,6 +20,8 @@ pub struct Services {
     pub host: Host,
     /// True if this node has a port for agents.
     pub serves_agents: bool,
+    /// The agents that are connected to that port.
+    pub agents: Arc<Roster>,
     /// Issues and renews certificates.
     pub enrolment: Arc<Enrolment>,
     /// Takes requests for a reload. Callers wait while it is full, and it closes when the daemon

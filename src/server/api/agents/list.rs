@@ -1,0 +1,217 @@
+//! Handles `GET /v1/agents`: collects the agents and keys of all members, which send them in pages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::StatusCode;
+use quorumd_base::{Feature, Span, limits};
+use quorumd_client::messages::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
+use quorumd_engine::replica::MemberStatus;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::roster::Connection;
+use crate::api::http::problem::ApiResult;
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::shared::context::Context;
+use crate::api::shared::services::Services;
+use crate::enroll::{has_left, member_status};
+
+/// Leaves room for the other fields of a page, and for its frame.
+const ROWS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 2_048;
+/// Enough for about 100,000 agents on one member.
+const PAGES_MAX: usize = 512;
+const LATE: &str = "it did not respond in time";
+
+/// Where a page begins. Rows that come and go meanwhile make no other row repeat or vanish.
+#[derive(Default, Serialize, Deserialize)]
+struct Cursor {
+    after_key: String,
+    first_connection: u64,
+}
+
+/// A part of what one member knows.
+#[derive(Default, Serialize, Deserialize)]
+struct Page {
+    incarnation: u64,
+    /// `None` if the member serves no agents.
+    uptime_ms: Option<u64>,
+    keys: Vec<AgentKeyView>,
+    agents: Vec<AgentView>,
+    next: Option<Cursor>,
+}
+
+/// `GET /v1/agents`. Needs no leader.
+pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let time_limit = request.params(&[])?.timeout()?.as_duration();
+    let mut members = context.node.status().replica.members.to_vec();
+    members.retain(|member| !has_left(&context.node, member.node));
+
+    let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
+    let mut requests = JoinSet::new();
+    for member in members {
+        let (services, permits) = (context.services.clone(), permits.clone());
+        requests.spawn(async move {
+            let request = async {
+                // The semaphore is never closed.
+                let _permit = permits.acquire().await;
+                all_pages(&services, &member).await
+            };
+            let response = timeout(time_limit, request).await;
+            (member.name, response.unwrap_or_else(|_| Err(LATE.to_owned())))
+        });
+    }
+
+    let response = merge(requests.join_all().await);
+    let version = StoreVersion::of(&context.node.view());
+    Ok(json(StatusCode::OK, &response, version))
+}
+
+/// Returns the pages of a member as one.
+async fn all_pages(services: &Services, member: &MemberStatus) -> Result<Page, String> {
+    let mut all = Page::default();
+    let mut cursor = Cursor::default();
+    for _ in 0..PAGES_MAX {
+        let page = request_page(services, member, cursor).await?;
+        if page.incarnation != member.node.get() {
+            return Err("the node there has another data directory than the member".to_owned());
+        }
+        all.uptime_ms = page.uptime_ms;
+        all.keys.extend(page.keys);
+        all.agents.extend(page.agents);
+        let Some(next) = page.next else { return Ok(all) };
+        cursor = next;
+    }
+    Err(format!("its list has more than {PAGES_MAX} pages"))
+}
+
+async fn request_page(
+    services: &Services,
+    member: &MemberStatus,
+    cursor: Cursor,
+) -> Result<Page, String> {
+    let node = services.host.node();
+    if member.node == node.status().replica.node {
+        tokio::task::yield_now().await;
+        return Ok(own_page(services, cursor));
+    }
+    if !Feature::AgentLists.is_in(node.status().replica.format) {
+        return Err("other members are queried once all members are upgraded".to_owned());
+    }
+
+    let request = member_status::request_agents(node, member, encode(&cursor));
+    let response = timeout(limits::MEMBER_STATUS_TIMEOUT.as_duration(), request).await;
+    let text = response.map_err(|_| LATE)?.map_err(|error| error.reason)?;
+    serde_json::from_slice(&text).map_err(|error| format!("its response is invalid ({error})"))
+}
+
+fn merge(mut responses: Vec<(String, Result<Page, String>)>) -> AgentsAnswer {
+    responses.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let mut all = AgentsAnswer::default();
+    let mut keys = BTreeMap::new();
+    for (name, response) in responses {
+        let mut member = AgentMemberView::default();
+        member.name.clone_from(&name);
+        member.error = response.as_ref().err().cloned();
+        let page = response.unwrap_or_default();
+        member.uptime_ms = page.uptime_ms;
+        if member.uptime_ms.is_some() || member.error.is_some() {
+            all.members.push(member);
+        }
+
+        for key in page.keys {
+            let unused_ms = key.unused_ms;
+            let merged = keys.entry((key.rule.clone(), key.key.clone())).or_insert(key);
+            merged.unused_ms = merged.unused_ms.into_iter().chain(unused_ms).min();
+            merged.members.push(name.clone());
+        }
+        for mut agent in page.agents {
+            if let Some(key) = keys.get_mut(&(agent.rule.clone(), agent.key.clone())) {
+                key.agents = key.agents.saturating_add(1);
+                key.unused_ms = Some(0);
+            }
+            agent.member.clone_from(&name);
+            all.agents.push(agent);
+        }
+    }
+    all.agents.sort_by(|one, other| (&one.rule, &one.host).cmp(&(&other.rule, &other.host)));
+    all.keys = keys.into_values().collect();
+    all
+}
+
+/// Returns a page as JSON, for another member. An invalid cursor gets `null`.
+pub(crate) fn agents_for_member(services: &Services, cursor: &[u8]) -> Bytes {
+    encode(&serde_json::from_slice(cursor).ok().map(|cursor| own_page(services, cursor)))
+}
+
+fn own_page(services: &Services, mut cursor: Cursor) -> Page {
+    let node = services.host.node();
+    let status = node.current_status();
+    let mut page = Page { incarnation: status.replica.node.get(), ..Page::default() };
+    if !services.serves_agents {
+        return page;
+    }
+    page.uptime_ms = Some(status.uptime.as_millis());
+
+    let mut bytes = 0;
+    let mut fits = |row: Bytes| {
+        bytes += row.len() + 1;
+        bytes <= ROWS_BYTES_MAX
+    };
+
+    let rules = services.host.access();
+    let keys = rules.agent_rules().flat_map(|rule| rule.keys.iter().map(move |key| (key, rule)));
+    let keys = BTreeMap::from_iter(keys.filter(|(key, _)| **key > cursor.after_key));
+    for (key, rule) in keys {
+        let mut view = AgentKeyView::default();
+        view.rule.clone_from(&rule.rights.name);
+        view.key.clone_from(key);
+        view.unused_ms = services.agents.last_key_use(key).map(millis_since);
+        if !fits(encode(&view)) {
+            return Page { next: Some(cursor), ..page };
+        }
+        cursor.after_key.clone_from(key);
+        page.keys.push(view);
+    }
+
+    let tls = node.tls().current();
+    for connection in services.agents.connections(cursor.first_connection) {
+        let view = agent_view(&connection, tls.issuer.as_deref());
+        if !fits(encode(&view)) {
+            cursor.first_connection = connection.number;
+            return Page { next: Some(cursor), ..page };
+        }
+        page.agents.push(view);
+    }
+    page
+}
+
+fn agent_view(connection: &Connection, current_ca: Option<&str>) -> AgentView {
+    let mut view = AgentView::default();
+    if let Some(greeting) = connection.greeting.get() {
+        view.host = Some(greeting.host.clone());
+        view.version.clone_from(&greeting.version);
+    }
+    view.rule.clone_from(&connection.rule);
+    view.key.clone_from(&connection.handshake.key);
+    view.address = connection.handshake.ip.to_string();
+    view.connected_ms = millis_since(connection.since);
+    view.open_requests = connection.budgets.iter().map(|budget| budget.open_requests()).sum();
+    view.refusals = connection.refusals.load(Ordering::Relaxed);
+    view.outdated_ca = connection.has_outdated_ca(current_ca);
+    view
+}
+
+fn millis_since(moment: Instant) -> u64 {
+    Span::from_duration(moment.elapsed()).as_millis()
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("texts and numbers can be serialized").into()
+}

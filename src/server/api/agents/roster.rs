@@ -1,0 +1,193 @@
+//! Remembers which agents are connected to this member, and what it has lately refused.
+//!
+//! An admitted request takes no lock here: a reader looks at the counters of each connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use http::HeaderMap;
+
+use super::budget::Budgets;
+use super::protocol::{CA_HEADER, VERSION_HEADER};
+use crate::host::AccessRules;
+
+/// A refusal is a problem for so long.
+const REFUSALS_KEPT_FOR: Duration = Duration::from_secs(60);
+/// A longer version or pin from an agent is ignored.
+const WORD_BYTES_MAX: usize = 64;
+
+/// What this member knows about its agents. A restart forgets it.
+#[derive(Default)]
+pub struct Roster(Mutex<Tables>);
+
+#[derive(Default)]
+struct Tables {
+    /// By a number that follows the order of their arrival.
+    connections: BTreeMap<u64, Arc<Connection>>,
+    next_number: u64,
+    /// When a connection with each key has last begun or ended.
+    key_uses: BTreeMap<String, Instant>,
+    /// When each limit of each rule has last refused something.
+    reached_limits: BTreeMap<(String, &'static str), Instant>,
+    /// The last connection that was rejected for each reason.
+    rejections: BTreeMap<Rejection, (IpAddr, Instant)>,
+    /// The members that had other rules at the last comparison.
+    differing_members: BTreeSet<String>,
+}
+
+/// Why a connection has ended before it had a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rejection {
+    OpenFiles,
+    /// The agent has rejected the CA of this member.
+    OtherCa,
+    UnknownKey,
+}
+
+/// What a handshake has shown.
+pub(super) struct Handshake {
+    pub ip: IpAddr,
+    /// The key that the agent has proved.
+    pub key: String,
+    /// The pin of the CA that the agent has accepted.
+    pub ca: Option<String>,
+}
+
+/// What an agent says about itself in its first request.
+pub(super) struct Greeting {
+    pub host: String,
+    pub version: Option<String>,
+    token_ca: Option<String>,
+}
+
+/// One connection of an agent.
+pub(super) struct Connection {
+    pub number: u64,
+    pub rule: String,
+    pub since: Instant,
+    pub handshake: Handshake,
+    pub greeting: OnceLock<Greeting>,
+    pub budgets: Budgets,
+    /// The requests that any limit has refused.
+    pub refusals: AtomicU64,
+}
+
+impl Greeting {
+    pub(super) fn new(host: &str, headers: &HeaderMap) -> Self {
+        let word = |name| {
+            let text = headers.get(name)?.to_str().ok()?;
+            let is_word = (1..=WORD_BYTES_MAX).contains(&text.len())
+                && text.bytes().all(|byte| byte.is_ascii_graphic());
+            is_word.then(|| text.to_owned())
+        };
+        Self { host: host.to_owned(), version: word(VERSION_HEADER), token_ca: word(CA_HEADER) }
+    }
+}
+
+impl Connection {
+    /// Returns true if the agent's token does not name `current`. An agent that does not say which
+    /// CA its token names is of 0.5.0, and accepts no other one in a handshake.
+    pub(super) fn has_outdated_ca(&self, current: Option<&str>) -> bool {
+        let stated = self.greeting.get().and_then(|greeting| greeting.token_ca.as_deref());
+        stated.or(self.handshake.ca.as_deref()) != current
+    }
+}
+
+impl Roster {
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a connection, which stays until [`leave`](Self::leave).
+    pub(super) fn enter(&self, rule: &str, handshake: Handshake) -> Arc<Connection> {
+        let mut tables = self.tables();
+        let connection = Arc::new(Connection {
+            number: tables.next_number,
+            rule: rule.to_owned(),
+            since: Instant::now(),
+            handshake,
+            greeting: OnceLock::new(),
+            budgets: Budgets::default(),
+            refusals: AtomicU64::new(0),
+        });
+        tables.next_number += 1;
+        tables.connections.insert(connection.number, connection.clone());
+        connection
+    }
+
+    pub(super) fn leave(&self, connection: &Connection) {
+        let mut tables = self.tables();
+        tables.connections.remove(&connection.number);
+        tables.key_uses.insert(connection.handshake.key.clone(), Instant::now());
+    }
+
+    /// Returns the connections from the number `first` on.
+    pub(super) fn connections(&self, first: u64) -> Vec<Arc<Connection>> {
+        self.tables().connections.range(first..).map(|(_, it)| it.clone()).collect()
+    }
+
+    /// Notes that an agent has proved a listed key, even if a limit then refuses it.
+    pub(super) fn note_key_use(&self, key: &str) {
+        self.tables().key_uses.insert(key.to_owned(), Instant::now());
+    }
+
+    /// Returns when a connection with this key has last begun or ended.
+    pub(super) fn last_key_use(&self, key: &str) -> Option<Instant> {
+        self.tables().key_uses.get(key).copied()
+    }
+
+    /// Forgets the keys that no rule lists any more, so that the configuration bounds their number.
+    pub(super) fn forget_revoked_keys(&self, rules: &AccessRules) {
+        let listed = BTreeSet::from_iter(rules.agent_rules().flat_map(|rule| &rule.keys));
+        self.tables().key_uses.retain(|key, _| listed.contains(key));
+    }
+
+    pub(in crate::api) fn note_reached_limit(&self, rule: &str, limit: &'static str) {
+        self.tables().reached_limits.insert((rule.to_owned(), limit), Instant::now());
+    }
+
+    /// Returns the rules and limits that have refused something in the minute before `now`.
+    pub(super) fn reached_limits(&self, now: Instant) -> Vec<(String, &'static str)> {
+        let limits = &mut self.tables().reached_limits;
+        limits.retain(|_, at| now < *at + REFUSALS_KEPT_FOR);
+        limits.keys().cloned().collect()
+    }
+
+    pub(super) fn note_rejection(&self, rejection: Rejection, ip: IpAddr) {
+        self.tables().rejections.insert(rejection, (ip.to_canonical(), Instant::now()));
+    }
+
+    /// Returns the last rejection of each kind in the minute before `now`.
+    pub(super) fn rejections(&self, now: Instant) -> Vec<(Rejection, IpAddr)> {
+        let rejections = &mut self.tables().rejections;
+        rejections.retain(|_, (_, at)| now < *at + REFUSALS_KEPT_FOR);
+        rejections.iter().map(|(rejection, (ip, _))| (*rejection, *ip)).collect()
+    }
+
+    pub(super) fn differing_members(&self) -> BTreeSet<String> {
+        self.tables().differing_members.clone()
+    }
+
+    pub(super) fn set_differing_members(&self, names: BTreeSet<String>) {
+        self.tables().differing_members = names;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_forgotten_after_a_minute() {
+        let (roster, before) = (Roster::default(), Instant::now());
+        roster.note_reached_limit("shop", "max_rate");
+        roster.note_rejection(Rejection::UnknownKey, [127, 0, 0, 1].into());
+
+        let counts = |now| (roster.reached_limits(now).len(), roster.rejections(now).len());
+        assert_eq!(counts(before + Duration::from_secs(59)), (1, 1));
+        assert_eq!(counts(Instant::now() + Duration::from_secs(60)), (0, 0));
+    }
+}

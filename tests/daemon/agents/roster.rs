@@ -1,0 +1,137 @@
+//! Checks the list of agents, and the problems of their rules.
+
+use std::fs;
+
+use quorumd::server::pki::AgentToken;
+use serde_json::json;
+
+use super::port::one_voter;
+use crate::support::agents::{ALL, AgentCluster};
+use crate::support::harness::{Node, ctl, expect_ctl, wait_until};
+
+/// Returns true if the metrics count a problem with this code.
+pub(super) fn has_problem(node: &Node, code: &str) -> bool {
+    node.get("/metrics").text().contains(&format!("quorumd_problems{{code=\"{code}\""))
+}
+
+fn key_of(agents: &AgentCluster, rule: &str) -> String {
+    AgentToken::load(&agents.token(rule)).unwrap().key()
+}
+
+#[test]
+fn the_list_has_the_agents_and_keys_of_all_members_and_names_a_silent_one() {
+    let rules = [("bank", "read: a, max_streams: 1"), ("idle", ALL), ("shop", ALL)];
+    let mut agents = AgentCluster::start(&rules);
+    let mut web = agents.agent_with("shop", "web", &["--members", &agents.members(&[1])]);
+    let bank = agents.connect(2, "bank");
+    let _watch =
+        bank.send("GET /v1/watch?key=a", &[("quorumd-agent-version", "a\tb")], "").unwrap();
+    bank.get("/v1/kv/a").expect(429);
+
+    let member = &agents.cluster.nodes[0];
+    let list = member.get("/v1/agents").expect(200).json();
+    let fields = ["host", "rule", "key", "version", "member", "open_requests", "refusals"];
+    let rows = list["agents"].as_array().unwrap().iter().map(|it| fields.map(|name| &it[name]));
+    let version = member.get("/v1/status").json()["version"].clone();
+    let expected = json!([
+        ["pod", "bank", key_of(&agents, "bank"), null, "n3", 1, 1],
+        ["web", "shop", key_of(&agents, "shop"), version, "n2", 0, 0],
+    ]);
+    assert_eq!(json!(Vec::from_iter(rows)), expected);
+
+    let socket = member.socket.clone();
+    let show = |status, name| expect_ctl(&socket, status, &format!("agents {name}"));
+    for name in ["@shop", "web", "web@shop"] {
+        let page = show(0, name);
+        assert!(page.contains("web@shop") && !page.contains("@bank"), "{page}");
+        assert!(page.contains(" now ") && page.contains("n1, n2, n3"), "{page}");
+    }
+    assert!(show(0, "@idle").contains("not in the last"));
+    show(3, "web@bank");
+    web.kill();
+    wait_until("the key has a last use", || show(0, "@shop").find(" ago "));
+
+    // The list needs no leader.
+    agents.cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    assert!(show(0, "pod").contains("the agents and keys of n3 are missing"));
+}
+
+#[test]
+fn a_list_of_several_pages_has_each_row_once() {
+    const AGENTS: usize = 210;
+    let rule = "r".repeat(60);
+    let agents = AgentCluster::start(&[(&rule, ALL)]);
+    let keys = |rule| Vec::from_iter((0..8).map(|key| format!("k{rule:020}{key:021}A")));
+    let rules = (0..64).map(|rule| format!("    r{rule:050}: {{keys: {:?}}}\n", keys(rule)));
+    agents.edit(1, "  rules:\n", &format!("  rules:\n{}", String::from_iter(rules)));
+    let _connections = Vec::from_iter((0..AGENTS).map(|number| {
+        let mut agent = agents.connect(1, &rule);
+        agent.host = format!("{number:060}").leak();
+        agent.get("/agent/alive").expect(200);
+        agent
+    }));
+
+    let list = agents.cluster.nodes[0].get("/v1/agents").expect(200).json();
+    let hosts = list["agents"].as_array().unwrap().iter().map(|it| it["host"].as_str().unwrap());
+    assert!(hosts.map(|host| host.parse::<usize>().unwrap()).eq(0..AGENTS), "{list}");
+    let keys = list["keys"].as_array().unwrap();
+    assert_eq!(keys.iter().filter(|key| key["members"] == json!(["n2"])).count(), 512);
+}
+
+#[test]
+fn a_rule_near_or_at_a_limit_is_one_problem() {
+    let agents = one_voter(&[("shop", "read: a, max_streams: 10")]);
+    let (member, shop) = (&agents.cluster.nodes[0], agents.connect(0, "shop"));
+    let watch = |_| shop.send("GET /v1/watch?key=a", &[], "").unwrap();
+    let mut watches = Vec::from_iter((0..8).map(watch));
+    assert!(!has_problem(member, "agent_limit"));
+    let ratio = r#"quorumd_limit_used_ratio{limit="agents.rules.shop.max_streams"} 0.8"#;
+    assert!(member.get("/metrics").text().contains(ratio));
+
+    watches.extend((8..10).map(watch));
+    let doctor = || expect_ctl(&member.socket, 4, "doctor");
+    assert!(doctor().contains("agents.rules.shop.max_streams: 10 of 10 open requests"));
+    shop.get("/v1/kv/a").expect(429);
+    let page = doctor();
+    assert!(page.contains("refusals in the last minute (max_streams)"), "{page}");
+    assert_eq!(page.matches("agents.rules.shop").count(), 1, "{page}");
+    assert!(has_problem(member, "agent_limit"));
+}
+
+#[test]
+fn a_key_that_one_member_still_lists_is_a_problem_without_doctor() {
+    let agents = AgentCluster::start(&[("shop", ALL)]);
+    let (member, key) = (&agents.cluster.nodes[0], format!("{:?}", key_of(&agents, "shop")));
+    assert!(!has_problem(member, "agent_rules_differ"));
+    agents.edit(1, &key, "");
+    agents.edit(0, &key, "");
+    wait_until("the metrics show it", || has_problem(member, "agent_rules_differ").then_some(()));
+    assert!(expect_ctl(&member.socket, 0, "agents").contains("only n3"));
+
+    agents.connect(0, "shop").get("/agent/session").expect(403);
+    let (_, findings, notes) = ctl(&member.socket, &["doctor"]);
+    assert_eq!(findings.matches("`agents.rules` differ").count(), 1, "{findings}");
+    assert!(notes.contains("no rule lists its key"), "{notes}");
+
+    agents.edit(2, &key, "");
+    wait_until("it is over", || (!has_problem(member, "agent_rules_differ")).then_some(()));
+}
+
+#[test]
+fn commands_accept_a_rule_as_the_user_even_after_its_deletion() {
+    let agents = one_voter(&[("shop", "lock: a, max_leases: 1"), ("bank", ALL)]);
+    let member = &agents.cluster.nodes[0];
+    let run = |status, line| expect_ctl(&member.socket, status, line);
+    agents.connect(0, "shop").ask("POST /v1/locks/a?for=1h", &[], "").expect(200);
+    assert!(run(4, "doctor").contains("(the agents of @shop)"));
+    assert!(run(0, "access check lock a --user @shop").contains("by the rule @shop"));
+    run(4, "access check lock b --user @shop");
+    run(2, "access check lock a --user @typo");
+    run(2, "lease revoke --user @typo --yes");
+    run(2, "lease revoke --user pod@shop --yes");
+    assert!(run(0, "lease revoke --user @bank --locks --yes").contains("revoked 0"));
+
+    let config = fs::read_to_string(&member.config).unwrap();
+    agents.edit(0, config.lines().find(|line| line.contains("shop:")).unwrap(), "");
+    assert!(run(0, "lease revoke --user @shop --locks --yes").contains("revoked 1"));
+}
