@@ -19,6 +19,23 @@ impl Client {
         self.json(&call(Method::DELETE, "/v1/services/", id)).await
     }
 
+    /// Returns the elections and jobs behind the agents of a rule.
+    #[doc(hidden)]
+    pub async fn services_of_rule(
+        &self,
+        rule: &str,
+        options: &ReadOptions,
+    ) -> Result<ServicesAnswer, Error> {
+        self.json(&Call::new(Method::GET, "/v1/services").query("rule", rule).read(options)).await
+    }
+
+    /// Forgets those of them that no agent of the rule runs or waits for. For administrators.
+    #[doc(hidden)]
+    pub async fn remove_services_of_rule(&self, rule: &str) -> Result<ReportAnswer, Error> {
+        let name = format!("@{rule}");
+        self.json(&Call::new(Method::DELETE, "/v1/services/").name(name.as_bytes())).await
+    }
+
     /// Says what this host does about a service. An unchanged report costs no write.
     pub async fn put_report(
         &self,

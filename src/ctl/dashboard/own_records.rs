@@ -146,9 +146,17 @@ fn last_run(job: &str, value: &[u8]) -> Option<Sentence> {
     Some(Sentence::new(&subject, &predicate))
 }
 
-/// `path` is `NODE/KIND/NAME`, or `NODE/behind`.
+/// `path` is `NODE/KIND/NAME`, `@RULE/KIND/NAME`, or `NODE/behind`.
 fn service_report(path: &str, value: &[u8]) -> Option<Sentence> {
     let (node, service) = path.split_once('/')?;
+    if node.starts_with('@') {
+        return Some(match service.split_once('/') {
+            Some((kind, name)) => {
+                Sentence::new(&format!("{kind} {name}"), &format!("is expected behind {node}"))
+            }
+            None => Sentence::new(&format!("rule {node}"), "lists the services that it left last"),
+        });
+    }
     if service == "behind" {
         return Some(Sentence::new(&format!("node {node}"), "has fallen behind the cluster"));
     }

@@ -12,7 +12,7 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::StateMachine;
 
-use super::services::room;
+use super::services::{room, rule_records};
 use super::shared::services::Services;
 use crate::host::{AccessRules, Consumer, Counted, Quota, Usage};
 
@@ -79,6 +79,7 @@ pub(super) fn readings(services: &Services) -> Vec<Reading> {
     let mut readings: Vec<_> = local.collect();
     readings.push(reading(HealthCode::ReportsNearlyFull, room::usage(node)));
 
+    let of_rules = rule_records::usage(node);
     let rules = host.access();
     let store_bytes_max = node.status().store_bytes_max;
     let view = node.view();
@@ -107,6 +108,10 @@ pub(super) fn readings(services: &Services) -> Vec<Reading> {
 
     for quota in rules.quotas() {
         readings.push(of_quota(quota, &rules, machine));
+    }
+    for (rule, usage) in of_rules {
+        let name = format!("services of {rule}");
+        readings.push(Reading { name, code: HealthCode::ReportsNearlyFull, usage });
     }
     readings
 }

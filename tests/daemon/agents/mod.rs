@@ -9,6 +9,7 @@ mod left_behind;
 mod limits;
 mod linger;
 mod port;
+mod records;
 mod roster;
 mod rotation;
 mod runaway;

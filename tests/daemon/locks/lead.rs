@@ -278,9 +278,6 @@ fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
 
 #[test]
 fn an_application_that_is_a_new_candidate_in_each_request_is_a_problem() {
-    if differs("candidates") {
-        return;
-    }
     let cluster = Cluster::start();
     let mut id = 0;
     wait_until("the problem names the cause", || {

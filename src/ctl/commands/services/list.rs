@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorumd_base::is_node_name;
 use quorumd_client::messages::ReportAnswer;
 use quorumd_client::{CandidateState, Client, ReadOptions, ServiceId, ServiceView, ServicesAnswer};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
@@ -29,9 +30,11 @@ const PROBLEM_CHARS_MAX: usize = 100;
 Examples:
   quorumctl services
   quorumctl services db
+  quorumctl services @shop
   quorumctl services remove job/report")]
 pub(crate) struct Services {
-    /// Show the hosts and failovers of this service or job: NAME or KIND/NAME
+    /// Show the hosts and failovers of this service or job: NAME or KIND/NAME. @RULE lists what
+    /// runs behind the agents of a rule
     name: Option<String>,
     #[command(subcommand)]
     command: Option<Remove>,
@@ -40,9 +43,13 @@ pub(crate) struct Services {
 #[derive(Debug, Subcommand)]
 enum Remove {
     /// Remove a retired service or job from the list, or those of its hosts that are gone
-    #[command(after_help = "Examples:\n  quorumctl services remove db")]
+    #[command(after_help = "\
+Examples:
+  quorumctl services remove db
+  quorumctl services remove @shop")]
     Remove {
-        /// Service or job: NAME or KIND/NAME
+        /// Service or job: NAME or KIND/NAME. @RULE: all that the agents of a rule neither run nor
+        /// wait for
         name: String,
     },
 }
@@ -110,10 +117,24 @@ impl Services {
         }
         let response = session.client.services(&ReadOptions::local()).await;
         let response = response.map_err(|error| Failure::from(error).into_read_failure())?;
+        let rule = self.name.as_deref().and_then(|name| rule_named(&response, name));
+        let response = match rule {
+            Some(rule) => {
+                let of_rule = session.client.services_of_rule(rule, &ReadOptions::local()).await;
+                of_rule.map_err(|error| Failure::from(error).into_read_failure())?
+            }
+            None => response,
+        };
+        if let Some(rule) = rule
+            && response.services.is_empty()
+        {
+            return Err(unlisted_rule(rule));
+        }
+
         let warning = if response.stale { format!("{OUT_OF_DATE}\n\n") } else { String::new() };
-        match self.name {
+        match self.name.as_deref().filter(|_| rule.is_none()) {
             Some(name) => {
-                let view = find(&response.services, &name)?;
+                let view = find(&response.services, name)?;
                 session.output.print(view, warning + &details(view))?;
             }
             None => {
@@ -125,8 +146,43 @@ impl Services {
     }
 }
 
+/// Returns the rule of `@RULE`, unless a service of members has that name. An agent must not take
+/// the name of a rule by calling its election so.
+fn rule_named<'a>(all: &ServicesAnswer, name: &'a str) -> Option<&'a str> {
+    let rule = name.strip_prefix('@').filter(|rule| is_node_name(rule))?;
+    let namesakes = all.services.iter().filter(|view| view.name == name);
+    namesakes.flat_map(|view| &view.candidates).all(|it| it.host.contains('@')).then_some(rule)
+}
+
+fn unlisted_rule(rule: &str) -> Failure {
+    let message =
+        format!("no election or job of @{rule} is listed: `quorumctl services` lists all");
+    Failure::new(NOT_FOUND, message)
+}
+
+async fn remove_rule(session: &Session, rule: &str) -> Result<u8, Failure> {
+    let response = session.client.remove_services_of_rule(rule).await?;
+    let kept = session.client.services_of_rule(rule, &ReadOptions::default()).await?.services;
+    let line = match (response.hosts.is_empty(), kept.len()) {
+        (false, 0) => format!("forgot the elections and jobs of @{rule}"),
+        (false, kept) => format!("forgot the elections and jobs of @{rule}, except {kept} in use"),
+        (true, 0) => return Err(unlisted_rule(rule)),
+        (true, _) => {
+            let message =
+                format!("all elections and jobs of @{rule} are in use: stop them instead");
+            return Err(Failure::new(CONDITION_FAILED, message));
+        }
+    };
+    session.output.print(&response, line)?;
+    Ok(SUCCESS)
+}
+
 async fn remove(session: &Session, name: &str) -> Result<u8, Failure> {
     let all = read(&session.client).await?;
+    if let Some(rule) = rule_named(&all, name) {
+        return remove_rule(session, rule).await;
+    }
+
     let (id, response) = match find(&all.services, name).map(ServiceView::id) {
         Ok(id) => (id.clone(), session.client.remove_service(&id).await?),
         Err(failure) if failure.status == NOT_FOUND => {

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 use quorumd_base::{Feature, limits};
-use quorumd_client::messages::{HexId, NodeState, ReportAnswer, StatusAnswer};
+use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
 use super::budget::Class;
 use super::protocol::GRANTS_PATH;
 use super::{grants, names, session};
-use crate::api::http::body;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
@@ -115,12 +114,11 @@ impl Offer {
         context.require(Feature::Agents, "an agent", limits::TIMEOUT_DEFAULT).await?;
         match self {
             Self::EndGrant => return grants::end(context, request).await,
-            Self::Report => return ignore_report(context, request).await,
             Self::Status => return status(context, &request),
             Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
                 names::record(context).await?;
             }
-            Self::Read | Self::Poll | Self::Write | Self::Enter | Self::Hold => {}
+            Self::Read | Self::Poll | Self::Write | Self::Enter | Self::Hold | Self::Report => {}
         }
         Ok(route::respond(context, request).await)
     }
@@ -140,12 +138,6 @@ fn closed(route: &Route) -> ApiError {
         _ => "send it to the socket of a member, as by running `quorumctl` there",
     };
     ApiError::forbidden(format!("an agent does not offer this request: {alternative}"))
-}
-
-/// Nothing would delete the report of an agent that has gone.
-async fn ignore_report(context: &Context, request: ApiRequest) -> ApiResult {
-    body::read(request.body, limits::SERVICE_REPORT_BYTES_MAX, "the request").await?;
-    Ok(context.render(|_, _| ReportAnswer { hosts: Vec::new() }))
 }
 
 /// Begins with an empty status, so that a new field reveals nothing.

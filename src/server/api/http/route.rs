@@ -52,7 +52,7 @@ pub enum Usage {
     Lock,
     /// `Hold` if the candidate is in the queue, and otherwise `Enter`.
     Step,
-    /// A supervisor's report, which is accepted and dropped.
+    /// A supervisor's report, which may change a record of the rule.
     Report,
     /// The status, without the member's own details.
     Status,
@@ -156,8 +156,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/services"                 Rules         Closed Again  services::list;
     DELETE "/v1/services/{*rest}"         Administrator Closed Once   services::remove;
     POST   "/v1/management/{*rest}"       Rules         Closed Once   management::take_step;
-    PUT    "/v1/reports/{*rest}"          Rules         Report Once   services::put_report;
-    DELETE "/v1/reports/{*rest}"          Rules         Report Once   services::delete_report;
+    PUT    "/v1/reports/{*rest}"          Rules         Report Again  services::put_report;
+    DELETE "/v1/reports/{*rest}"          Rules         Report Again  services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
     GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
     GET    "/v1/agents"                   Administrator Closed Again  agents::list::list;

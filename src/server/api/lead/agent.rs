@@ -1,12 +1,12 @@
 //! Reads what an agent says about its candidate, and tells the agent what it must know.
 //!
-//! Such a candidate has no stored report, and this node keeps no record of its steps.
+//! Such a candidate has no report of its own, and this node does not remember its steps.
 
 use http::Response;
 use quorumd_base::limits;
 use quorumd_client::messages::ServiceId;
 use quorumd_engine::replica::{AgentDeparture, Departure};
-use quorumd_engine::state::{Candidate, Operation, QueueKind, StateMachine};
+use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
 use crate::api::agents::grants::refuse_pid;
 use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header, write_header};
@@ -82,6 +82,28 @@ pub(super) fn release(
         }
     };
     Some(departure.revocation(lease, !lease.awaits_first_step()))
+}
+
+/// Returns true if a `DELETE` is part of an orderly stop: the candidate has sent it, or a lingering
+/// agent dismisses a standby. After any other departure, the application is still expected.
+pub(super) fn is_orderly(
+    context: &Context,
+    order: &StepOrder,
+    queue: &QueueName,
+    service: &ServiceId,
+) -> bool {
+    let host = context.node.owner();
+    let machine = &context.node.view().machine;
+    let is_standby =
+        |it: Candidate<'_>| it.lease.awaits_first_step() && !machine.is_outdated(it.token);
+    match order.departure {
+        None => true,
+        Some(AgentDeparture::Barred) => {
+            obstacle(context, service, machine).is_none()
+                && machine.candidate(host, queue, &order.identity).is_some_and(is_standby)
+        }
+        Some(AgentDeparture::Exited | AgentDeparture::Silent) => false,
+    }
 }
 
 pub(super) fn with_note(mut response: Response<Body>, note: StepNote) -> Response<Body> {

@@ -15,6 +15,7 @@ use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
+use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
@@ -114,7 +115,12 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
             let candidate = machine.candidate(own, &queue, &identity)?;
             agent::release(context, order, &candidate, &service, machine)
         };
-        settle(context, &request, number, timeout, release).await?
+        let is_orderly = agent::is_orderly(context, order, &queue, &service);
+        let released = settle(context, &request, number, timeout, release).await?;
+        if is_orderly && let Some(record) = OwnRecord::of(context, &service, timeout) {
+            record.unlist_if_last().await?;
+        }
+        released
     } else {
         let release = context.grants.with_steps(|steps, view| {
             steps.leave(&view.machine.candidate(own, &queue, &identity)?, arrived)

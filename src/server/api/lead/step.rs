@@ -23,6 +23,7 @@ use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
 use crate::api::http::stream::Body;
+use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::{applications, standby};
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{AccessPermit, use_queue};
@@ -189,11 +190,16 @@ impl Campaign<'_> {
         let owner = node.owner();
         let is_queued = || node.view().machine.candidate(owner, queue, identity).is_some();
 
-        match self.decide(request).await? {
+        let decision = self.decide(request).await?;
+        if let Decision::Refused(_) = decision {
+            self.list_rule().await;
+        }
+        match decision {
             Decision::Granted(token) => {
                 let describe = |lease: &Lease| CandidateLease::of(token, lease).map(Into::into);
                 let lease = node.view().machine.entry_lease(queue, token).and_then(describe);
                 let note = StepNote { lease, ..StepNote::default() };
+                self.list_rule().await;
                 Ok(agent::with_note(leads(node, queue, token, &self.pid), note))
             }
             // The agent must learn this soon, however long its caller would wait.
@@ -204,6 +210,13 @@ impl Campaign<'_> {
                 Ok(agent::with_note(refusal.into_response(), note))
             }
             Decision::Refused(reason) => self.refuse_later(reason).await,
+        }
+    }
+
+    async fn list_rule(&self) {
+        let timeout = self.timeout.min(MARK_WITHIN);
+        if let Some(record) = OwnRecord::of(self.context, &self.candidate.service, timeout) {
+            record.list().await;
         }
     }
 

@@ -94,7 +94,7 @@ pub(crate) async fn unlist_if_last(
     if has_candidates() {
         list(node, uid, id, timeout).await?;
     }
-    super::departed::record(node, id, timeout).await;
+    super::departed::record(node, &status.name, id, timeout).await;
     Ok(())
 }
 

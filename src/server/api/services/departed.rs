@@ -2,7 +2,8 @@
 //!
 //! An orderly stop withdraws the report, so a deployment that stops the old version everywhere and
 //! never starts the new one would leave no trace. The last host lists the service in one small key
-//! of its own, which has no lease and counts towards no user's limit.
+//! of its own, which has no lease and counts towards no user's limit. The agents of a rule count as
+//! the one host `@RULE`, so they displace no entries of others.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -16,6 +17,7 @@ use quorumd_engine::state::{Condition, Operation, Outcome, Refusal, Selection};
 use quorumd_support::os::{millis_since_1970, time_text};
 
 use super::facts::{queue_of, report_key};
+use super::rule_records;
 use crate::node::Node;
 
 /// An ordinary deployment has its candidates back by then.
@@ -27,10 +29,10 @@ const SERVICES_MAX: usize = 20;
 /// Each `KIND/NAME` with the time when it was left, the newest first.
 type Departures = Vec<(String, u64)>;
 
-/// Lists a service whose report this host has just withdrawn, unless it has another host.
-pub(super) async fn record(node: &Node, id: &ServiceId, timeout: Span) {
+/// Lists a service whose report `host` has just withdrawn, unless it has another host.
+pub(super) async fn record(node: &Node, host: &str, id: &ServiceId, timeout: Span) {
     let is_supported = Feature::DepartedServices.is_in(node.view().machine.format());
-    if !is_supported || !id.kind.fails_over() || is_reported(node, id) {
+    if !is_supported || !id.kind.fails_over() || is_reported(node, &all_hosts(node), id) {
         return;
     }
 
@@ -42,7 +44,7 @@ pub(super) async fn record(node: &Node, id: &ServiceId, timeout: Span) {
         list.truncate(SERVICES_MAX);
     };
     // The candidate has left, whether or not this succeeds.
-    let _ = update(node, &node.status().name, add, timeout).await;
+    let _ = update(node, host, add, timeout).await;
 }
 
 /// Retires a service, and returns the hosts that had listed it.
@@ -54,9 +56,9 @@ pub(super) async fn forget(
     let name = id.to_string();
     let remove = |list: &mut Departures| list.retain(|(other, _)| *other != name);
     let mut hosts = Vec::new();
-    for member in &node.status().replica.members {
-        if update(node, &member.name, remove, timeout).await? {
-            hosts.push(member.name.clone());
+    for host in all_hosts(node) {
+        if update(node, &host, remove, timeout).await? {
+            hosts.push(host);
         }
     }
     Ok(hosts)
@@ -64,9 +66,13 @@ pub(super) async fn forget(
 
 /// Returns a note for each service that has not returned.
 pub(crate) fn notes(node: &Node) -> Vec<HealthNote> {
-    let status = node.status();
+    let hosts = all_hosts(node);
     let mut latest = BTreeMap::<String, u64>::new();
-    for (name, at_ms) in status.replica.members.iter().flat_map(|it| read(node, &it.name).0) {
+    let mut ranks = BTreeMap::<String, usize>::new();
+    for (rank, (name, at_ms)) in
+        hosts.iter().flat_map(|it| read(node, it).0.into_iter().enumerate())
+    {
+        ranks.entry(name.clone()).or_insert(rank);
         let known = latest.entry(name).or_default();
         *known = at_ms.max(*known);
     }
@@ -78,7 +84,7 @@ pub(crate) fn notes(node: &Node) -> Vec<HealthNote> {
         }
         let id = ServiceId::parse(&name)?;
         let is_held = !node.view().machine.holders(&queue_of(&id)?).is_empty();
-        if is_held || is_reported(node, &id) {
+        if is_held || is_reported(node, &hosts, &id) {
             return None;
         }
         Some(HealthCode::ServiceDeparted.note(format!(
@@ -88,15 +94,25 @@ pub(crate) fn notes(node: &Node) -> Vec<HealthNote> {
             id.shell_word()
         )))
     };
+
+    // The hosts take turns, so that one cannot fill the status.
+    let mut latest = Vec::from_iter(latest);
+    latest.sort_by_key(|(name, _)| ranks[name]);
     latest.into_iter().filter_map(note).take(SERVICES_MAX).collect()
 }
 
-fn is_reported(node: &Node, id: &ServiceId) -> bool {
-    let exists = |key: Bytes| matches!(node.view().machine.get(&key, None), Ok(Some(_)));
-    node.status().replica.members.iter().any(|member| exists(report_key(&member.name, id)))
+fn all_hosts(node: &Node) -> Vec<String> {
+    let status = node.status();
+    let members = status.replica.members.iter().map(|member| member.name.clone());
+    members.chain(rule_records::rules(node)).collect()
 }
 
-fn key(host: &str) -> Bytes {
+fn is_reported(node: &Node, hosts: &[String], id: &ServiceId) -> bool {
+    let exists = |key: Bytes| matches!(node.view().machine.get(&key, None), Ok(Some(_)));
+    hosts.iter().any(|host| exists(report_key(host, id)))
+}
+
+pub(super) fn key(host: &str) -> Bytes {
     format!("{SERVICE_REPORT_PREFIX}{host}/departed").into()
 }
 

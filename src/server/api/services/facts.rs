@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use quorumd_base::{
     DRAINED_KEY, Feature, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
+    Token,
 };
 use quorumd_client::messages::{
     CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Remark, ServiceId,
@@ -18,7 +19,7 @@ use quorumd_engine::state::{
 use quorumd_support::os::millis_since_1970;
 use serde::de::DeserializeOwned;
 
-use super::{applications, behind, standby};
+use super::{applications, behind, rule_records, standby};
 use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::views::{node_name, past_holders};
 use crate::node::agent_names::agent_name;
@@ -44,8 +45,12 @@ pub(super) struct Hosts {
 pub(super) struct Entry {
     pub(super) id: ServiceId,
     pub(super) reports: Vec<HostReport>,
+    /// Each `@RULE` that has a record of it.
+    pub(super) rules: Vec<String>,
     /// The hosts that hold its lock or lead its election, and since when.
     pub(super) holders: Vec<(String, Option<u64>)>,
+    /// The token of the first holder.
+    pub(super) token: Option<Token>,
     /// True if the holder is the supervisor of a service file, which always reports.
     pub(super) holder_reports: bool,
     pub(super) is_led_by_agent: bool,
@@ -80,7 +85,9 @@ impl Entry {
         Self {
             id,
             reports,
+            rules: Vec::new(),
             holders: Vec::new(),
+            token: None,
             lost_on: None,
             waiters: Vec::new(),
             expected: Vec::new(),
@@ -145,8 +152,8 @@ impl Entry {
         let Some(queue) = machine.queue(&name) else { return entry };
 
         // Agents run no service files, and are no standbys on which a member's drain may rely.
-        let agent = |it: &QueueEntry| agent_name(machine, machine.lease(it.lease)?.node);
-        let shows_agents = matches!(entry.id.kind, ServiceKind::Election | ServiceKind::Lock)
+        let agent = |it: &QueueEntry| rule_records::agent_of(machine, it);
+        let shows_agents = rule_records::KINDS.contains(&entry.id.kind)
             && !queue.holders.is_empty()
             && queue.holders.iter().all(|holder| agent(holder).is_some());
         entry.is_led_by_agent = shows_agents;
@@ -156,6 +163,7 @@ impl Entry {
             Some((host, machine.hold(it.token).map(|hold| hold.since.0)))
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
+        entry.token = queue.holders.first().map(|holder| holder.token);
         entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
 
         let is_lost_here = |holder: &QueueEntry| {
@@ -216,7 +224,7 @@ impl Entry {
     }
 }
 
-/// Returns all services on which a host reports, ordered by kind and name.
+/// Returns all services on which a member reports, ordered by kind and name.
 pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     let rebooting = RebootReport::of(node).rebooting().map(str::to_owned).collect();
     let status = node.status();
@@ -286,7 +294,7 @@ pub(super) fn drained(machine: &StateMachine) -> Drained {
 
 fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {
     let key = str::from_utf8(&record.key).ok()?.strip_prefix(SERVICE_REPORT_PREFIX)?;
-    let (host, id) = key.split_once('/')?;
+    let (host, id) = key.split_once('/').filter(|(host, _)| !host.starts_with('@'))?;
     let revision = record.mod_revision.get();
     let FullReport { report, file, .. } = serde_json::from_slice(&record.value).ok()?;
     Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report, file }))

@@ -3,7 +3,9 @@
 //! Each supervisor reports on its own host. The reports are keys without a lease, so an entry stays
 //! while all its hosts are down. They only explain: who runs a service and who waits for it is read
 //! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
+//! `rule_records.rs` says what takes the place of reports behind agents.
 
+pub(super) mod agent_reports;
 mod agents;
 mod agreement;
 pub(super) mod applications;
@@ -11,6 +13,7 @@ pub(super) mod behind;
 pub(super) mod departed;
 mod facts;
 pub(super) mod room;
+pub(super) mod rule_records;
 pub(super) mod standby;
 mod verdict;
 #[cfg(test)]
@@ -41,7 +44,7 @@ use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::host::RequiredRight;
 use crate::node::Node;
 
-/// Returns the locks and elections of all listed services.
+/// Returns the locks and elections of all services on which members report.
 pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {
     let (_, entries) = facts::collect(node);
     entries.iter().filter_map(|entry| queue_of(&entry.id)).collect()
@@ -50,21 +53,25 @@ pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {
 /// Returns all services as this node knows them.
 pub(super) fn views(node: &Node) -> Vec<ServiceView> {
     let (hosts, entries) = facts::collect(node);
+    let entries = agents::with_records(node, entries);
     entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect()
 }
 
 /// `GET /v1/services`
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
-    let params = request.params(&["consistency", "min_revision"])?;
+    let params = request.params(&["consistency", "min_revision", "rule"])?;
+    let rule = params.bytes("rule").map(|name| rule_records::parse_rule(&name)).transpose()?;
     // The elections of service files are `service/NAME`.
     context.permit(&request.subject, vec![read_prefix(&"_elections/service%2F".into())])?;
     let kinds = [QueueKind::Election, QueueKind::Lock];
     let reads_all = kinds.into_iter().all(|kind| context.may(&request.subject, read_queues(kind)));
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
-    let (mut hosts, mut entries) = facts::collect(&context.node);
+    let (mut hosts, entries) = facts::collect(&context.node);
+    let mut entries = agents::with_records(&context.node, entries);
     agents::add_elections(&context.node, &mut entries);
     hosts.is_outdated &= params.consistency()?.local;
     entries.retain(|entry| reads_all || entry.id.kind == ServiceKind::Service);
+    entries.retain(|entry| rule.as_ref().is_none_or(|rule| agents::is_of_rule(entry, rule)));
     let response = ServicesAnswer {
         services: entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect(),
         drained: hosts.drained.hosts.into_keys().collect(),
@@ -75,11 +82,17 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 
 /// `DELETE /v1/services/{kind}/{name}`
 pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult {
+    if let Some(name) = path_bytes(&request.rest, "name")?.strip_prefix(b"@") {
+        return remove_rule(context, request, rule_records::parse_rule(name)?).await;
+    }
+
     let id = id_of(&request)?;
     let params = request.params(&[])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let mut hosts = Vec::new();
     let entry = facts::collect(&context.node).1.into_iter().find(|entry| entry.id == id);
+    let has_record = |rule: &String| rule_records::get(&context.node, rule, &id).is_some();
+    let is_listed = entry.is_some() || rule_records::rules(&context.node).iter().any(has_record);
     if let Some(entry) = &entry {
         // The reports name the hosts that must confirm `manage`.
         if entry.unmanaged.is_some() {
@@ -92,13 +105,29 @@ pub(super) async fn remove(context: &Context, request: ApiRequest) -> ApiResult 
     for host in &hosts {
         write(context, request.caller.uid, delete(host, &id), params.timeout()?).await?;
     }
+    let rules = rule_records::forget_service(context, request.caller.uid, &id, params.timeout()?);
+    hosts.extend(rules.await?);
 
     let last_hosts = departed::forget(&context.node, &id, params.timeout()?).await?;
-    Ok(changed(context, if entry.is_some() { hosts } else { last_hosts }))
+    Ok(changed(context, if is_listed { hosts } else { last_hosts }))
+}
+
+/// `DELETE /v1/services/@{rule}`
+async fn remove_rule(context: &Context, request: ApiRequest, rule: String) -> ApiResult {
+    let params = request.params(&[])?;
+    let timeout = params.timeout()?;
+    context.wait_until_fresh(params.consistency()?, timeout).await?;
+    let has_removed =
+        rule_records::forget_rule(context, request.caller.uid, &rule, timeout).await?;
+    Ok(changed(context, Vec::from_iter(has_removed.then_some(rule))))
 }
 
 /// `PUT /v1/reports/{kind}/{name}`
 pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiResult {
+    if context.agent.is_some() {
+        return agent_reports::put(context, request).await;
+    }
+
     let (id, timeout) = permitted_report(context, &request)?;
     let mut full: FullReport = body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
     // An older member would ignore the whole report.
@@ -174,12 +203,16 @@ async fn store_report(
 
 /// `DELETE /v1/reports/{kind}/{name}`
 pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> ApiResult {
+    if context.agent.is_some() {
+        return agent_reports::delete(context, request).await;
+    }
+
     let (id, timeout) = permitted_report(context, &request)?;
     let host = context.node.status().name.clone();
     let before = report_of(&context.node.view().machine, &host, &id);
     write(context, request.caller.uid, delete(&host, &id), timeout).await?;
     if let Some(before) = before {
-        departed::record(&context.node, &id, timeout).await;
+        departed::record(&context.node, &host, &id, timeout).await;
         if before.report.state == CandidateState::Following
             && let Some(election) = standby::election_of(&id)
         {

@@ -1,5 +1,7 @@
 //! Decides from the facts about a service which state it has, and whether that is a problem.
 
+use std::collections::BTreeSet;
+
 use quorumd_base::age_ms;
 use quorumd_client::messages::{
     CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceKind, ServiceProblem,
@@ -324,19 +326,26 @@ fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<St
     (is_starting && have_expired).then(|| text.to_owned())
 }
 
-/// Returns the holders, then the waiters in their order, then the other members that report.
+/// Returns the holders, then the waiters in their order, then the other members that report, and
+/// the rules that are missed.
 fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateView> {
     let queued = entry.holders.iter().map(|(host, _)| host).chain(&entry.waiters);
     let reporting = entry.reports.iter().map(|reported| &reported.host);
     let reporting = reporting.filter(|host| hosts.members.contains(*host));
 
-    let mut all: Vec<CandidateView> = Vec::new();
-    for host in queued.chain(reporting) {
-        if all.iter().all(|known| known.host != *host) {
-            all.push(candidate(host, entry, hosts, files));
-        }
-    }
-    all
+    let mut seen = BTreeSet::new();
+    let distinct = queued.chain(reporting).filter(|host| seen.insert(*host));
+    let all = distinct.map(|host| candidate(host, entry, hosts, files));
+
+    // Nobody knows how many pods there should be, so a rule is missed only during an outage.
+    let is_missed = entry.holders.is_empty() && entry.pause.is_none() && entry.moves_to.is_none();
+    let missed = entry.rules.iter().filter(|_| is_missed).map(|rule| CandidateView {
+        host: rule.clone(),
+        state: CandidateState::Absent,
+        detail: String::new(),
+        failure: None,
+    });
+    all.chain(missed).collect()
 }
 
 fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> CandidateView {
@@ -356,6 +365,8 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         None if entry.is_held_by(host) && !entry.holder_reports => Running,
         _ if entry.is_held_by(host) => Starting,
         _ if hosts.drained.hosts.contains_key(host) => Drained,
+        // Only the queue names such a host. It may have thousands, so it is not searched again.
+        None => Standby,
         _ if entry.is_in_queue(host) => Standby,
         _ if hosts.rebooting.contains(host) => Rebooting,
         Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
@@ -410,6 +421,9 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
+        CandidateState::Absent if host.starts_with('@') => {
+            format!("no agent of {host} has a candidate")
+        }
         CandidateState::Absent if Remark::read(detail) == Remark::Application => {
             format!("no copy of the application is calling on {host}")
         }

@@ -19,6 +19,7 @@ use super::bound::ReleaseGuards;
 use super::counters::RequestMetrics;
 use super::grants::Grants;
 use super::handovers::Handovers;
+use super::new_records::NewRecords;
 use super::poll_cache::PollCache;
 use super::scans::Scans;
 use super::services::Services;
@@ -99,6 +100,7 @@ pub struct Context {
     pub workers: Arc<Workers>,
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
+    pub new_records: Arc<NewRecords>,
     pub poll_cache: Arc<PollCache>,
     pub scans: Arc<Scans>,
     /// Why the request has only a spare connection, on which it must not wait.
@@ -148,6 +150,7 @@ impl Context {
             workers: Arc::new(Workers::new(grants.clone())),
             grants,
             handovers: Arc::default(),
+            new_records: Arc::default(),
             poll_cache: Arc::default(),
             scans: Arc::default(),
             shortage: None,

@@ -23,6 +23,7 @@ pub(crate) mod inherited;
 pub(super) mod long_poll;
 pub(super) mod memory;
 pub(super) mod new_lease;
+pub(super) mod new_records;
 pub(super) mod page;
 pub(super) mod permit;
 pub(super) mod poll_cache;
