@@ -1205,6 +1205,10 @@ paths:
         read all locks and elections gets all entries.
       x-access: rules
       parameters:
+        - name: rule
+          in: query
+          description: Lists only what runs behind the agents of this rule. The name has no `@`.
+          schema: {type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -1231,6 +1235,9 @@ paths:
       operationId: removeService
       tags: [services]
       summary: Forget the hosts that neither run a service nor wait for it
+      description: |
+        The agents of a rule count as the one host `@RULE`. With `@RULE` in place of the service,
+        that host is forgotten in all entries that it neither runs nor waits for.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/timeout"}
@@ -1301,7 +1308,9 @@ paths:
       operationId: putReport
       tags: [services]
       summary: Say what this host does about a service
-      description: Supervisors send this. An unchanged report costs no write.
+      description: |
+        Supervisors send this. An unchanged report costs no write. Behind an agent, only elections,
+        locks and jobs are listed, only the holder's report is kept, and `hosts` is always empty.
       x-access: rules
       parameters:
         - {$ref: "#/components/parameters/timeout"}

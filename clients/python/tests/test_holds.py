@@ -160,8 +160,7 @@ class Candidates(Case):
                 some(candidate.step(3600, wait=PATIENCE))
                 raise error(1)
             until(lambda: self.client.election(self.name).leader is None)
-            if not differs("candidates"):
-                self.assertIn(f'{self.name}",problem="down"', self.client.metrics())
+            self.assertIn(f'{self.name}",problem="down"', self.node.admin.metrics())
 
     def test_a_step_outlasts_errors_and_a_restart(self) -> None:
         with self.client.candidate(self.name) as candidate:
