@@ -24,6 +24,7 @@ use super::http::response::{StoreVersion, json, stamp};
 use super::http::room::in_turn;
 use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};
+use super::shared::long_poll::{self, Awaited};
 use super::shared::memory::Account;
 use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
@@ -31,6 +32,9 @@ use super::shared::scans::Extent;
 use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::{NodeStatus, Watcher};
+
+const READ_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch"];
+const POLL_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "wait_after", "epoch"];
 
 /// `POST /v1/elections/{name}`
 pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -91,11 +95,20 @@ pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResul
 pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let queue = request.queue(QueueKind::Election)?;
-    let params = request.params(&["consistency", "min_revision", "watch"])?;
+    let is_poll = request.has_param("wait_after");
+    let params = request.params(if is_poll { POLL_PARAMETERS } else { READ_PARAMETERS })?;
     let watch = params.flag("watch")?;
+    if watch && is_poll {
+        return Err(ApiError::invalid("\"watch\" and \"wait_after\" exclude each other"));
+    }
     let framing = Framing::of(&request.parts.headers);
     let permit = context.permit(&request.subject, vec![read_queue(&queue)])?;
-    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    if is_poll {
+        long_poll::wait(context, &params, &Awaited::Leader(queue.clone()), &permit).await?;
+    } else {
+        context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    }
+
     if watch {
         let slot = context.stream_slot(request.caller.uid)?;
         return stream(context, slot, queue, framing, permit, account);
@@ -105,7 +118,9 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         context.render(|view, status| {
             let mut election = election_view(view, status, &queue);
             election.history = Some(past_holders(view, status, &queue));
-            FullElectionView::new(election, |entry| mark_steps(view, entry))
+            let mut election = FullElectionView::new(election, |entry| mark_steps(view, entry));
+            election.epoch = is_poll.then(|| view.machine.epoch().get());
+            election
         })
     };
     Ok(in_turn(&account, encode).await)

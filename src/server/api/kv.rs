@@ -5,11 +5,11 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use quorumd_base::{Revision, Span, is_reserved_prefix};
 use quorumd_client::messages::{DeleteAnswer, PutAnswer};
-use quorumd_engine::state::{Condition, Operation, Outcome, Record, Selection};
-use quorumd_engine::watch::Filter;
+use quorumd_engine::state::{Condition, Fence, Operation, Outcome, Record, Selection};
 use tokio::time::Instant;
 
 use super::http::body;
+use super::http::fence;
 use super::http::params::{self, Freshness, IfNoneMatch, accepts};
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
@@ -17,7 +17,7 @@ use super::http::response::{StoreVersion, etag, json, number, stamp};
 use super::http::room::fit;
 use super::http::stream::Body;
 use super::shared::context::Context;
-use super::shared::long_poll::{LongPoll, PollEnd};
+use super::shared::long_poll::{Awaited, LongPoll, PollEnd};
 use super::shared::page::count_of;
 use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use super::shared::reservation;
@@ -124,7 +124,7 @@ async fn wait(
         Some(_) => after.max(fresh.revision),
         None => after,
     };
-    poll.until_changed(Filter::Key(key.clone()), from, fresh.epoch).await
+    poll.until_changed(&Awaited::Key(key.clone()), from, fresh.epoch).await
 }
 
 fn not_modified(record: Option<&Record>, store_version: StoreVersion) -> Response<Body> {
@@ -153,7 +153,8 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
 /// `PUT /v1/kv/{key}`
 pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
-    let params = request.conditional_params(&["lease"])?;
+    let params = request.conditional_params(&["lease", "lock", "election", "token"])?;
+    let fence = fence::parse(&params)?;
     reservation::check_writable_key(context, &key)?;
     let lease = params.lease("lease")?;
     let timeout = params.timeout()?;
@@ -165,18 +166,21 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let idempotency = request.idempotency()?;
 
     // The rights are checked before the body is read, so a refused caller takes no memory.
-    let permit = context.permit(&request.subject, vec![write_key(&key)])?;
+    let wanted = fence::with_right(vec![write_key(&key)], fence.as_deref());
+    let permit = context.permit(&request.subject, wanted)?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    context.check_lease_owners(&requester, lease).await?;
+    fence::check_format(context, &requester, fence.as_deref()).await?;
+    context.check_lease_owners(&requester.since(started), lease).await?;
     let requester = requester.since(started);
 
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
     let value = if is_reservation { reservation::canonical(context, &value)? } else { value };
 
     let operation = Operation::Put { key: key.clone(), value, lease, condition };
-    let outcome = context.submit(&requester, Some(request.caller.uid), operation).await;
+    let outcome =
+        context.submit_under(fence, &requester, Some(request.caller.uid), operation).await;
     let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
 
     match context.accepted_outcome(outcome)? {
@@ -201,18 +205,32 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
 /// `DELETE /v1/kv/{key}`
 pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
-    let timeout = request.conditional_params(&[])?.timeout()?;
+    let params = request.conditional_params(fence::PARAMETERS)?;
+    let fence = fence::parse(&params)?;
+    let timeout = params.timeout()?;
     reservation::check_writable_key(context, &key)?;
     if request.parts.headers.contains_key(http::header::IF_NONE_MATCH) {
         return Err(ApiError::invalid("a deletion does not accept \"If-None-Match\""));
     }
     let condition = params::condition(&request.parts.headers)?;
-    let permit = context.permit(&request.subject, vec![write_key(&key)])?;
-    remove(context, &request, &permit, Selection::Key(key), condition, timeout).await
+    let wanted = fence::with_right(vec![write_key(&key)], fence.as_deref());
+    let permit = context.permit(&request.subject, wanted)?;
+
+    let requester = permit.requester(timeout);
+    let started = Instant::now();
+    fence::check_format(context, &requester, fence.as_deref()).await?;
+    let operation = Operation::Delete { selection: Selection::Key(key), condition };
+    remove(context, &request, &permit, operation, fence, requester.since(started).timeout).await
 }
 
 /// `DELETE /v1/kv?prefix=`
 pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> ApiResult {
+    if fence::PARAMETERS.iter().any(|name| request.has_param(name)) {
+        return Err(ApiError::invalid(
+            "the deletion of a prefix cannot be fenced, because it may take several revisions: \
+             delete the prefix in a transaction",
+        ));
+    }
     let params = request.params(&["prefix", "all"])?;
     let timeout = params.timeout()?;
     let all = params.flag("all")?;
@@ -229,21 +247,22 @@ pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> Api
     let permit = context.permit(&request.subject, vec![write_prefix(&prefix)])?;
     let count = [count_of(Selection::Prefix(prefix.clone()), None)];
     let _turn = context.scan_turn(Extent::Keys(&count), timeout).await?;
-    remove(context, &request, &permit, Selection::Prefix(prefix), Condition::None, timeout).await
+    let operation =
+        Operation::Delete { selection: Selection::Prefix(prefix), condition: Condition::None };
+    remove(context, &request, &permit, operation, None, timeout).await
 }
 
 async fn remove(
     context: &Context,
     request: &ApiRequest,
     permit: &AccessPermit,
-    selection: Selection,
-    condition: Condition,
+    operation: Operation,
+    fence: Option<Box<Fence>>,
     timeout: Span,
 ) -> ApiResult {
     let idempotency = request.idempotency()?;
-    let operation = Operation::Delete { selection, condition };
-    let outcome =
-        context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await;
+    let author = Some(request.caller.uid);
+    let outcome = context.node.submit_under(fence, author, operation, idempotency, timeout).await;
     let outcome = outcome.map_err(|error| context.name_reservation(permit, error))?;
     match context.accepted_outcome(outcome)? {
         Outcome::Deleted { deleted, revision } => {

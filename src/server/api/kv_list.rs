@@ -2,24 +2,21 @@
 
 use std::slice;
 
-use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Epoch, Revision, limits};
+use quorumd_base::limits;
 use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
 use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
-use quorumd_engine::watch::Filter;
 
-use super::http::params::Params;
 use super::http::problem::{ApiError, ApiResult};
 use super::http::request::ApiRequest;
 use super::http::response::{StoreVersion, encode, encoded_json, json};
 use super::http::room::fit;
 use super::kv::check_prefix;
 use super::shared::context::Context;
-use super::shared::long_poll::{LongPoll, PollEnd};
+use super::shared::long_poll::{self, Awaited};
 use super::shared::memory::{Account, MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
-use super::shared::permit::{AccessPermit, read_prefix};
+use super::shared::permit::read_prefix;
 use super::shared::poll_cache::{Encoded, Polled};
 use super::shared::scans::Extent;
 use super::shared::views::record_view;
@@ -63,7 +60,8 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 
     let account = request.account();
     if is_poll {
-        let oldest = wait(context, &params, prefix.clone(), &permit).await?;
+        let awaited = Awaited::Prefix(prefix.clone());
+        let oldest = long_poll::wait(context, &params, &awaited, &permit).await?;
         return respond_to_poll(context, &account, &query, Polled { prefix, keys_only }, oldest)
             .await;
     }
@@ -76,46 +74,6 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let estimate = json_bytes(&page.records);
     let response = PrefixAnswer::new(list_view(page, content), None);
     Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
-}
-
-/// Waits for a change after the caller's position, for the timeout, or not at all if the position
-/// is not one of this history. Returns the oldest version of the store that the response may show.
-async fn wait(
-    context: &Context,
-    params: &Params<'_>,
-    prefix: Bytes,
-    permit: &AccessPermit,
-) -> Result<StoreVersion, ApiError> {
-    let after = Revision(params.number("wait_after")?.unwrap_or_default());
-    let epoch = params.number("epoch")?.map(Epoch);
-    let freshness = params.consistency()?;
-    let poll = LongPoll::begin(context, permit, freshness, params.timeout()?).await?;
-
-    // A revision that this node lacks is from another cluster, unless the epoch says otherwise.
-    let fresh = StoreVersion::of(&context.node.view());
-    let may_lag = freshness.local && epoch.is_some();
-    let mut end = None;
-    if after > Revision(0) && (after <= fresh.revision || may_lag) {
-        let (filter, epoch) = (Filter::Prefix(prefix), epoch.unwrap_or(fresh.epoch));
-        end = Some(poll.until_changed(filter, after, epoch).await?);
-    }
-
-    // The access rules may have changed during the wait.
-    context.check(permit)?;
-
-    // Writes to other keys go on while many polls wake up, and must not outdate their response.
-    let current = StoreVersion::of(&context.node.view());
-    let is_during_wait =
-        |version: StoreVersion| version.epoch == current.epoch && version.revision > fresh.revision;
-    Ok(match end {
-        Some(PollEnd::Changed(version)) if is_during_wait(version) => version,
-        // Every version since the start of the wait has the same keys.
-        Some(PollEnd::Unchanged(version)) if is_during_wait(version) => {
-            let first = Revision(fresh.revision.get() + 1);
-            StoreVersion { revision: first.max(after), ..version }
-        }
-        _ => current,
-    })
 }
 
 /// Responds with all keys of the prefix. The polls that one change wakes share the body.

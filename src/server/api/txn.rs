@@ -8,11 +8,12 @@ use quorumd_client::messages::{
 };
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
-    Compare, CompareField, CompareOp, Operation, Outcome, RangeQuery, Selection, Txn, TxnOperation,
-    TxnResult,
+    Compare, CompareField, CompareOp, Fence, Operation, Outcome, RangeQuery, Refusal, Selection,
+    Txn, TxnOperation, TxnResult,
 };
 use tokio::time::Instant;
 
+use super::http::fence;
 use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use super::http::request::ApiRequest;
 use super::http::response::json;
@@ -29,7 +30,9 @@ use crate::node::Consistency;
 
 /// `POST /v1/txn`
 pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
-    let timeout = request.params(&[])?.timeout()?;
+    let params = request.params(fence::PARAMETERS)?;
+    let fence = fence::parse(&params)?;
+    let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
     let account = request.account();
     let payload: TxnRequest =
@@ -37,11 +40,12 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let txn = read(context, payload)?;
 
     let (wanted, leases) = required_access(&txn);
-    let permit = context.permit(&request.subject, wanted)?;
+    let permit = context.permit(&request.subject, fence::with_right(wanted, fence.as_deref()))?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    context.check_lease_owners(&requester, leases).await?;
+    fence::check_format(context, &requester, fence.as_deref()).await?;
+    context.check_lease_owners(&requester.since(started), leases).await?;
 
     let patience = requester.since(started).timeout;
     let turn = context.scan_turn(Extent::Keys(&prefixes_of(&txn)), patience).await?;
@@ -49,7 +53,7 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));
-    let outcome = run_txn(context, &requester.since(started), txn).await;
+    let outcome = run_txn(context, &requester.since(started), txn, fence).await;
     drop(turn);
     let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
 
@@ -131,12 +135,18 @@ async fn run_txn(
     context: &Context,
     requester: &Requester<'_>,
     txn: Txn,
+    fence: Option<Box<Fence>>,
 ) -> Result<Outcome, ApiError> {
     if txn.writes() {
-        return context.submit(requester, Some(requester.subject.uid()), Operation::Txn(txn)).await;
+        let author = Some(requester.subject.uid());
+        return context.submit_under(fence, requester, author, Operation::Txn(txn)).await;
     }
     context.node.barrier(Consistency::Linearizable, requester.timeout).await?;
-    Ok(context.node.view().machine.read_txn(&txn))
+    let machine = &context.node.view().machine;
+    if fence.is_some_and(|fence| !machine.holds(&fence)) {
+        return Ok(Outcome::Refused(Refusal::Fenced));
+    }
+    Ok(machine.read_txn(&txn))
 }
 
 fn read(context: &Context, request: TxnRequest) -> Result<Txn, ApiError> {

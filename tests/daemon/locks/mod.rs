@@ -2,8 +2,10 @@
 
 pub mod candidates;
 pub mod containers;
+mod fenced;
 pub mod holder;
 pub mod lead;
+mod leader_poll;
 pub mod lock_guarantee;
 pub mod namespaces;
 pub mod never_two;

@@ -11,6 +11,7 @@
 pub(super) mod admission;
 pub(super) mod body;
 pub(super) mod connection;
+pub(super) mod fence;
 mod foreign;
 pub(super) mod json_size;
 pub(super) mod loopback;
