@@ -5,7 +5,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import quorumd
-from harness import ODD_NAMES, PATIENCE, Case, differs, members_only, some, stopped, until
+from harness import ODD_NAMES, PATIENCE, Case, members_only, some, stopped, until
 
 
 class Holds(Case):
