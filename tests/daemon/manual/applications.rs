@@ -85,7 +85,7 @@ for line in sys.argv[1].splitlines():
 "#;
     with_recipes(|cluster| {
         let exchanges = blocks(PAGE, "text");
-        assert_eq!(exchanges.len(), 3);
+        assert_eq!(exchanges.len(), 5);
         run(on_host(cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
     });
 }
@@ -232,6 +232,52 @@ def consume(may_continue, token):
 orders.call = call
 orders.keep_leading('orders', 2, consume, stopping)
 assert seen == [False, True, True], seen
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn replaced_scheduler_records_nothing() {
+    const SCRIPT: &str = r"
+def take_over(*_, **__):
+    token = billing.call('GET', '/v1/elections/report')['leader']['token']
+    billing.call('DELETE', f'/v1/elections/report?token={token}')
+work.side_effect = take_over
+report.run(Rounds(1))
+assert work.called and billing.call('GET', '/v1/kv/jobs/report') is None
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn overtaken_holder_issues_no_number() {
+    const SCRIPT: &str = r"
+import invoices, unittest
+def overtaken(*request):
+    invoices.call, response = billing.call, billing.call(*request)
+    token = billing.call('GET', '/v1/locks/shop/invoices')['holders'][0]['token']
+    billing.call('DELETE', f'/v1/locks/shop/invoices?token={token}')
+    assert invoices.next_number() == 1
+    return response
+invoices.call = overtaken
+unittest.TestCase().assertRaisesRegex(OSError, 'lock_not_held', invoices.next_number)
+assert invoices.next_number() == 2
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn follower_learns_the_address_of_each_leader() {
+    const SCRIPT: &str = r"
+import search
+leaders = search.leaders()
+assert next(leaders) is None
+for host in 'web1', 'web2':
+    billing.call('POST', f'/v1/lead/shop/search?for=1h&id={host}&value={host}:80')
+for host in 'web1', 'web2':
+    assert next(leaders) == f'{host}:80'
+    billing.call('DELETE', f'/v1/lead/shop/search?id={host}')
+assert next(leaders) is None
 ";
     check_recipe(SCRIPT);
 }
