@@ -148,6 +148,38 @@ groups:
             {{ . | first | value | printf "%.0f" }}{{ end }}
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
+      # A single burst raises no alert. Agents with a wrong token are left to `QuorumdProblem`.
+      # Covers agent_limit.
+      - alert: QuorumdAgentLimit
+        expr: >-
+          sum by (job, rule, reason) (rate(quorumd_agent_refusals_total{rule!=""}[2m])
+          or rate(quorumd_agent_refusals_total{reason="open files"}[2m])) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: >-
+            Agents {{ with $labels.rule }}of @{{ . }} {{ end }}are refused at a limit
+            ({{ $labels.reason }})
+          runbook: docs/troubleshooting.md#quorumdagentlimit
+
+      # Covers agent_rules_differ.
+      - alert: QuorumdAgentRulesDiffer
+        expr: group by (job) (quorumd_problems{code="agent_rules_differ"})
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Members have different rules for agents, so a revoked token may still work"
+          runbook: docs/troubleshooting.md#quorumdagentrulesdiffer
+
+      # Covers agent_ca_outdated.
+      - alert: QuorumdAgentCaOutdated
+        expr: sum by (job, rule) (quorumd_agents_with_outdated_ca) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} agents of @{{ $labels.rule }} cannot connect after a restart"
+          runbook: docs/troubleshooting.md#quorumdagentcaoutdated
+
       # Every node exports the problems of all services. A node that is not ready may be stale.
       # Covers service_down.
       - alert: QuorumdServiceDown
@@ -250,6 +282,7 @@ groups:
         expr: >-
           count by (job, code) (quorumd_problems{
           code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
+          code!~"agent_ca_outdated|agent_limit|agent_rules_differ",
           code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
           code!~"history_lost|service_stopped|split_cluster",
           code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",

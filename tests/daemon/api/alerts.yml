@@ -318,3 +318,25 @@ tests:
       - expr: *pages
         eval_time: 10m30s
         exp_samples: []
+
+  - name: agents are refused, have an outdated CA, and meet different rules
+    interval: 15s
+    input_series:
+      - series: 'quorumd_agent_refusals_total{job="quorumd",rule="shop",reason="max_rate"}'
+        values: 1+0x19 2+1x59 61+0x20
+      - series: 'quorumd_agent_refusals_total{job="quorumd",rule="burst",reason="max_rate"}'
+        values: 1+0x19 900+0x80
+      - series: 'quorumd_agents_with_outdated_ca{job="quorumd",rule="shop"}'
+        values: 0+0x19 3+0x59 0+0x20
+      - series: 'quorumd_problems{job="quorumd",code="agent_rules_differ"}'
+        values: _x20 1+0x59 stale
+    promql_expr_test:
+      - expr: group by (alertname, rule) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="QuorumdAgentCaOutdated",rule="shop"}', value: 1}
+          - {labels: '{alertname="QuorumdAgentLimit",rule="shop"}', value: 1}
+          - {labels: '{alertname="QuorumdAgentRulesDiffer"}', value: 1}
+      - expr: *tickets
+        eval_time: 23m
+        exp_samples: []
