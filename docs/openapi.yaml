@@ -1390,6 +1390,29 @@ paths:
               schema: {$ref: "#/components/schemas/ClusterAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/agents:
+    get:
+      operationId: listAgents
+      tags: [cluster]
+      summary: List the agents of all members, and the keys of their tokens
+      description: >-
+        The node queries every member, even if the cluster has no leader. A member that is silent
+        for three seconds, or has not finished when `timeout` has passed, is listed with an `error`.
+        So is every other member until the cluster has format 7.
+      x-access: administrator
+      parameters:
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The agents and keys.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/AgentsAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/members:
     get:
       operationId: listMembers
@@ -2346,6 +2369,47 @@ components:
         slots: {"description":"Number of holders that the lock can have at once. All callers must pass the same number. Default: 1.","format":"int64","maximum":10000,"minimum":1,"type":["integer","null"]}
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the lock; `0s` does not wait. Default: no limit."}
+      type: "object"
+    AgentKeyView:
+      description: "The key of an agent token."
+      properties:
+        agents: {"description":"The number of agents that are connected with it.","format":"int64","type":"integer"}
+        key: {"description":"The key, as `quorumd agent-token` prints it.","type":"string"}
+        members: {"description":"The names of the members that list the key in this rule.","items":{"type":"string"},"type":"array"}
+        rule: {"description":"The name of the rule that lists the key, without `@`.","type":"string"}
+        unused_ms: {"description":"The time since an agent was last connected with it, in milliseconds. Absent if none of these members has seen the key since it started.","format":"int64","type":"integer"}
+      required: ["rule","key","members","agents"]
+      type: "object"
+    AgentMemberView:
+      description: "One member in the response to `GET /v1/agents`."
+      properties:
+        error: {"description":"The reason why its agents and keys are missing from the response.","type":"string"}
+        name: {"description":"The name of the member.","type":"string"}
+        uptime_ms: {"description":"How long it has been recording the use of keys, in milliseconds. Absent after an error.","format":"int64","type":"integer"}
+      required: ["name"]
+      type: "object"
+    AgentView:
+      description: "The connection of one agent."
+      properties:
+        address: {"description":"The IP address from which the member has accepted the connection.","type":"string"}
+        connected_ms: {"description":"The age of the connection, in milliseconds.","format":"int64","type":"integer"}
+        host: {"description":"The name that the agent gives its host. Absent until its first request.","type":"string"}
+        key: {"description":"The key of its token.","type":"string"}
+        member: {"description":"The name of its member.","type":"string"}
+        open_requests: {"description":"The number of its open requests, including watches and waiters.","format":"int64","type":"integer"}
+        outdated_ca: {"description":"True if its token names another CA than the one that has signed the member's certificate.","type":"boolean"}
+        refusals: {"description":"The number of requests on this connection that got 429 or 507.","format":"int64","type":"integer"}
+        rule: {"description":"The name of its rule, without `@`.","type":"string"}
+        version: {"description":"The version that it reports. Absent for 0.5.0.","type":"string"}
+      required: ["rule","key","member","address","connected_ms","open_requests","refusals","outdated_ca"]
+      type: "object"
+    AgentsAnswer:
+      description: "The response to `GET /v1/agents`."
+      properties:
+        agents: {"description":"The connected agents, in order of rule and host. An agent that is changing its member can appear twice, or not at all.","items":{"$ref":"#/components/schemas/AgentView"},"type":"array"}
+        keys: {"description":"The keys that the members list, in order of rule and key.","items":{"$ref":"#/components/schemas/AgentKeyView"},"type":"array"}
+        members: {"description":"The members that serve agents, and those that did not respond, in order of their names.","items":{"$ref":"#/components/schemas/AgentMemberView"},"type":"array"}
+      required: ["agents","keys","members"]
       type: "object"
     Applied:
       description: |-

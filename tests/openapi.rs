@@ -44,7 +44,7 @@ const REQUESTS: &[Root] = roots! {
 const ANSWERS: &[Root] = roots! {
     AccessAnswer AccessCheckAnswer BarrierLeaveAnswer BarrierMessage BarrierReadyAnswer BarrierView
     BarriersAnswer CaAnswer ChangeDone CompactAnswer DeleteAnswer ElectionMessage
-    FullClusterAnswer
+    AgentsAnswer FullClusterAnswer
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
     LeaseMessage LeaveAnswer PrefixAnswer Timed TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
