@@ -166,3 +166,19 @@ fn debug_archive_contains_no_keys_values_and_secrets() {
     }
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 }
+
+/// The image has no `tar`, so a file can leave a pod only through standard output.
+#[test]
+fn debug_archive_goes_to_standard_output() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let (node, directory) = (&cluster.nodes[0], cluster.directory.path());
+    let mut command = quorumctl(&node.socket);
+    command.current_dir(directory).args(["debug", "-", "--config"]).arg(&node.config);
+    let output = command.output().unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    assert!(output.stdout.starts_with(b"quorumd-debug/problems.txt\0"), "{output:?}");
+    assert!(output.stdout.ends_with(&[0; 1024]), "text follows the end of the archive");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("before you publish it"));
+    assert!(!directory.join("-").exists());
+}

@@ -5,11 +5,12 @@
 //! not contain.
 
 use std::fmt::Write as _;
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_support::os::{replace_file, rfc3339, since_1970};
 use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::escaped;
@@ -38,6 +39,7 @@ const UNIT: &[&str] = &[
     "quorumd.service",
     "--property=ActiveState,SubState,Result,ExecMainStatus,NRestarts,ActiveEnterTimestamp",
 ];
+const CAUTION: &str = "contains names and addresses of hosts; read it before you publish it";
 /// A full line of PEM has 64 letters, but a path made from it loses its double slashes.
 const ENCODED_LETTERS_MIN: usize = 56;
 /// The sections of the configuration that the archive contains. `access` and `agents` are missing,
@@ -67,9 +69,10 @@ const SECTIONS: &[&str] = &[
 #[command(after_help = "\
 Examples:
   quorumctl debug
-  quorumctl debug /tmp/web1.tar")]
+  quorumctl debug /tmp/web1.tar
+  kubectl exec quorumd-0 -- quorumctl debug - > quorumd-0.tar")]
 pub struct DebugArchive {
-    /// Archive to write
+    /// Archive to write; "-" for standard output
     #[arg(default_value = "quorumd-debug.tar", value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -78,6 +81,13 @@ pub struct DebugArchive {
 
 impl DebugArchive {
     pub async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let to_stdout = self.file.as_os_str() == "-";
+        if to_stdout && io::stdout().is_terminal() {
+            let why = "a terminal would damage the archive: redirect standard output to a file, \
+                       and run `kubectl exec` or `docker exec` without -t";
+            return Err(Failure::new(USAGE, why));
+        }
+
         let facts = collect(&session.client, &self.config).await?;
         let problems = page(&findings(&facts)) + "\n";
         let cluster = match &facts.cluster {
@@ -99,14 +109,19 @@ impl DebugArchive {
             (format!("quorumd-debug/{name}"), content.split_inclusive('\n').map(harmless).collect())
         });
         let now = since_1970(SystemTime::now());
-        replace_file(&self.file, 0o600, archive(&files, now.as_secs()))
+        let bytes = archive(&files, now.as_secs());
+        if to_stdout {
+            io::stdout().write_all(&bytes)?;
+            io::stdout().flush()?;
+            writeln!(io::stderr(), "the archive {CAUTION}")?;
+            return Ok(SUCCESS);
+        }
+
+        replace_file(&self.file, 0o600, bytes)
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
 
         let file = self.file.display().to_string();
-        let text = format!(
-            "{file} contains names and addresses of hosts; read it before you publish it:\n  \
-             tar -xOf {file} | less"
-        );
+        let text = format!("{file} {CAUTION}:\n  tar -xOf {file} | less");
         session.output.print(&json!({ "file": file }), text)?;
         Ok(SUCCESS)
     }
