@@ -122,6 +122,11 @@ fn the_documented_commands_make_a_cluster_from_empty_volumes() {
     let first_host = commands_below("docs/operations/install.md", "### The image");
     engine.shell(&first_host);
 
+    // The image has no time zones, and a job's second start looks up the zone of its first.
+    for _ in 0..2 {
+        engine.shell("docker exec quorumd quorumctl once report --every 1d --skip");
+    }
+
     // The second host has an engine of its own, and joins instead.
     let init = "init --name web1 --listen 10.0.0.1:7400";
     let join = "join --name web2 --listen 10.0.0.2:7400 --voter --token-file - <token";

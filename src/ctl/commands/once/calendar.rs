@@ -171,6 +171,10 @@ fn is_name(word: &str) -> bool {
 
 /// Finds a time zone by its name, such as `Europe/Berlin`.
 pub(super) fn time_zone(name: &str) -> Result<TimeZone, String> {
+    // A container may have no database of zones. Its jobs use UTC, and record that name.
+    if name.eq_ignore_ascii_case("UTC") {
+        return Ok(TimeZone::UTC);
+    }
     TimeZone::get(name).map_err(|_| {
         format!("this host has no time zone {name:?}: see `timedatectl list-timezones`")
     })
