@@ -43,10 +43,11 @@ agent_host() {
     blank_machine web4
     upgrade web4 >/dev/null
     inside web4 systemctl start quorumd-agent
-    is no "property web4 quorumd-agent ConditionResult"
+    prints "ConditionPathExists=$AGENT_TOKEN" journal web4 -u quorumd-agent
     follow_page guides/agents.md 'Add an agent'
     inside web4 systemd-analyze security --threshold=14 --no-pager quorumd-agent.service >/dev/null
 
+    unreadable_token
     member_skips_agent
     team_with_archive
     units_behind_agent
@@ -56,6 +57,18 @@ agent_host() {
     agent_upgrades
     agent_reboots
     agent_removal
+}
+
+unreadable_token() {
+    follow_page guides/agents.md 'Stop one'
+    fails_with 'run: systemctl status quorumd-agent' inside web4 quorumctl doctor
+    inside web4 chown root $AGENT_TOKEN
+    fails_with 'quorumd-agent.service failed' inside web4 systemctl start quorumd-agent
+    until_so 10 "the unit says why" fails_with 'Permission denied' inside web4 systemctl status quorumd-agent
+    inside web4 chown quorumd $AGENT_TOKEN
+    inside web4 systemctl start quorumd-agent
+    until_so 30 "web4 is ready" ready web4
+    shown "doctor names a stopped agent, and a token that it cannot read fails its start"
 }
 
 member_skips_agent() {

@@ -56,7 +56,7 @@ perform() {
             'editor '*) enter_yaml "$name" "${words[1]}" ;;
             'scp '*) cp "$(on_disk "$name" "/home/${words[1]}")" "$(on_disk "${words[2]%:}" /home)" ;;
             # The reader waits for this output.
-            'systemctl status '*) until_so 30 "$2 prints what is shown" types "$name" "${@:2}" ;;
+            'quorumctl agents'* | 'systemctl status '*) until_so 30 "$2 prints what is shown" types "$name" "${@:2}" ;;
             *) types "$name" "${@:2}" || failed "$name# $2: $output" ;;
         esac
     done

@@ -19,12 +19,14 @@ use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::findings::{Check, Facts, Finding, findings};
+use super::findings::{Check, Facts, Finding, findings, silent_agent};
 use super::notes;
 use crate::session::Session;
 
 /// The configuration file of `quorumd.service`.
 const CONFIG_DEFAULT: &str = "/etc/quorumd/quorumd.yaml";
+/// The token of `quorumd-agent.service`.
+const AGENT_TOKEN: &str = "/etc/quorumd/agent.token";
 /// The file in the data directory that stands for the options of `quorumd run`.
 const CONFIG_GENERATED: &str = "command-line.yaml";
 const DATA_DIR_DEFAULT: &str = "/var/lib/quorumd";
@@ -60,6 +62,12 @@ impl ConfigArgs {
         let is_missing = self.path == Path::new(CONFIG_DEFAULT) && !self.path.exists();
         if is_missing && generated.exists() { generated } else { self.path.clone() }
     }
+
+    /// Returns true under the conditions of `quorumd-agent.service`.
+    fn is_agent_host(&self) -> bool {
+        let file = self.file();
+        file == Path::new(CONFIG_DEFAULT) && !file.exists() && Path::new(AGENT_TOKEN).exists()
+    }
 }
 
 #[derive(Serialize)]
@@ -73,7 +81,11 @@ impl Doctor {
     pub async fn run(self, session: &Session) -> Result<u8, Failure> {
         let facts = collect(&session.client, &self.config).await?;
         let platform = Platform::detect();
-        let findings = Vec::from_iter(findings(&facts).into_iter().map(|it| it.on(platform)));
+        let findings = match &facts.cluster {
+            Err(error) if self.config.is_agent_host() => vec![silent_agent(error)],
+            _ => findings(&facts),
+        };
+        let findings = Vec::from_iter(findings.into_iter().map(|it| it.on(platform)));
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
         let mut notes = notes::collect(&session.client, &facts.services).await;

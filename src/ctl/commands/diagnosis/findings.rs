@@ -152,6 +152,16 @@ fn without_standby(facts: &Facts, host: &str) -> Vec<String> {
     exposed.map(|view| view.id().to_string()).collect()
 }
 
+/// Returns the only finding on a host whose agent does not respond.
+pub(super) fn silent_agent(error: &str) -> Finding {
+    Finding {
+        what: format!("the agent of this host does not respond: {error}"),
+        why: "programs on this host cannot use the cluster".to_owned(),
+        command: "systemctl status quorumd-agent".to_owned(),
+        hosts: Vec::new(),
+    }
+}
+
 fn silent_daemon(facts: &Facts) -> Vec<Finding> {
     let finding = |error: &String| Finding {
         what: format!("the daemon of this host does not answer: {error}"),
