@@ -1,10 +1,8 @@
-resources: [voters.yaml, shop.yaml]
+resources: [voters.yaml, backup.yaml, drill.yaml, network.yaml]
 images:
-  - {name: quorumd, newName: quorumd, newTag: latest} # Your registry and version.
-secretGenerator:
-  - {name: quorumd, namespace: quorumd, files: [cluster.secret]}
-  - {name: quorumd-token, namespace: shop, files: [shop.token]}
+  - {name: quorumd, newName: registry.example.com/quorumd, newTag: 0.6.0}
+  - {name: kubectl, newName: registry.example.com/kubectl, newTag: 1.34.0}
 configMapGenerator:
-  - {name: billing, namespace: shop, files: [leader.py]}
-# Voters and agents follow their files, so a new secret or token needs no new pods.
-generatorOptions: {disableNameSuffixHash: true}
+  # Voters reload their file, so a new rule needs no new pods.
+  - {name: quorumd, namespace: quorumd, files: [quorumd.yaml], options: {disableNameSuffixHash: true}}
+  - {name: backup, namespace: quorumd-backup, files: [backup.sh]}

@@ -3,24 +3,13 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: quorumd, labels: {pod-security.kubernetes.io/enforce: restricted}}
 ---
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: quorumd, namespace: quorumd}
-data:
-  quorumd.yaml: |
-    voters:
-      - quorumd-0=quorumd-0.voters.quorumd.svc:7400
-      - quorumd-1=quorumd-1.voters.quorumd.svc:7400
-      - quorumd-2=quorumd-2.voters.quorumd.svc:7400
-    secret_file: /run/secrets/quorumd/cluster.secret
-    bootstrap: auto # With `never`, voters that lack their volumes form no second cluster.
-    metrics: {listen: ":7402"}
-    agents:
-      listen: ":7403"
-      rules:
-        shop: {keys: ["KEY"], read: "shop/*", write: "shop/*", lock: "shop/*", campaign: billing}
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: quorumd}
+value: 1000000
+description: Voters take precedence over the applications that depend on them.
 ---
-# The names by which voters find each other, before any of them is ready.
+# The names by which peers and Prometheus find a voter, even if it is not ready.
 apiVersion: v1
 kind: Service
 metadata: {name: voters, namespace: quorumd}
@@ -61,17 +50,29 @@ spec:
         runAsGroup: 4700
         fsGroup: 4700
         seccompProfile: {type: RuntimeDefault}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
-          labelSelector: {matchLabels: {app: quorumd}}
+      priorityClassName: quorumd
+      # Two voters on one node would take the quorum with them.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: {matchLabels: {app: quorumd}}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector: {matchLabels: {app: quorumd}}
       containers:
         - name: quorumd
           image: quorumd
-          ports: [{name: metrics, containerPort: 7402}]
-          resources: {requests: {cpu: 100m, memory: 128Mi}}
+          ports:
+            - {name: peers, containerPort: 7400}
+            - {name: metrics, containerPort: 7402}
+            - {name: agents, containerPort: 7403}
+          # The memory fits the quota in quorumd.yaml. A CPU limit would delay heartbeats.
+          resources:
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -98,4 +99,4 @@ spec:
         - {name: secret, secret: {secretName: quorumd, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 4Gi}}}

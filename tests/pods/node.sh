@@ -59,8 +59,10 @@ isolate_node() {
     ip link add cni0 address 02:00:00:00:00:01 type bridge
     ip address add $node_ip/16 dev cni0
     ip link set cni0 up
+    ip route add 10.96.0.0/16 dev cni0
+    echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
     rm -rf /etc/resolv.conf /etc/hosts /etc/cni
-    echo "nameserver $node_ip" >/etc/resolv.conf
+    printf 'nameserver %s\nsearch cluster.local\n' $node_ip >/etc/resolv.conf
     printf '127.0.0.1 localhost\n%s node\n' $node_ip >/etc/hosts
 }
 
@@ -105,11 +107,20 @@ import_image() {
 
 # import_images REPOSITORY PROGRAMS: nothing is pulled.
 import_images() {
-    local modules
+    local modules tool registry=registry.example.com
     "$1/packaging/build-image" "$2" shipped image.tar
     mkdir image
     tar --extract --file image.tar --directory image
-    libraries "$2"/quorum{d,ctl} | import_image quorumd:test 1 .
+    libraries "$2"/quorum{d,ctl} | import_image $registry/quorumd:0.6.0 1 .
+    ctr --namespace k8s.io images tag $registry/quorumd:0.6.{0,1} >/dev/null
+
+    mkdir /var/lib/tools
+    cp "$(type -P kubectl)" "$(type -P busybox)" /var/lib/tools
+    for tool in $(busybox --list | grep -vx busybox); do
+        ln /var/lib/tools/{busybox,"$tool"}
+    done
+    { echo /var/lib/tools && libraries /var/lib/tools/{busybox,kubectl}; } |
+        import_image $registry/kubectl:1.34.0 0 '.config = {Env: ["PATH=/var/lib/tools"]}'
 
     { echo /usr/bin/catatonit && libraries /usr/bin/catatonit; } |
         import_image pause:test 0 '.config = {Entrypoint: ["/usr/bin/catatonit", "-P"]}'
@@ -177,7 +188,7 @@ kind: StorageClass
 metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
 provisioner: kubernetes.io/no-provisioner
 END
-        for number in {1..12}; do
+        for number in {1..24}; do
             mkdir -p "/var/lib/volumes/$number"
             cat <<END
 ---
@@ -186,7 +197,7 @@ kind: PersistentVolume
 metadata: {name: volume-$number}
 spec:
   storageClassName: local
-  capacity: {storage: 10Gi}
+  capacity: {storage: 20Gi}
   accessModes: [ReadWriteOnce]
   local: {path: /var/lib/volumes/$number}
   nodeAffinity:
@@ -216,6 +227,7 @@ boot_node() {
     start_dns
     create_volumes
     eventually kubectl wait --for=condition=Ready node/node
+    daemon policies env --chdir credentials python3 "$1/tests/pods/policies.py"
     daemon proxy kube-proxy --kubeconfig "$KUBECONFIG" --masquerade-all --oom-score-adj=0 \
         --conntrack-max-per-core=0
 }
