@@ -31,6 +31,20 @@
   roles:
     - quorumd
 
+# The first rule needs a restart, for which a new cluster must have all its voters.
+- name: Give the rules for agents to one voter at a time
+  hosts: quorumd_voters
+  become: true
+  gather_facts: false
+  serial: 1
+  tags: [agents]
+  tasks:
+    - name: Keep the rules for agents current
+      ansible.builtin.import_role:
+        name: quorumd
+        tasks_from: rules
+      when: quorumd_agent_rules is defined
+
 - name: Roll out the service files
   hosts: "{{ groups.quorumd_voters + groups.quorumd_learners | default([]) }}"
   become: true
@@ -42,3 +56,16 @@
       ansible.builtin.import_role:
         name: quorumd
         tasks_from: services
+
+- name: Set up one agent, and then a quarter of them at a time
+  hosts: "{{ groups.quorumd_agents | default([]) or '!all' }}"
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  serial: [1, 25%]
+  tags: [agents]
+  tasks:
+    - name: Set up the agent
+      ansible.builtin.import_role:
+        name: quorumd
+        tasks_from: agent

@@ -17,5 +17,12 @@ quorumd_advertise: "{{ ansible_host | default(inventory_hostname) }}:7400"
 # The services of this host: the content of each service file, by the name of the service.
 quorumd_services: {}
 
+# If the rules are set, these two replace the section `agents` on each voter.
+# quorumd_agent_rules: {shop: {keys: ["KEY"], read: "shop/*"}}
+quorumd_agent_listen: ":7403"
+
+# For a host in the group quorumd_agents: the content of its token file. Keep it in a vault.
+quorumd_agent_token: ""
+
 # How long a node may take to catch up, and a service to start or move.
 quorumd_wait_seconds: 120

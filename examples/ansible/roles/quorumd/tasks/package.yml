@@ -42,13 +42,17 @@
   changed_when: true
 
 # The package restarts nothing where policy-rc.d forbids it.
-- name: Check that no daemon runs the previous program
+- name: Check that no daemon or agent runs the previous program
   ansible.builtin.shell: |
-    pid=$(systemctl show --value --property=MainPID quorumd.service)
-    case $(readlink "/proc/$pid/exe") in *' (deleted)')
-        echo 'The daemon still runs the previous version. Restart it, and run the playbook again:'
-        echo 'quorumctl reboot upgrade -- systemctl restart quorumd'
-        exit 1
-    esac
+    check() {
+        pid=$(systemctl show --value --property=MainPID "$2")
+        case $(readlink "/proc/$pid/exe") in *' (deleted)')
+            echo "The $1 still runs the previous version. Restart it, and run the playbook again:"
+            echo "$3"
+            exit 1
+        esac
+    }
+    check daemon quorumd.service 'quorumctl reboot upgrade -- systemctl restart quorumd'
+    check agent quorumd-agent.service 'systemctl restart quorumd-agent'
   changed_when: false
   check_mode: false

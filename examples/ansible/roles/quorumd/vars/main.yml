@@ -2,6 +2,10 @@
 
 quorumd_own_settings: "{{ quorumd_own_file.content | b64decode | from_yaml }}"
 
+quorumd_agents_section:
+  listen: "{{ quorumd_agent_listen }}"
+  rules: "{{ quorumd_agent_rules }}"
+
 # Earlier packages have neither the setting `bootstrap` nor `quorumd secret --cluster`.
 quorumd_is_recent: "{{ quorumd_wanted.stdout is version('0.5', '>=') }}"
 
