@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::port::{STEP, one_voter};
 use crate::support::agents::{ALL, Agent, AgentCluster, Direct};
-use crate::support::harness::{Process, expect_ctl, quorumctl, signal, wait_until};
+use crate::support::harness::{Process, expect_ctl, has, quorumctl, signal, wait_until};
 use crate::support::http::{Answer, ask, post};
 
 /// What an agent sends when the process of its candidate has exited.
@@ -50,8 +50,16 @@ fn stored(agents: &AgentCluster) -> Value {
     page
 }
 
-fn step(agent: &Agent, more: &str) -> Answer {
-    post(&agent.socket, &format!("/v1/lead/billing?for=1h{more}"), "")
+/// A member closes a connection whose first request is late.
+fn connect(agents: &AgentCluster, rule: &str, host: &'static str) -> Direct {
+    let mut agent = agents.connect(0, rule);
+    agent.host = host;
+    agent.get("/v1/status").expect(200);
+    agent
+}
+
+fn step(agent: &Agent) -> Answer {
+    post(&agent.socket, "/v1/lead/billing?for=1h", "")
 }
 
 fn leave(agent: &Agent) {
@@ -70,10 +78,15 @@ fn report(agent: &Direct, id: &str, state: &str) -> Answer {
 
 #[test]
 fn a_crashed_application_is_down_until_it_is_removed() {
+    if !has(&["curl"]) {
+        return;
+    }
     let agents = one_voter(&[("shop", ALL)]);
     let pod = agents.agent("shop", "pod");
-    let worker = Process::spawn(Command::new("sleep").arg("600"));
-    step(&pod, &format!("&pid={}", worker.0.id())).expect(200);
+    let script = r#"curl -so /dev/null -X POST --unix-socket "$0" \
+        "http://q/v1/lead/billing?for=1h&pid=$$"; exec sleep 600"#;
+    let worker = Process::spawn(Command::new("sh").args(["-c", script]).arg(&pod.socket));
+    wait_until("it leads", || (stored(&agents)["count"] == 1).then_some(()));
     assert_eq!(alerts(&agents), "");
     ctl(&agents, 4, "services remove billing");
     ctl(&agents, 4, "services remove @shop");
@@ -102,18 +115,18 @@ fn a_rollout_and_a_last_delete_page_nobody() {
         agents.agent_with("shop", &format!("pod{n}"), &["--members", &agents.members(&[n % 3])])
     };
     let mut old = start(0);
-    step(&old, "").expect(200);
+    step(&old).expect(200);
     for new in (1..6).map(start) {
-        step(&new, "").expect(409);
+        step(&new).expect(409);
         leave(&old);
         assert_eq!(alerts(&agents), "");
-        wait_until("the new pod leads", || (step(&new, "").status == 200).then_some(()));
+        wait_until("the new pod leads", || (step(&new).status == 200).then_some(()));
         old = new;
     }
     assert!(!agents.cluster.nodes[0].get("/metrics").text().contains("recent_failovers{"));
 
     let before = stored(&agents);
-    step(&old, "").expect(200);
+    step(&old).expect(200);
     assert_eq!(stored(&agents), before);
     assert_eq!(services(&agents)[0]["candidates"].as_array().unwrap().len(), 1);
 
@@ -129,8 +142,8 @@ fn a_standby_that_its_lingering_agent_dismisses_last_pages_nobody() {
     let agents = one_voter(&[("shop", ALL)]);
     let leader = agents.agent("shop", "one");
     let standby = agents.agent_with("shop", "two", &["--linger", "1m"]);
-    step(&leader, "").expect(200);
-    step(&standby, "").expect(409);
+    step(&leader).expect(200);
+    step(&standby).expect(409);
     leave(&leader);
 
     signal(standby.process.as_ref().unwrap().0.id(), Signal::TERM);
@@ -158,8 +171,7 @@ fn the_last_run_of_a_job_counts_whichever_pod_it_had() {
 #[test]
 fn a_job_whose_pod_is_lost_is_interrupted() {
     let agents = one_voter(&[("shop", ALL)]);
-    let [one, mut two] = ["shop"; 2].map(|rule| agents.connect(0, rule));
-    two.host = "two";
+    let [one, two] = ["one", "two"].map(|host| connect(&agents, "shop", host));
     let run = |pod: &Direct| {
         let lock = pod.ask("POST /v1/locks/quorumd-once/a?for=1h", &[], "").expect(200).json();
         report(pod, "job/a", "running").expect(200);
@@ -216,7 +228,8 @@ fn a_supervised_command_is_missed_unless_it_was_stopped() {
 #[test]
 fn a_rule_changes_only_its_own_alerts() {
     let agents = one_voter(&[("shop", ALL), ("shop0", ALL), ("shop-ci", "campaign: ci")]);
-    let [shop, wide, narrow] = ["shop", "shop0", "shop-ci"].map(|rule| agents.connect(0, rule));
+    let [shop, wide, narrow] =
+        ["shop", "shop0", "shop-ci"].map(|rule| connect(&agents, rule, "pod"));
     lead_and_crash(&shop, "billing");
     ctl(&agents, 1, "once report --every 1d -- false");
     agents.cluster.nodes[0].put("_access/a", r#"{"nodes":["n1"],"campaign":["db"]}"#).expect(201);
@@ -250,7 +263,7 @@ fn a_rule_changes_only_its_own_alerts() {
 #[test]
 fn a_rule_at_its_limit_still_leads_and_crowds_out_nobody() {
     let agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 50000")), ("bank", ALL)]);
-    let [shop, bank] = ["shop", "bank"].map(|rule| agents.connect(0, rule));
+    let [shop, bank] = ["shop", "bank"].map(|rule| connect(&agents, rule, "pod"));
     std::thread::scope(|scope| {
         for thread in 0..30 {
             let shop = &shop;
@@ -282,11 +295,12 @@ fn a_leader_from_before_an_upgrade_is_listed_at_its_next_step() {
     let newest = agents.cluster.nodes[0].format;
     agents.cluster.nodes[0].kill();
     std::fs::remove_dir_all(&agents.cluster.nodes[0].data).unwrap();
+    std::fs::write(agents.cluster.nodes[0].home.join("n1.member"), "new\n").unwrap();
     agents.cluster.nodes[0].format = 6;
     agents.cluster.restart_node(0);
 
     let pod = agents.agent("shop", "pod");
-    let token = step(&pod, "").expect(200).json()["token"].take();
+    let token = step(&pod).expect(200).json()["token"].take();
     expect_ctl(&pod.socket, 1, "once report --every 1d -- false");
     assert_eq!(stored(&agents)["count"], 0);
 
@@ -294,6 +308,6 @@ fn a_leader_from_before_an_upgrade_is_listed_at_its_next_step() {
     agents.cluster.nodes[0].format = newest;
     agents.cluster.restart_node(0);
     wait_until("the record is written", || {
-        (step(&pod, "").json()["token"] == token && stored(&agents)["count"] == 1).then_some(())
+        (step(&pod).json()["token"] == token && stored(&agents)["count"] == 1).then_some(())
     });
 }
