@@ -1,9 +1,15 @@
 //! Checks the list of agents, and the problems of their rules.
 
 use std::fs;
+use std::time::Instant;
 
 use quorumd::server::pki::AgentToken;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
 
 use super::port::one_voter;
 use crate::support::agents::{ALL, AgentCluster};
@@ -29,7 +35,10 @@ fn the_list_has_the_agents_and_keys_of_all_members_and_names_a_silent_one() {
     bank.get("/v1/kv/a").expect(429);
 
     let member = &agents.cluster.nodes[0];
-    let list = member.get("/v1/agents").expect(200).json();
+    // An agent dials again if its handshake is slow, and then closes the spare connection.
+    let list = wait_until("each agent has one connection", || {
+        Some(member.get("/v1/agents").expect(200).json()).filter(|list| list["agents"][2].is_null())
+    });
     let fields = ["host", "rule", "key", "version", "member", "open_requests", "refusals"];
     let rows = list["agents"].as_array().unwrap().iter().map(|it| fields.map(|name| &it[name]));
     let version = member.get("/v1/status").json()["version"].clone();
@@ -58,22 +67,51 @@ fn the_list_has_the_agents_and_keys_of_all_members_and_names_a_silent_one() {
 
 #[test]
 fn a_list_of_several_pages_has_each_row_once() {
-    const AGENTS: usize = 210;
+    check_pages(210);
+}
+
+#[test]
+#[ignore = "long: at the limits of size"]
+fn long_a_list_of_5000_agents_on_one_member_is_complete() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    check_pages(5_000);
+}
+
+fn check_pages(count: usize) {
     let rule = "r".repeat(60);
-    let agents = AgentCluster::start(&[(&rule, ALL)]);
+    let agents = AgentCluster::start(&[(&rule, "read: a, max_connections: 5000")]);
     let keys = |rule| Vec::from_iter((0..8).map(|key| format!("k{rule:020}{key:021}A")));
     let rules = (0..64).map(|rule| format!("    r{rule:050}: {{keys: {:?}}}\n", keys(rule)));
     agents.edit(1, "  rules:\n", &format!("  rules:\n{}", String::from_iter(rules)));
-    let _connections = Vec::from_iter((0..AGENTS).map(|number| {
-        let mut agent = agents.connect(1, &rule);
-        agent.host = format!("{number:060}").leak();
-        agent.get("/agent/alive").expect(200);
-        agent
-    }));
 
-    let list = agents.cluster.nodes[0].get("/v1/agents").expect(200).json();
+    // `Direct` would need a thread for each connection.
+    let (runtime, address) = (Runtime::new().unwrap(), agents.address(1));
+    let tls = TlsConnector::from(
+        AgentToken::load(&agents.token(&rule)).unwrap().client_config().unwrap(),
+    );
+    let connect = |tls: TlsConnector, number: usize| async move {
+        let socket = TcpStream::connect(address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let socket = tls.connect(address.ip().into(), socket).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::get("https://q/v1/watch?key=a")
+            .header("quorumd-agent-host", format!("{number:060}"));
+        sender.send_request(request.body(()).unwrap(), true).unwrap().0.await.unwrap()
+    };
+    let mut watches = Vec::new();
+    while watches.len() < count {
+        let batch = (watches.len()..count).take(20).map(|number| connect(tls.clone(), number));
+        watches.extend(runtime.block_on(async { JoinSet::from_iter(batch).join_all().await }));
+    }
+
+    let started = Instant::now();
+    let list = expect_ctl(agents.cluster.socket(0), 0, "agents -o json");
+    eprintln!("listing {count} agents took {:?}", started.elapsed());
+    let list: serde_json::Value = serde_json::from_str(&list).unwrap();
     let hosts = list["agents"].as_array().unwrap().iter().map(|it| it["host"].as_str().unwrap());
-    assert!(hosts.map(|host| host.parse::<usize>().unwrap()).eq(0..AGENTS), "{list}");
+    assert!(hosts.map(|host| host.parse::<usize>().unwrap()).eq(0..count), "{}", list["members"]);
     let keys = list["keys"].as_array().unwrap();
     assert_eq!(keys.iter().filter(|key| key["members"] == json!(["n2"])).count(), 512);
 }

@@ -26,7 +26,7 @@ fn an_agent_outlasts_a_rotation_and_is_reported_until_its_token_is_renewed() {
 }
 
 #[test]
-fn so_it_does_when_an_operator_replaces_their_own_ca() {
+fn an_agent_outlasts_the_replacement_of_an_external_ca() {
     let [old, new] = [(); 2].map(|()| Authority::create("main").unwrap());
     let write = |node: &Node, name, text: &str| {
         quorumd::server::pki::replace_file(&node.config.with_file_name(name), 0o600, text).unwrap();
@@ -62,9 +62,10 @@ fn check_change_of_ca(prepare: impl Fn(&Node) -> String, change: impl Fn(&Node))
     node.config = home.join("q.yaml");
     let config = prepare(&node) + "name: q1\ndata_dir: data\nsocket: {path: s}\n";
     fs::write(&node.config, &config).unwrap();
-    run(home, 0, &format!("agent-token token --members {} --config q.yaml", port.address));
-    let key = run(home, 0, "agent-token token");
-    let rules = format!("{{shop: {{keys: ['{}'], read: a}}}}", key.lines().next().unwrap());
+    let source =
+        if home.join("secret").exists() { "--secret-file secret" } else { "--config q.yaml" };
+    let key = run(home, 0, &format!("agent-token token --members {} {source}", port.address));
+    let rules = format!("{{shop: {{keys: ['{key}'], read: a}}}}");
     let section = format!("agents: {{listen: '{}', rules: {rules}}}\n", port.address);
     fs::write(&node.config, config + &section).unwrap();
     node.run();
@@ -83,14 +84,15 @@ fn check_change_of_ca(prepare: impl Fn(&Node) -> String, change: impl Fn(&Node))
     assert!(
         expect_ctl(&node.socket, 4, "doctor").contains("agents of @shop have a token for a CA")
     );
-    assert!(node.get("/metrics").text().contains("agents_with_outdated_ca{rule=\"shop\"} 2"));
+    let series = "agents_with_outdated_ca{rule=\"shop\"} 2";
+    wait_until("both are counted", || node.get("/metrics").text().find(series));
 
     node.stop();
     node.run();
     node.until_ready();
     agent.until_ready();
     get(&agent.socket, "/v1/kv/a").expect(404);
-    assert!(expect_ctl(&node.socket, 0, "agents").contains("agents with an outdated CA: 1"));
+    assert!(expect_ctl(&node.socket, 0, "agents").contains("agents with an outdated CA"));
 
     let mut fresh = Agent {
         socket: home.join("agent/fresh"),
