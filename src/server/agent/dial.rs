@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 
 use super::names::MemberNames;
 use crate::api::for_agent::protocol::{Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER};
-use crate::pki::{AgentToken, Pin, PkiError};
+use crate::pki::{AgentToken, Pin, PkiError, Urgency};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
@@ -60,6 +60,15 @@ impl From<hyper::Error> for Fault {
     fn from(_: hyper::Error) -> Self {
         Self::Closed
     }
+}
+
+/// What an agent tells a member about itself, and whom it trusts.
+pub(super) struct Introduction {
+    pub(super) host: String,
+    pub(super) token: AgentToken,
+    /// Trusted besides the token's CA.
+    pub(super) cas: Vec<Pin>,
+    pub(super) urgency: Urgency,
 }
 
 /// The side of a connection on which requests are sent.
@@ -162,22 +171,19 @@ impl Session {
     pub(super) async fn open(
         tcp: TcpStream,
         address: String,
-        host: String,
-        token: AgentToken,
-        cas: Vec<Pin>,
+        agent: Introduction,
     ) -> Result<Self, Fault> {
-        let handshake = Self::handshake(tcp, address, host, token, cas);
+        let handshake = Self::handshake(tcp, address, agent);
         timeout(ATTEMPT_TIMEOUT, handshake).await.map_err(|_| Fault::Silent)?
     }
 
     async fn handshake(
         tcp: TcpStream,
         address: String,
-        host: String,
-        token: AgentToken,
-        cas: Vec<Pin>,
+        agent: Introduction,
     ) -> Result<Self, Fault> {
-        let tls = token.client_config_with(&cas)?;
+        let Introduction { host, token, cas, urgency } = agent;
+        let tls = token.client_config_with(&cas, urgency)?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
         let stream = TlsConnector::from(tls).connect(tcp.peer_addr()?.ip().into(), tcp).await;

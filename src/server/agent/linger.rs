@@ -1,7 +1,8 @@
 //! Keeps a stopping agent in service for the callers that have grants, and turns new holders away.
 //!
 //! Steps and timed locks have their own tables. Leases that callers renew themselves are noted
-//! here, from the responses that pass by. These notes decide only when the agent exits.
+//! here, from the responses that pass by. These notes decide only when the agent exits, and
+//! how urgently it dials.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -119,7 +120,7 @@ impl Linger {
         }
     }
 
-    fn has_leases(&self) -> bool {
+    pub(super) fn has_leases(&self) -> bool {
         let now = Instant::now();
         self.leases().values().any(|deadline| *deadline > now)
     }

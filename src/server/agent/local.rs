@@ -23,7 +23,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::forward::{Call, Reply};
-use super::linger::{Intent, Linger};
+use super::linger::Intent;
 use super::uplink::{Health, Uplink};
 use super::{Grants, locks, steps};
 use crate::api::for_agent::protocol::AGENT_HEADER;
@@ -55,7 +55,6 @@ struct Agent {
     uplink: Arc<Uplink>,
     grants: Arc<Grants>,
     workers: Arc<Workers>,
-    linger: Linger,
 }
 
 /// The state of one connection.
@@ -116,14 +115,13 @@ enum Entrance {
 /// Serves until a stop signal, then for at most `linger` while callers have grants.
 pub(super) async fn serve(
     uplink: Arc<Uplink>,
-    grants: Grants,
+    grants: Arc<Grants>,
     sockets: Sockets,
     linger: Duration,
     mut stop_signal: impl AsyncFnMut(),
 ) {
-    let grants = Arc::new(grants);
     let workers = Arc::new(Workers::new(grants.clone()));
-    let agent = Arc::new(Agent { uplink, grants, workers, linger: Linger::default() });
+    let agent = Arc::new(Agent { uplink, grants, workers });
     let shutdown = GracefulShutdown::new();
     let mut connections = JoinSet::new();
     let mut stop = pin!(async {
@@ -164,7 +162,7 @@ impl Agent {
         let is_needed = || self.grants.has_holders() || self.uplink.releases.try_write().is_err();
         let inherited = self.grants.until_inherited_are_over(&self.uplink);
         tokio::select! {
-            () = self.linger.run(inherited, is_needed) => {}
+            () = self.grants.linger.run(inherited, is_needed) => {}
             () = second_signal => {}
             () = sleep(limit) => log::warn!("--linger is over; the remaining grants will expire"),
         }
@@ -228,7 +226,7 @@ impl Agent {
             .serve_connection(socket, service);
 
         let must_stop_waiting = async {
-            self.linger.until_begun().await;
+            self.grants.linger.until_begun().await;
             state.is_waiting.load(Ordering::Relaxed)
         };
         tokio::select! {
@@ -242,7 +240,7 @@ impl Agent {
 
     /// Notices the message with which a waiter becomes a holder.
     fn observe(&self, connection: &Connection, message: &[u8]) {
-        if connection.is_waiting.load(Ordering::Relaxed) && self.linger.note_lease(message) {
+        if connection.is_waiting.load(Ordering::Relaxed) && self.grants.linger.note_lease(message) {
             connection.is_waiting.store(false, Ordering::Relaxed);
             connection.activity.enter(Phase::Holding);
         }
@@ -276,10 +274,10 @@ impl Agent {
         }
 
         let intent = self.intent(caller, &call);
-        let reply = self.linger.admit(intent, pin!(self.relay(caller, call))).await?;
+        let reply = self.grants.linger.admit(intent, pin!(self.relay(caller, call))).await?;
         if intent == Intent::AcquireLeased {
             match reply.body() {
-                Either::Left(Body::Full(json)) => _ = self.linger.note_lease(json),
+                Either::Left(Body::Full(json)) => _ = self.grants.linger.note_lease(json),
                 _ => connection.is_waiting.store(true, Ordering::Relaxed),
             }
         }
@@ -302,9 +300,13 @@ impl Agent {
 
     /// Treats a request as the table of routes says.
     async fn relay(&self, caller: &Caller, call: Call) -> Result<Reply, ApiError> {
-        let Self { uplink, grants, workers, linger } = self;
+        let Self { uplink, grants, workers } = self;
+        let linger = &grants.linger;
         let (relay, name) = call.relay();
         let name = &name.to_owned();
+        if matches!(relay, Relay::Step | Relay::Lock) {
+            grants.files.mark_as_used();
+        }
         match relay {
             Relay::Alive => Ok(plain("ok\n")),
             Relay::Ready if linger.has_begun() => Err(ApiError::shutting_down()),

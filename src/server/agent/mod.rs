@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use quorumd_engine::replica::Worker;
 
+use self::linger::Linger;
 pub use self::local::Sockets;
 use self::locks::Locks;
 use self::search::Dialer;
@@ -37,7 +38,7 @@ use self::step_files::StepFiles;
 use self::steps::Candidates;
 use self::uplink::Uplink;
 use crate::api::for_agent::{Dependents, inherited};
-use crate::pki::AgentToken;
+use crate::pki::{AgentToken, Urgency};
 
 /// The settings of an agent.
 #[derive(Debug)]
@@ -60,6 +61,9 @@ pub struct Options {
 struct Grants {
     candidates: Arc<Candidates>,
     locks: Arc<Locks>,
+    /// Knows the leases that callers renew themselves.
+    linger: Linger,
+    files: Arc<StepFiles>,
     /// True if an earlier agent has used the directory, and may have made grants.
     has_predecessor: bool,
 }
@@ -74,6 +78,14 @@ impl Grants {
             || inherited::survey(|it| uplink.clone().survey(it), None).await.next_end_ms.is_some()
         {
             tokio::time::sleep(inherited::PAUSE_MIN).await;
+        }
+    }
+
+    fn urgency(&self) -> Urgency {
+        if self.has_holders() || self.linger.has_leases() {
+            Urgency::Holder
+        } else {
+            Urgency::Ordinary
         }
     }
 
@@ -101,15 +113,19 @@ pub async fn serve(
     stop_signal: impl AsyncFnMut(),
 ) -> io::Result<()> {
     let uplink = Arc::new(Uplink::new());
-    let has_predecessor = options.directory.exists();
-    let candidates = Candidates::resume(StepFiles::open(&options.directory)?, uplink.clone())?;
-    let grants = Grants { candidates, locks: Locks::new(uplink.clone()), has_predecessor };
+    let files = Arc::new(StepFiles::open(&options.directory)?);
+    let has_predecessor = files.is_used()?;
+    let candidates = Candidates::resume(files.clone(), uplink.clone())?;
+    let (locks, linger) = (Locks::new(uplink.clone()), Linger::default());
+    let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor });
 
     let surveying = uplink.clone();
     let ending = inherited::end_grants(move |it| surveying.clone().survey(it));
+    let serving =
+        local::serve(uplink.clone(), grants.clone(), sockets, options.linger, stop_signal);
     tokio::select! {
-        () = local::serve(uplink.clone(), grants, sockets, options.linger, stop_signal) => Ok(()),
+        () = serving => Ok(()),
         never = ending, if has_predecessor => match never {},
-        never = uplink.maintain(Dialer::new(options)) => match never {},
+        never = uplink.maintain(Dialer::new(options, grants)) => match never {},
     }
 }

@@ -4,6 +4,7 @@
 //! list may lead nowhere: a token can be outdated, and hints are useless behind a load balancer.
 //! Only a member that has accepted a connection delays both.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorumd_base::log;
@@ -11,9 +12,9 @@ use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::Options;
-use super::dial::{Fault, Session, connect, jittered};
+use super::dial::{Fault, Introduction, Session, connect, jittered};
 use super::names::MemberNames;
+use super::{Grants, Options};
 use crate::pki::{AgentToken, Pin};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
@@ -32,6 +33,7 @@ const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
 /// Knows where members may be.
 pub(super) struct Dialer {
     options: Options,
+    grants: Arc<Grants>,
     names: MemberNames,
     hints: Vec<String>,
     /// The CAs that the last member trusted. Members trust a new CA before any of them uses it, so
@@ -73,12 +75,21 @@ struct Attempt {
 }
 
 impl Dialer {
-    pub(super) fn new(options: Options) -> Self {
+    pub(super) fn new(options: Options, grants: Arc<Grants>) -> Self {
         let (names, hints, cas, last, token_error) = Default::default();
         let last_pass = usize::from(random_u64() as u16);
         let token_read_at = Instant::now();
-        let dialer =
-            Self { options, names, hints, cas, last, last_pass, token_read_at, token_error };
+        let dialer = Self {
+            options,
+            grants,
+            names,
+            hints,
+            cas,
+            last,
+            last_pass,
+            token_read_at,
+            token_error,
+        };
         // DNS may be down by the time that the agent needs a second member.
         for address in dialer.addresses(Source::Configured) {
             dialer.names.look_up(address);
@@ -128,9 +139,8 @@ impl Dialer {
                 Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
                     Ok(tcp) => {
                         accepted_at = Instant::now();
-                        let (host, token) = (self.options.name.clone(), self.options.token.clone());
-                        let (address, cas) = (attempt.address.clone(), self.cas.clone());
-                        let session = Session::open(tcp, address, host, token, cas);
+                        let address = attempt.address.clone();
+                        let session = Session::open(tcp, address, self.introduction());
                         opening.spawn(async { (attempt, session.await) });
                         continue;
                     }
@@ -152,6 +162,15 @@ impl Dialer {
                 Err(fault) => report(format!("{}: {fault}", attempt.address)),
             }
             schedules[attempt.source as usize].attempt_failed(Instant::now());
+        }
+    }
+
+    fn introduction(&self) -> Introduction {
+        Introduction {
+            host: self.options.name.clone(),
+            token: self.options.token.clone(),
+            cas: self.cas.clone(),
+            urgency: self.grants.urgency(),
         }
     }
 

@@ -7,6 +7,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::Kept;
@@ -14,11 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::ProcessIdentity;
 
+/// An empty file, which says that a caller has requested a step or a lock.
+const USED: &str = "used";
+
 /// The directory, which this agent has locked.
 pub(super) struct StepFiles {
     path: PathBuf,
     /// Differs for each copy of the directory.
     place: String,
+    is_marked: AtomicBool,
     _lock: File,
 }
 
@@ -61,10 +66,23 @@ impl StepFiles {
 
         let kernel = ProcessIdentity::current_kernel();
         let place = format!("{kernel} {} {}", metadata.dev(), metadata.ino());
-        Ok(Self { path: path.to_owned(), place, _lock: lock })
+        Ok(Self { path: path.to_owned(), place, is_marked: false.into(), _lock: lock })
     }
 
-    /// Returns the candidates of the last agent, and removes all other files.
+    /// Returns false if no agent with this directory has made a grant. Thousands of agents that
+    /// only read keys then restart without any survey.
+    pub(super) fn is_used(&self) -> io::Result<bool> {
+        Ok(fs::read_dir(&self.path)?.next().is_some())
+    }
+
+    /// Must precede each request for a grant. If it fails, a restart lets that grant last its TTL.
+    pub(super) fn mark_as_used(&self) {
+        if !self.is_marked.load(Ordering::Relaxed) && File::create(self.path.join(USED)).is_ok() {
+            self.is_marked.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the candidates of the last agent, and removes unknown files.
     pub(super) fn load(&self) -> io::Result<Vec<Found>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.path)? {
@@ -83,6 +101,7 @@ impl StepFiles {
                         has_left: file.extension().is_some(),
                     });
                 }
+                _ if file.ends_with(USED) => {}
                 _ => fs::remove_file(file)?,
             }
         }

@@ -36,7 +36,7 @@ const CANDIDATES_MAX: usize = 4_096;
 /// The candidates behind this agent, by their local names.
 pub(super) struct Candidates {
     table: Mutex<HashMap<String, Entry>>,
-    files: StepFiles,
+    files: Arc<StepFiles>,
     uplink: Arc<Uplink>,
     /// True while the agent lingers.
     keeps_only_leaders: AtomicBool,
@@ -152,7 +152,7 @@ pub(super) async fn respond(
 
 impl Candidates {
     /// Continues with the candidates of the last agent.
-    pub(super) fn resume(files: StepFiles, uplink: Arc<Uplink>) -> io::Result<Arc<Self>> {
+    pub(super) fn resume(files: Arc<StepFiles>, uplink: Arc<Uplink>) -> io::Result<Arc<Self>> {
         let candidates = Arc::new(Self {
             table: Mutex::default(),
             files,

@@ -13,6 +13,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ClientHello;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{
@@ -25,11 +26,28 @@ use super::{JoinToken, Pin, PkiError, TokenFault, pinned};
 
 /// The application protocol between agents and members.
 pub(super) const ALPN_AGENT: &[u8] = b"quorumd-agent/1";
+/// An agent offers this second protocol to state [`Urgency::Holder`]. No member selects it.
+const ALPN_HOLDER: &[u8] = b"quorumd-holder";
 const PREFIX: &str = "qa1.";
 /// Keeps the key apart from that of a join token.
 const PURPOSE: &[u8] = b"quorumd agent token 1";
 /// What precedes the seed of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
 const PKCS8_HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+/// How soon an agent needs its connection. It says so before it has proved anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// A caller loses a lock, an election or a lease if the agent has to wait.
+    Holder,
+    Ordinary,
+}
+
+impl Urgency {
+    pub(crate) fn of(hello: &ClientHello<'_>) -> Self {
+        let mut offered = hello.alpn().into_iter().flatten();
+        if offered.any(|it| it == ALPN_HOLDER) { Self::Holder } else { Self::Ordinary }
+    }
+}
 
 /// The credentials of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,17 +104,21 @@ impl AgentToken {
     /// Returns the TLS settings for dialing a member, which must be a node of the token's cluster
     /// with a certificate from the pinned CA.
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, PkiError> {
-        self.client_config_with(&[])
+        self.client_config_with(&[], Urgency::Ordinary)
     }
 
     /// The same, but the certificate may also be from one of `other_cas`.
     pub(crate) fn client_config_with(
         &self,
         other_cas: &[Pin],
+        urgency: Urgency,
     ) -> Result<Arc<ClientConfig>, PkiError> {
         let pins = [&[self.parts.pin], other_cas].concat();
         let mut client = pinned::config(pins, Some(self.parts.cluster.clone()))?;
         client.alpn_protocols = vec![ALPN_AGENT.to_vec()];
+        if urgency == Urgency::Holder {
+            client.alpn_protocols.push(ALPN_HOLDER.to_vec());
+        }
         client.client_auth_cert_resolver =
             Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(self.key_pair())));
         Ok(Arc::new(client))

@@ -56,7 +56,7 @@ mod tls;
 mod pki_test;
 
 pub use agent_token::AgentToken;
-pub(crate) use agent_token::agent_key;
+pub(crate) use agent_token::{Urgency, agent_key};
 pub use authority::{Authority, Issued, Validity, is_signed_successor};
 pub use credentials::Credentials;
 pub use error::{IdentityFault, PkiError, TokenFault};

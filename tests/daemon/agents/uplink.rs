@@ -9,10 +9,12 @@ use std::time::{Duration, SystemTime};
 
 use quorumd::server::pki::{AgentToken, Authority, Credentials, TlsConfigs, Validity};
 use rustix::process::Signal;
+use rustls::ServerConfig;
+use rustls::server::Acceptor;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::port::one_voter;
 use crate::support::agents::{ALL, Agent, AgentCluster};
@@ -23,7 +25,8 @@ use crate::support::http::{Stream, ask, get, post, put, request, send};
 
 const SNAPSHOT: &str = "GET /v1/watch?prefix=item/&initial=true";
 
-/// An agent whose member responds to each request with the number of its connection.
+/// An agent whose member responds to each request with the number of its connection, the protocols
+/// that the agent has offered for it, and the number of surveys on it.
 struct Mocked {
     agent: Agent,
     address: SocketAddr,
@@ -37,7 +40,7 @@ impl Mocked {
         let issued = authority.issue("n1", Validity::from_now(DAY)).unwrap();
         let (root, now) = (authority.certificate_pem(), SystemTime::now());
         let own = Credentials::from_pem(&issued.certificate_pem, &issued.key_pem, root, now);
-        let tls = TlsAcceptor::from(TlsConfigs::new(&own.unwrap()).unwrap().agent_server);
+        let tls = TlsConfigs::new(&own.unwrap()).unwrap().agent_server;
         let beat = format!("{}\n", json!({"ready": true, "addresses": hints}));
 
         let runtime = Runtime::new().unwrap();
@@ -46,7 +49,7 @@ impl Mocked {
         runtime.spawn(async move {
             for number in 1..u32::MAX {
                 let (socket, _) = listener.accept().await.unwrap();
-                tokio::spawn(serve(tls.accept(socket), beat.clone(), number));
+                tokio::spawn(serve(socket, tls.clone(), beat.clone(), number));
             }
         });
 
@@ -73,15 +76,25 @@ impl Mocked {
 }
 
 async fn serve(
-    tls: tokio_rustls::Accept<tokio::net::TcpStream>,
+    socket: tokio::net::TcpStream,
+    tls: Arc<ServerConfig>,
     beat: String,
     number: u32,
 ) -> Option<()> {
-    let mut connection = h2::server::handshake(tls.await.ok()?).await.ok()?;
+    let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await.ok()?;
+    let protocols = start.client_hello().alpn()?.count();
+    let mut surveys = 0;
+    let mut connection = h2::server::handshake(start.into_stream(tls).await.ok()?).await.ok()?;
     loop {
         let (request, mut responder) = connection.accept().await?.ok()?;
         let path = request.uri().path();
-        let head = http::Response::builder().header("number", number).body(()).unwrap();
+        surveys += u32::from(path == "/agent/grants/");
+        let head = http::Response::builder()
+            .header("number", number)
+            .header("protocols", protocols)
+            .header("surveys", surveys)
+            .body(())
+            .unwrap();
         let mut body = responder.send_response(head, path != "/agent/session").ok()?;
         match path {
             "/close" => return None,
@@ -104,6 +117,23 @@ async fn serve(
 #[test]
 fn a_connection_that_takes_no_more_requests_is_replaced() {
     Mocked::start(&[]).assert_reconnects_after("/goaway");
+}
+
+#[test]
+fn only_an_agent_with_grants_hurries_and_surveys_after_a_restart() {
+    let mut mocked = Mocked::start(&[]);
+    let socket = &mocked.agent.socket.clone();
+    let seen = |name| get(socket, "/number").expect(200).number(name);
+    get(socket, "/v1/kv/a").expect(200);
+    mocked.agent.restart();
+    assert_eq!(["protocols", "surveys"].map(seen), [1, 0]);
+
+    post(socket, "/v1/lead/x?for=1h&id=a", "").expect(200);
+    mocked.assert_reconnects_after("/close");
+    assert_eq!(seen("protocols"), 2);
+    mocked.agent.restart();
+    assert_eq!(seen("protocols"), 2);
+    wait_until("it looks for its grants", || (seen("surveys") > 0).then_some(()));
 }
 
 #[test]

@@ -2,6 +2,10 @@
 //!
 //! Handshakes begin one at a time, and the sources take turns. No turn waits for the network, so
 //! slow connections keep nobody waiting.
+//!
+//! When thousands of agents dial together, the queue can be longer than a lease. So agents with
+//! holders have a queue of their own. Anybody can claim to have one, so it gets only every second
+//! turn.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,15 +19,20 @@ use tokio::sync::Mutex as Turn;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::connection::{Activity, CloseCommand};
+use crate::pki::Urgency;
 
 /// The shortest time between two handshakes.
 const PACE: Duration = Duration::from_millis(1);
 /// The longest one, on a slow or busy host.
 const REST_MAX: Duration = Duration::from_millis(50);
 
+/// A fair queue for each [`Urgency`].
+type Queues = [Turn<()>; 2];
+
 pub(super) struct Handshakes {
     max: usize,
     table: Mutex<Table>,
+    queues: Queues,
     pace: Turn<Interval>,
 }
 
@@ -37,7 +46,7 @@ struct Table {
 #[derive(Default)]
 struct Source {
     connections: BTreeMap<u64, Arc<Activity>>,
-    turn: Arc<Turn<()>>,
+    queues: Arc<Queues>,
 }
 
 /// The entry of one connection. Dropping it makes room for another.
@@ -45,14 +54,19 @@ pub(super) struct Stranger {
     handshakes: Arc<Handshakes>,
     source: IpAddr,
     number: u64,
-    turn: Arc<Turn<()>>,
+    queues: Arc<Queues>,
 }
 
 impl Handshakes {
     pub(super) fn new(max: usize) -> Arc<Self> {
         let mut pace = interval(PACE);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Arc::new(Self { max, table: Mutex::default(), pace: Turn::new(pace) })
+        Arc::new(Self {
+            max,
+            table: Mutex::default(),
+            queues: Queues::default(),
+            pace: Turn::new(pace),
+        })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -85,7 +99,7 @@ impl Handshakes {
         table.count += 1;
         let own = table.sources.entry(source).or_default();
         own.connections.insert(number, activity);
-        Some(Stranger { handshakes: self.clone(), source, number, turn: own.turn.clone() })
+        Some(Stranger { handshakes: self.clone(), source, number, queues: own.queues.clone() })
     }
 }
 
@@ -108,10 +122,12 @@ impl Stranger {
     /// An agent that has found another member meanwhile takes no turn.
     pub(super) async fn in_turn<S: AsFd, T>(
         &self,
+        urgency: Urgency,
         socket: S,
         begin: impl FnOnce(S) -> T,
     ) -> Option<T> {
-        let _first_of_source = self.turn.lock().await;
+        let _first_of_source = self.queues[urgency as usize].lock().await;
+        let _first_of_urgency = self.handshakes.queues[urgency as usize].lock().await;
         let mut pace = self.handshakes.pace.lock().await;
         let mut hang_up = [PollFd::new(&socket, PollFlags::RDHUP)];
         if poll(&mut hang_up, Some(&Timespec::default())) == Ok(1) {
@@ -154,12 +170,33 @@ mod tests {
             turns.spawn(async move {
                 let (socket, other_end) = std::os::unix::net::UnixStream::pair().unwrap();
                 let _open = (stranger.number != 1).then_some(other_end);
-                stranger.in_turn(socket, |_| stranger.number).await
+                stranger.in_turn(Urgency::Ordinary, socket, |_| stranger.number).await
             });
         }
         tokio::task::yield_now().await;
         drop(pause);
         assert_eq!(turns.join_all().await[..4], [Some(0), Some(50), None, Some(2)]);
         assert!(handshakes.table().sources.is_empty());
+    }
+
+    #[tokio::test]
+    async fn holders_get_every_second_turn_from_one_source_or_many() {
+        for sources in [1, 8] {
+            let handshakes = Handshakes::new(8);
+            let pause = handshakes.pace.lock().await;
+            let mut turns = tokio::task::JoinSet::new();
+            for number in 0..8_u8 {
+                let ip = [10, 0, 0, number % sources].into();
+                let stranger = handshakes.enter(ip, Activity::new().into()).unwrap();
+                let urgency = if number < 5 { Urgency::Ordinary } else { Urgency::Holder };
+                turns.spawn(async move {
+                    let (socket, _open) = std::os::unix::net::UnixStream::pair().unwrap();
+                    stranger.in_turn(urgency, socket, |_| number).await.unwrap()
+                });
+            }
+            tokio::task::yield_now().await;
+            drop(pause);
+            assert_eq!(turns.join_all().await, [0, 5, 1, 6, 2, 7, 3, 4]);
+        }
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::task::{self, Poll, Waker};
 use std::time::Duration;
 
 use hyper::server::conn::http2;
@@ -16,13 +15,14 @@ use quorumd_base::{limits, log};
 use quorumd_support::accept::next_connection;
 use rustix::process::{Resource, getrlimit};
 use rustls::AlertDescription;
+use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::budget::OPEN_PER_AGENT_MAX;
 use super::client::{Client, RuleUse};
@@ -33,7 +33,7 @@ use super::session::{self, News};
 use crate::api::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
-use crate::pki::agent_key;
+use crate::pki::{Urgency, agent_key};
 
 /// Largest number of connections that have not proved a listed key.
 const STRANGERS_MAX: u64 = 2_048;
@@ -171,20 +171,19 @@ async fn admit(
 
     // Each step has its own time, so that a long wait for the turn does not waste the handshake.
     let limit = limits::HANDSHAKE_TIMEOUT.as_duration();
-    timeout(limit, socket.peek(&mut [0])).await.ok()?.ok().filter(|bytes| *bytes > 0)?;
+    let hello = LazyConfigAcceptor::new(Acceptor::default(), socket);
+    let StartHandshake { accepted, io: socket, .. } = timeout(limit, hello).await.ok()?.ok()?;
+    let urgency = Urgency::of(&accepted.client_hello());
 
     let settings = context.node.tls().current();
-    let acceptor = TlsAcceptor::from(settings.agent_server.clone());
     let begin = |socket| {
-        let mut handshake =
-            acceptor.accept_with(socket, |tls| tls.set_buffer_limit(Some(UNSENT_BYTES_MAX)));
-        (Pin::new(&mut handshake).poll(&mut task::Context::from_waker(Waker::noop())), handshake)
+        StartHandshake::from_parts(accepted, socket)
+            .into_stream_with(settings.agent_server.clone(), |tls| {
+                tls.set_buffer_limit(Some(UNSENT_BYTES_MAX))
+            })
     };
-    let (begun, handshake) = timeout(limit, stranger.in_turn(socket, begin)).await.ok()??;
-    let socket = match begun {
-        Poll::Ready(socket) => socket,
-        Poll::Pending => timeout(limit, handshake).await.ok()?,
-    };
+    let handshake = timeout(limit, stranger.in_turn(urgency, socket, begin)).await.ok()??;
+    let socket = timeout(limit, handshake).await.ok()?;
 
     let failed = |error: &io::Error| {
         log::debug!(%error, "the handshake of an agent failed");
