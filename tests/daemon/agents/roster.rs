@@ -8,7 +8,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
-use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::port::one_voter;
@@ -90,7 +89,7 @@ fn check_pages(count: usize) {
     let tls = TlsConnector::from(
         AgentToken::load(&agents.token(&rule)).unwrap().client_config().unwrap(),
     );
-    let connect = |tls: TlsConnector, number: usize| async move {
+    let connect = async |number: usize| {
         let socket = TcpStream::connect(address).await.unwrap();
         socket.set_nodelay(true).unwrap();
         let socket = tls.connect(address.ip().into(), socket).await.unwrap();
@@ -100,11 +99,8 @@ fn check_pages(count: usize) {
             .header("quorumd-agent-host", format!("{number:060}"));
         sender.send_request(request.body(()).unwrap(), true).unwrap().0.await.unwrap()
     };
-    let mut watches = Vec::new();
-    while watches.len() < count {
-        let batch = (watches.len()..count).take(20).map(|number| connect(tls.clone(), number));
-        watches.extend(runtime.block_on(async { JoinSet::from_iter(batch).join_all().await }));
-    }
+    // One at a time, because a busy member drops connections that wait too long for their turn.
+    let _watches = Vec::from_iter((0..count).map(|number| runtime.block_on(connect(number))));
 
     let started = Instant::now();
     let list = expect_ctl(agents.cluster.socket(0), 0, "agents -o json");
