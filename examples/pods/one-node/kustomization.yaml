@@ -7,4 +7,4 @@ patches:
       - {op: remove, path: /spec/template/spec/affinity}
       - op: replace
         path: /spec/template/spec/containers/0/resources/requests
-        value: {cpu: 100m, memory: 128Mi}
+        value: {cpu: 250m, memory: 128Mi}
