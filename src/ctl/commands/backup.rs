@@ -191,12 +191,12 @@ async fn confirm(session: &Session, summary: &Summary) -> Result<(), Failure> {
     let status = session.client.status().await?;
     writeln!(
         io::stderr(),
-        "This replaces all keys of the cluster {}, now at revision {}, with {} keys that the \
+        "This replaces all keys of the cluster {}, now at revision {}, with {} that the \
          cluster {} had on {}.\nLocks, leases, keys attached to leases, members and access rules \
          stay as they are.",
         escaped(status.cluster.as_bytes()),
         status.revision,
-        summary.keys,
+        key_count(summary.keys),
         escaped(summary.cluster.as_bytes()),
         summary.time,
     )?;

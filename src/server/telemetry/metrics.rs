@@ -184,7 +184,7 @@ fn add_store(registry: &mut Registry, status: &NodeStatus) {
         "The oldest revision that can be read",
         status.compact_revision.get(),
     );
-    number(store, "epoch", "Increased by `quorumd recover`", status.epoch.get());
+    number(store, "epoch", "Increases when revisions jump, as after a restore", status.epoch.get());
     number(store, "leases", "Leases in the whole cluster", status.leases);
     number(store, "leases_max", "Maximum number of leases", limits::LEASES_MAX as u64);
     bytes(store, "live", "Memory used by current versions of keys", status.live_bytes);
