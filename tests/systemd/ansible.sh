@@ -310,14 +310,16 @@ ansible_setup() {
     role_notices_second_cluster
 }
 
-# A cluster from the commands of the manual, with each way to write a list.
+# A cluster that was declared by hand, with each way to write a list.
 ansible_secret() {
     local name cluster
     for name in $MACHINES; do
         blank_machine "$name"
         inside "$name" dpkg -i /shared/quorumd.deb >/dev/null 2>&1
     done
-    declare_voters
+    inside web1 quorumd secret - >"$RUN/shared/cluster.secret"
+    on_all install --owner=quorumd --mode=600 /shared/cluster.secret /etc/quorumd
+    put_file /etc/quorumd/quorumd.yaml 'voters: [web1, web2, web3]' 'secret_file: cluster.secret'
     MACHINES=web2 put_file /etc/quorumd/quorumd.yaml voters: '  - web1' '  # rack 2' '  - web2' \
         '  - web3' '# by hand' 'secret_file: /etc/quorumd/cluster.secret'
     on_all systemctl enable --quiet --now quorumd.service

@@ -86,8 +86,12 @@ set_up() {
     hub_up
 
     [[ " $* " != *" renewals "* ]] || LIFE=1min
-    # The Ansible parts boot and install their own machines.
-    if [[ $* == ansible_* ]]; then prepare_ansible; else install_cluster; fi
+    # The parts about Ansible and the manual boot and install their own machines.
+    case $* in
+        ansible_*) prepare_ansible ;;
+        manual_*) ;;
+        *) install_cluster ;;
+    esac
 }
 
 install_cluster() {

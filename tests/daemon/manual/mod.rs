@@ -4,5 +4,6 @@ mod applications;
 pub mod examples;
 pub mod group;
 mod image;
+mod metrics;
 pub mod readme;
 pub mod tutorial;
