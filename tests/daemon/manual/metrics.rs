@@ -26,16 +26,17 @@ fn the_manual_lists_every_metric() {
     agent.get("/v1/kv/a").expect(429);
 
     let mut rows = BTreeMap::new();
-    for name in registered_names(&repository("src/server")) {
-        wait_until(&format!("this test has caused a series of the metric {name:?}"), || {
-            for node in &agents.cluster.nodes {
-                rows.extend(node.get("/metrics").text().split("# HELP ").skip(1).map(row));
-            }
-            let endings =
-                ["", "_total", "_info", "_seconds", "_bytes"].map(|it| format!("_{name}{it}"));
-            rows.keys().any(|full| endings.iter().any(|it| full.ends_with(it))).then_some(())
-        });
-    }
+    let mut missing = registered_names(&repository("src/server"));
+    wait_until("this test has caused a series of each metric", || {
+        for node in &agents.cluster.nodes {
+            rows.extend(node.get("/metrics").text().split("# HELP ").skip(1).map(row));
+        }
+        for suffix in ["", "_total", "_info", "_seconds", "_bytes"] {
+            missing.retain(|name| !rows.keys().any(|it| it.ends_with(&format!("_{name}{suffix}"))));
+        }
+        eprintln!("without a series: {missing:?}");
+        missing.is_empty().then_some(())
+    });
     let table: String = rows.into_values().collect();
 
     let file = repository("docs/reference/metrics.md");
