@@ -34,7 +34,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/telemetry", "support::logging engine::raft engine::replica server::node"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
-        server::pki::agent_key server::node server::enroll server::host server::telemetry"),
+        server::pki::agent_key server::pki::Urgency \
+        server::node server::enroll server::host server::telemetry"),
     ("server/agent", "support client::messages engine::replica server::pki server::peer::resolve \
         server::node::Clock server::host server::api::for_agent"),
     // A file that is the same on all hosts leaves names and addresses to the node's other files.
