@@ -128,6 +128,8 @@ pub struct Client {
     http: Http,
     /// The revision of the last response to a long poll.
     revision: u64,
+    /// The query of each put, with its `?`, or nothing.
+    fence: String,
 }
 
 impl Session for Client {
@@ -138,9 +140,17 @@ impl Session for Client {
     }
 
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<()> {
-        let target = format!("/v1/kv/{key}");
+        let target = format!("/v1/kv/{key}{}", self.fence);
         let (status, body) = self.http.call("PUT", &target, value).await?;
         expect(status, &[200, 201], body)
+    }
+
+    async fn fence_puts(&mut self, lock: &str) -> Result<()> {
+        let target = format!("/v1/locks/{lock}?for=1h");
+        let (status, body) = self.http.call("POST", &target, b"").await?;
+        expect(status, &[200], body)?;
+        self.fence = format!("?lock={lock}&token={}", serde_json::from_slice::<Held>(body)?.token);
+        Ok(())
     }
 
     async fn get(&mut self, key: &str) -> Result<()> {
@@ -240,7 +250,7 @@ impl Session for Client {
 impl Client {
     /// Connects to the socket of a node.
     pub async fn connect(socket: &Path) -> Result<Self> {
-        Ok(Self { http: Http::connect(socket).await?, revision: 0 })
+        Ok(Self { http: Http::connect(socket).await?, revision: 0, fence: String::new() })
     }
 
     /// Reads messages of the watch until one contains `mark`.

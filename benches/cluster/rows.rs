@@ -13,7 +13,7 @@ use crate::scenario::Place::{Follower, Leader, Voters};
 use crate::scenario::Scenario::{
     self, HolderKilled, Idle, Keepalives, LeaderKilled, Load, OneLock, Poll, Watch,
 };
-use crate::scenario::Work::{Get, Lead, Lock, LockWithPid, Put};
+use crate::scenario::Work::{FencedPut, Get, Lead, Lock, LockWithPid, Put};
 
 /// A row of the table. Rows with the same scenario or store share one measurement.
 pub struct Row {
@@ -51,7 +51,9 @@ pub fn comparison() -> Vec<Row> {
         row("put, 1 client at the leader: p50", Load(Put, 1, Leader), WriteP50).drawn(),
         row("put, 1 client at the leader: disk", Load(Put, 1, Leader), DiskPerOperation),
         row("put, 1 client at a follower: p50", Load(Put, 1, Follower), WriteP50).drawn(),
+        row("fenced put, 1 client at a follower: p50", Load(FencedPut, 1, Follower), WriteP50),
         row("put, 64 clients: rate", Load(Put, 64, Voters), Rate).drawn(),
+        row("fenced put, 64 clients: rate", Load(FencedPut, 64, Voters), Rate),
         row("put, 64 clients: p99", Load(Put, 64, Voters), P99),
         row("put, 64 clients: server CPU", Load(Put, 64, Voters), CpuPerOperation),
         row("put, 64 clients: disk", Load(Put, 64, Voters), DiskPerOperation),

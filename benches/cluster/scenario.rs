@@ -80,6 +80,8 @@ pub enum Scenario {
 pub enum Work {
     /// Writes a key.
     Put,
+    /// Writes a key under a lock that the client holds.
+    FencedPut,
     /// Reads a key.
     Get,
     /// Requests the next step as the leader of an election. The warm-up has the first request.
@@ -373,6 +375,9 @@ async fn repeat<S: Session>(
     let lease = session.grant(LEASE_TTL).await?;
     let own = format!("bench-{lease}");
     session.put(&own, &VALUE).await?;
+    if work == Work::FencedPut {
+        session.fence_puts(&own).await?;
+    }
     for number in keys {
         let key = format!("bench/{:05}", number % KEYS);
         let sent = Instant::now();
@@ -384,7 +389,7 @@ async fn repeat<S: Session>(
                 let held = session.wait_for(Grant::Lock(5), &own, &lease).await?;
                 session.unlock(&own, &held).await?;
             }
-            Work::Put => session.put(&key, &VALUE).await?,
+            Work::FencedPut | Work::Put => session.put(&key, &VALUE).await?,
         }
         times.borrow_mut().push(sent.elapsed());
     }

@@ -43,6 +43,10 @@ pub trait Session {
     async fn leads(&mut self) -> Result<bool>;
     /// Writes a key.
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<()>;
+    /// Acquires a lock for the rest of the run, and names it in all later puts.
+    async fn fence_puts(&mut self, _lock: &str) -> Result<()> {
+        bail!("only the client of quorumd fences its writes")
+    }
     /// Reads a key, linearizably. Fails if the key does not exist.
     async fn get(&mut self, key: &str) -> Result<()>;
     /// Deletes all keys with a prefix, together with their history.

@@ -84,8 +84,8 @@ impl System {
                 matches!(self, Self::Etcd | Self::ZooKeeper | Self::Quorumd)
             }
             // The baseline may be a release without these requests.
-            Figure::Native(Scenario::Load(Work::Lead, ..) | Scenario::HolderKilled(_), _)
-            | Figure::Native(Scenario::Poll(_), _)
+            Figure::Native(Scenario::Load(Work::FencedPut | Work::Lead, ..), _)
+            | Figure::Native(Scenario::HolderKilled(_) | Scenario::Poll(_), _)
             | Figure::NamesRate(_)
             | Figure::NamesMemory(_) => self == Self::Quorumd,
             _ if self == Self::Redis => false,

@@ -118,6 +118,8 @@ pub enum Event {
         lock: String,
         token: u64,
     },
+    /// A write was refused, because its token no longer held.
+    Fenced,
     JobStarted {
         due: String,
     },

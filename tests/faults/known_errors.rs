@@ -26,6 +26,7 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
     ("NewLeaderShortensLeases", 60, "Isolate,PowerCut", "validity_exclusive"),
     ("LostLeaseRenewed", 60, "Isolate", "progress"),
     ("ExitEndsAllGrants", 60, "StepDate", "steps_exclusive"),
+    ("FenceAcceptsFormerHolder", 20, "Pause", "linearizable"),
     // Faults of commit 138b8c2.
     ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
     ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),

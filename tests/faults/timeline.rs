@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use crate::checks::{Violation, exclusion, mortals, resources};
-use crate::history::{Event, MortalGrant, Record, Response, SECOND, Time};
+use crate::clients::counters::COUNTER;
+use crate::history::{Event, MortalGrant, Record, Request, Response, SECOND, Time};
 use crate::machine::programs::LOCKS;
 
 /// Returns one line for each event that helps to understand a violation.
@@ -73,6 +74,7 @@ pub fn summary(history: &[Record]) -> String {
     let (mut operations, mut changes, mut holds) = (0, 0, BTreeSet::new());
     let (mut steps, mut leaders) = (0, BTreeSet::new());
     let mut timed = 0;
+    let (mut increments, mut fenced) = (0, 0);
     for record in history {
         match &record.event {
             Event::Fault { kind, .. } => *faults.entry(kind).or_default() += 1,
@@ -81,7 +83,11 @@ pub fn summary(history: &[Record]) -> String {
                 leaders.insert(token);
             }
             Event::Granted { name, .. } if LOCKS.contains(&name.as_str()) => timed += 1,
-            Event::Call { .. } => operations += 1,
+            Event::Call { client, request, .. } => {
+                operations += 1;
+                increments += usize::from(client == COUNTER && *request != Request::Read);
+            }
+            Event::Fenced => fenced += 1,
             Event::Watched { changes: seen, .. } => changes += seen.len(),
             Event::Valid { lock, token, .. } | Event::Working { lock, token } => {
                 holds.insert((lock, token));
@@ -97,6 +103,7 @@ pub fn summary(history: &[Record]) -> String {
     format!(
         "{operations} operations, {changes} watched changes, {holds} holds, {timed} grants of \
          timed locks, {steps} steps of {leaders} leaders, {handovers} early handovers, \
+         {increments} increments of which {fenced} came too late, \
          {refused} writes with old tokens, {lives} processes old enough to show leaks, \
          {count} faults {faults:?}"
     )

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{mortals, operations};
+use crate::clients::counters::COUNTER;
 use crate::history::{Event, Record, Response};
 use crate::machine::programs::{
     ELECTION, LOCKS, MORTAL_QUEUES, SLOW_ELECTION, STEP_ELECTIONS, Version,
@@ -28,6 +29,7 @@ pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSe
     }
     for host in hosts {
         missing.extend(["http", "etcd", "rust", "python"].map(|client| write(client, host)));
+        missing.extend(version.has_fences.then(|| write(COUNTER, host)));
         missing.insert(change(host));
     }
     for operation in operations(&history[healed..]) {

@@ -2,6 +2,7 @@
 //! program, so that faults can kill and stop it.
 
 mod candidates;
+pub mod counters;
 mod habits;
 mod holders;
 pub mod registers;
@@ -113,6 +114,8 @@ fn run_client() {
             |client| registers::by_http(client.prefer_agent()),
             registers::by_etcd,
             |client| registers::by_rust(client.prefer_agent()),
+            |client| counters::under_lock(client.prefer_agent()),
+            |client| counters::under_steps(client.prefer_agent()),
             |client| watcher::watch(client.prefer_agent()),
         ],
         "holders" => &[

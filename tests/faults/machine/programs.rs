@@ -42,7 +42,7 @@ pub enum Program {
     Daemon,
     /// Runs only on some hosts: see `agents.rs`.
     Agent,
-    /// Reads, writes and watches keys: `clients/registers.rs` and `clients/watcher.rs`.
+    /// Reads, writes and watches keys: `registers.rs`, `counters.rs` and `watcher.rs`.
     Keys,
     /// Holds locks and leads in steps: `holders.rs`, `timed.rs` and `candidates.rs` in `clients/`.
     Holders,
@@ -70,6 +70,8 @@ pub struct Version {
     pub can_be_declared: bool,
     /// Releases before 0.5.0 have none.
     pub has_agents: bool,
+    /// Releases before 0.6.0 refuse a write that names its lock.
+    pub has_fences: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
@@ -78,7 +80,7 @@ impl Version {
     pub fn new(folder: &Path) -> Self {
         let has_command = |program: &str, command: &str| {
             let mut help = Command::new(folder.join(program));
-            help.args([command, "--help"]).stdout(Stdio::null()).stderr(Stdio::null());
+            help.args(command.split(' ')).arg("--help").stdout(Stdio::null()).stderr(Stdio::null());
             help.status().unwrap().success()
         };
         Self {
@@ -86,6 +88,7 @@ impl Version {
             is_first_release: !has_command("quorumctl", "service"),
             can_be_declared: has_command("quorumd", "secret"),
             has_agents: has_command("quorumd", "agent"),
+            has_fences: has_command("quorumctl", "delete --if-token=1"),
             mutation: None,
         }
     }
