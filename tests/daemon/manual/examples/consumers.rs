@@ -172,7 +172,9 @@ impl Deployment {
         self.cluster.nodes[node].signal(signal);
         self.cluster.nodes[node].until_ended();
         self.cluster.restart_node(node);
-        self.cluster.nodes[leader.node].until_readable();
+        // A restarted daemon grants no step before it has written to the log.
+        let host = &self.cluster.nodes[leader.node];
+        until("the host can write", || host.put("probe", "").status < 300);
         let outage = now().saturating_sub(begin);
 
         let run = wait_until("the work is renewed or stops", || {
