@@ -135,7 +135,7 @@ impl Runner {
         let made = applied.events.is_some();
         let after = match applied.compacted {
             Some(restored) if restored > before => restored,
-            _ if name == "jump" => self.machine.epoch_revision(),
+            _ if matches!(name, "jump" | "recover") => self.machine.epoch_revision(),
             _ if made => before.next(),
             _ => before,
         };
@@ -194,6 +194,9 @@ impl Runner {
                 ttl: Span::from_secs(10),
                 owner: None,
             }),
+            "recover" => Operation::StartEpoch {
+                start: Some(EpochStart { epoch: Epoch(99), revision: Revision(next(args)?) }),
+            },
             "jump" => Operation::Jump {
                 start: EpochStart { epoch: Epoch(9), revision: Revision(next(args)?) },
                 has_lost_writes: false,
@@ -340,10 +343,15 @@ impl Runner {
         }
     }
 
+    /// Returns how many leases have a name such as `L1`. A new epoch skips very many numbers.
+    fn named_leases(&self) -> u64 {
+        self.machine.leases_created.min(100)
+    }
+
     /// Returns a key. `<L1>` in the text stands for the id of the first lease.
     fn key(&self, text: &str) -> Bytes {
         let mut text = text.to_owned();
-        for count in 1..=self.machine.leases_created {
+        for count in 1..=self.named_leases() {
             text = text.replace(&format!("<L{count}>"), &numbered_lease(count).to_string());
         }
         text.into()
@@ -633,14 +641,14 @@ impl Runner {
 
     /// Returns `L1` for the first lease that was created, and so on.
     fn lease_name(&self, lease: LeaseId) -> String {
-        let count = (1..=self.machine.leases_created).find(|count| numbered_lease(*count) == lease);
+        let count = (1..=self.named_leases()).find(|count| numbered_lease(*count) == lease);
         count.map_or(format!("unknown {lease}"), |count| format!("L{count}"))
     }
 
     /// Returns printable text. Long text is shortened, and the ids of leases become `<L1>`.
     fn bytes_text(&self, bytes: &[u8]) -> String {
         let mut text = bytes.escape_ascii().to_string();
-        for count in 1..=self.machine.leases_created {
+        for count in 1..=self.named_leases() {
             text = text.replace(&numbered_lease(count).to_string(), &format!("<L{count}>"));
         }
         if text.is_empty() {
