@@ -148,7 +148,7 @@ groups:
             {{ . | first | value | printf "%.0f" }}{{ end }}
           runbook: docs/troubleshooting.md#quorumdlimitnearlyreached
 
-      # A single burst raises no alert. Agents with a wrong token are left to `QuorumdProblem`.
+      # A single burst raises no alert. Agents with an unknown key are left to `QuorumdProblem`.
       # Covers agent_limit.
       - alert: QuorumdAgentLimit
         expr: >-
@@ -171,13 +171,18 @@ groups:
           summary: "Members have different rules for agents, so a revoked token may still work"
           runbook: docs/troubleshooting.md#quorumdagentrulesdiffer
 
+      # An agent that is locked out ends the handshake before its rule is known.
       # Covers agent_ca_outdated.
       - alert: QuorumdAgentCaOutdated
-        expr: sum by (job, rule) (quorumd_agents_with_outdated_ca) > 0
+        expr: >-
+          sum by (job, rule) (quorumd_agents_with_outdated_ca) > 0
+          or sum by (job) (rate(quorumd_agent_refusals_total{reason="other CA"}[2m])) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} agents of @{{ $labels.rule }} cannot connect after a restart"
+          summary: >-
+            {{ with $labels.rule }}{{ $value }} agents of @{{ . }} cannot connect after a restart{{
+            else }}Agents cannot connect, because their tokens name another CA{{ end }}
           runbook: docs/troubleshooting.md#quorumdagentcaoutdated
 
       # Every node exports the problems of all services. A node that is not ready may be stale.

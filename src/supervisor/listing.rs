@@ -243,7 +243,6 @@ fn is_refusal(error: &Error) -> bool {
 /// Sends one request at a time, so that no report can overtake the removal.
 async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot::Receiver<bool>) {
     let mut is_last = false;
-    let mut time_left = END_WITHIN;
     let mut reporter = None;
     let mut has_warned = false;
     loop {
@@ -262,14 +261,6 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
                 reporter.get_or_insert_with(Reporter::start).print_note(&line);
             }
             Err(_) => {}
-        }
-
-        // A rule at its `max_rate` must not make a finished job count as interrupted.
-        let problem = sent.as_ref().err().and_then(Error::problem);
-        if is_last && time_left > RETRY_PAUSE && problem.is_some_and(|it| it.status == 429) {
-            time_left -= RETRY_PAUSE;
-            sleep(RETRY_PAUSE).await;
-            continue;
         }
 
         let pause = match sent {

@@ -8,7 +8,7 @@ use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Token, limits};
 use quorumd_client::messages::{
     CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, FullElectionView, MaybeTimed,
-    Place, ReleaseAnswer, Timed,
+    Place, PolledLeader, ReleaseAnswer, Timed,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -105,10 +105,11 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let permit = context.permit(&request.subject, vec![read_queue(&queue)])?;
     if is_poll {
         long_poll::wait(context, &params, &Awaited::Leader(queue.clone()), &permit).await?;
-    } else {
-        context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+        let encode = || context.render(|view, status| polled_leader(view, status, &queue));
+        return Ok(in_turn(&account, encode).await);
     }
 
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     if watch {
         let slot = context.stream_slot(request.caller.uid)?;
         return stream(context, slot, queue, framing, permit, account);
@@ -118,9 +119,7 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         context.render(|view, status| {
             let mut election = election_view(view, status, &queue);
             election.history = Some(past_holders(view, status, &queue));
-            let mut election = FullElectionView::new(election, |entry| mark_steps(view, entry));
-            election.epoch = is_poll.then(|| view.machine.epoch().get());
-            election
+            FullElectionView::new(election, |entry| mark_steps(view, entry))
         })
     };
     Ok(in_turn(&account, encode).await)
@@ -144,6 +143,14 @@ fn mark_steps(view: &View, entry: Place) -> MaybeTimed<Place> {
     let lease = view.machine.lease(LeaseId(entry.lease.0));
     let leads_in_steps = lease.is_some_and(|lease| lease.kind().is_claimed());
     MaybeTimed::new(entry, leads_in_steps.then(Timed::default))
+}
+
+/// Leaves out the candidates, because each of them may be polling.
+fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> PolledLeader {
+    let machine = &view.machine;
+    let render = |entry: &QueueEntry| mark_steps(view, entry_view(view, status, queue.kind, entry));
+    let leader = machine.holders(queue).first().map(render);
+    PolledLeader::new(queue.name.clone(), leader, machine.revision().get(), machine.epoch().get())
 }
 
 fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {

@@ -246,7 +246,11 @@ pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> Api
     }
     let permit = context.permit(&request.subject, vec![write_prefix(&prefix)])?;
     let count = [count_of(Selection::Prefix(prefix.clone()), None)];
-    let _turn = context.scan_turn(Extent::Keys(&count), timeout).await?;
+    let started = Instant::now();
+    let turn = context.scan_turn(Extent::Keys(&count), timeout).await?;
+    let _turn = turn.and_then(|turn| turn.prepay(&context.node.view().machine, &count));
+
+    let timeout = permit.requester(timeout).since(started).timeout;
     let operation =
         Operation::Delete { selection: Selection::Prefix(prefix), condition: Condition::None };
     remove(context, &request, &permit, operation, None, timeout).await

@@ -48,8 +48,11 @@ pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     context.check_lease_owners(&requester.since(started), leases).await?;
 
     let patience = requester.since(started).timeout;
-    let turn = context.scan_turn(Extent::Keys(&prefixes_of(&txn)), patience).await?;
+    let prefixes = prefixes_of(&txn);
+    let turn = context.scan_turn(Extent::Keys(&prefixes), patience).await?;
     account.reserve_records(count_reads(context, &txn).await).await?;
+    let turn = turn.and_then(|turn| turn.prepay(&context.node.view().machine, &prefixes));
+
     let writes = txn.writes();
     // Only a request with an idempotency key can receive a stored response.
     let reads = idempotency.is_some().then(|| reads_of(&txn));

@@ -103,7 +103,9 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AgentRuleOptions
     };
 
     let max_leases = section.number("max_leases", report, (0, limits::LEASES_MAX as u64));
+    let max_rate = section.number("max_rate", report, (1, 1_000_000));
     let rule = AgentRuleOptions {
+        has_default_rate: max_rate.given().is_none(),
         has_default_leases: max_leases.given().is_none(),
         rights: AccessRuleOptions {
             name,
@@ -118,7 +120,7 @@ fn read_rule(name: String, node: &Node, report: &mut Report) -> AgentRuleOptions
         keys: keys.into_iter().flatten().collect(),
         max_connections: section.number("max_connections", report, (1, 100_000)).or(1_000),
         max_streams: section.number("max_streams", report, (1, 1_000_000)).or(STREAMS_DEFAULT),
-        max_rate: section.number("max_rate", report, (1, 1_000_000)).or(RATE_DEFAULT),
+        max_rate: max_rate.or(RATE_DEFAULT),
     };
     section.close(report);
     rule

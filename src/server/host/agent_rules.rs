@@ -24,6 +24,8 @@ pub struct AgentRuleOptions {
     pub rights: AccessRuleOptions,
     /// True if the rule does not set `max_leases`.
     pub has_default_leases: bool,
+    /// True if the rule does not set `max_rate`.
+    pub has_default_rate: bool,
     /// The keys of its tokens.
     pub keys: BTreeSet<String>,
     /// The largest number of agents.

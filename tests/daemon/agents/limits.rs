@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use super::port::{STEP, one_voter};
 use crate::support::agents::{ALL, AgentCluster, Direct};
 use crate::support::harness::{Options, WAIT_TIMEOUT, wait_until};
-use crate::support::http::{Answer, Stream};
+use crate::support::http::{self, Answer, Stream};
 
 const MIB: usize = 1 << 20;
 
@@ -25,12 +25,16 @@ fn renewals_and_releases_work_at_the_limits_of_streams_and_rate() {
     let lease = lease["lease"].as_str().unwrap();
     let token = &ok("POST /v1/locks/a?for=1h")["token"];
     ok("POST /v1/lead/a?for=1h");
+    let pod = agents.agent("shop", "reporter");
+    let report = br#"{"state":"standby","since_ms":1}"#;
     let check = |limit| {
         assert_limit(shop.get("/v1/kv/a"), 429, limit);
         assert_limit(shop.ask("POST /v1/lead/new?for=1h", STEP, ""), 429, limit);
         ok(&format!("POST /v1/leases/{lease}/keepalive"));
         ok(&format!("POST /v1/locks/a?for=1h&token={token}"));
         ok("POST /v1/lead/a?for=1h");
+        http::ask(&pod.socket, "PUT /v1/reports/job/a", &[], report).expect(200);
+        ok("DELETE /v1/reports/election/a");
         bank.ask("POST /v1/lead/b?for=1h", STEP, "").expect(200);
         bank.get("/v1/kv/a").expect(404);
     };

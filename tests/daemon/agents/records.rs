@@ -51,7 +51,7 @@ fn stored(agents: &AgentCluster) -> Value {
 }
 
 /// A member closes a connection whose first request is late.
-fn connect(agents: &AgentCluster, rule: &str, host: &'static str) -> Direct {
+pub(super) fn connect(agents: &AgentCluster, rule: &str, host: &'static str) -> Direct {
     let mut agent = agents.connect(0, rule);
     agent.host = host;
     agent.get("/v1/status").expect(200);
@@ -222,6 +222,46 @@ fn a_supervised_command_is_missed_unless_it_was_stopped() {
         );
         assert_eq!(alerts(&agents), "web down");
         ctl(&agents, 0, "services remove web");
+    }
+}
+
+#[test]
+fn a_failed_command_is_down_although_its_supervisor_has_exited() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let pod = agents.agent("shop", "pod");
+    expect_ctl(&pod.socket, 1, "elect web -- false");
+    assert_eq!(alerts(&agents), "web down");
+    expect_ctl(&pod.socket, 0, "elect web -- true");
+    assert_eq!(services(&agents), json!([]));
+}
+
+#[test]
+fn a_command_that_keeps_failing_is_down_during_its_next_attempt() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let pod = agents.agent("shop", "pod");
+    for _ in 0..3 {
+        expect_ctl(&pod.socket, 1, "elect web -- false");
+    }
+
+    let next = connect(&agents, "shop", "next");
+    let lease = next.ask("POST /v1/leases", &[], r#"{"ttl":"1h"}"#).json();
+    let body = json!({"lease": lease["lease"]}).to_string();
+    next.ask("POST /v1/elections/web", &[], &body).expect(200);
+    let detail = "it keeps failing, last on pod@shop: the command exited with status 1";
+    assert_eq!(services(&agents)[0]["problem"], json!({"code": "down", "detail": detail}));
+}
+
+#[test]
+fn only_the_last_leader_ends_an_outage_with_a_late_delete() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let [one, two] = ["one", "two"].map(|name| agents.agent("shop", name));
+    step(&one).expect(200);
+    let leader = agents.cluster.nodes[0].get("/v1/elections/billing").json()["leader"].take();
+    ctl(&agents, 0, &format!("lease revoke {}", leader["lease"].as_str().unwrap()));
+
+    for (pod, left) in [(&two, "billing down"), (&one, "")] {
+        leave(pod);
+        assert_eq!(alerts(&agents), left);
     }
 }
 

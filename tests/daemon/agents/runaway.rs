@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::port::{STEP, one_voter};
+use super::records::connect;
 use crate::support::agents::{ALL, AgentCluster};
 use crate::support::harness::wait_until;
 use crate::support::http::post;
@@ -80,6 +82,79 @@ fn every_kind_of_scan_waits_for_its_rule_and_nothing_else_does() {
     });
     let metrics = site.cluster.nodes[0].get("/metrics").text();
     assert!(metrics.contains(r#"{rule="shop",reason="scans"}"#));
+}
+
+#[test]
+fn a_leader_and_its_followers_do_not_wait_for_the_scans_of_standbys() {
+    let site = one_voter(&[("shop", ALL)]);
+    fill(&site, "job/", 100);
+    let [leader, standby] = ["one", "two"].map(|name| site.agent("shop", name));
+    post(&leader.socket, "/v1/lead/e?for=1h", "").expect(200);
+    for id in 0..65 {
+        post(&standby.socket, &format!("/v1/lead/e?for=1h&id={id}"), "").expect(409);
+    }
+
+    let [leader, standby] = ["one", "two"].map(|host| connect(&site, "shop", host));
+    let read = "/v1/elections/e?consistency=local&timeout=50ms";
+    during(&site, 200, &format!("{COUNT}&timeout=1s"), "", || {
+        wait_until("a standby waits", || standby.get(read).text().find("(scans)"));
+        leader.get(read).expect(200);
+        standby.get(&format!("{read}&wait_after=0")).expect(200);
+    });
+}
+
+#[test]
+fn no_scan_waits_for_the_commit_of_another() {
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    fill(&site, "job/", 3);
+    let shop = site.connect(0, "shop");
+    shop.ask("PUT /v1/kv/a", &[], "").expect(201);
+    site.cluster.nodes[1..].iter().for_each(|node| node.signal(Signal::STOP));
+
+    let txn = r#"{"then":[{"delete":{"prefix":"job/"}}]}"#;
+    thread::scope(|threads| {
+        let writes = [
+            threads.spawn(|| shop.ask("POST /v1/txn?timeout=2s", &[], txn)),
+            threads.spawn(|| shop.ask("DELETE /v1/kv?prefix=job/&timeout=2s", &[], "")),
+        ];
+        while !writes.iter().all(thread::ScopedJoinHandle::is_finished) {
+            shop.ask(&format!("{COUNT}&consistency=local&timeout=1s"), &[], "").expect(200);
+            thread::sleep(Duration::from_millis(50));
+        }
+        for write in writes {
+            assert!(write.join().unwrap().status >= 503);
+        }
+    });
+}
+
+/// The logs get all room for responses. Three lists wait for it with all room for records, for
+/// which the fourth waits in its turn.
+#[test]
+fn scans_that_have_waited_for_memory_do_not_block_each_other() {
+    let site = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000"))]);
+    let member = &site.cluster.nodes[0];
+    fill(&site, "job/", 10);
+    let stuck = site.connect(0, "shop");
+    let unread = Vec::from_iter(('a'..='p').map(|letter| {
+        member.put("large", &letter.to_string().repeat(1 << 20));
+        stuck.send("GET /v1/kv/large", &[], "").unwrap()
+    }));
+
+    let shop = &site.connect(0, "shop");
+    thread::scope(|threads| {
+        let read = |path: &'static str, callers| {
+            for _ in 0..callers {
+                threads.spawn(move || {
+                    shop.get(&format!("{path}&consistency=local&timeout=1m")).expect(200)
+                });
+            }
+        };
+        read("/v1/log/large?limit=1", 17);
+        shop.get("/v1/locks?timeout=1m").expect(200);
+        read("/v1/kv?prefix=job/&limit=10000", 4);
+        wait_until("the turn is taken", || shop.get("/v1/locks?timeout=1s").text().find("(scans)"));
+        drop((stuck, unread));
+    });
 }
 
 #[test]

@@ -340,3 +340,19 @@ tests:
       - expr: *tickets
         eval_time: 23m
         exp_samples: []
+
+  - name: agents are locked out by a new CA, and another one tries only once
+    interval: 15s
+    input_series:
+      - series: 'quorumd_agent_refusals_total{job="quorumd",reason="other CA"}'
+        values: 1+9x60
+      - series: 'quorumd_agent_refusals_total{job="once",reason="other CA"}'
+        values: 1 9+0x59
+    alert_rule_test:
+      - alertname: QuorumdAgentCaOutdated
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: quorumd, severity: ticket}
+            exp_annotations:
+              summary: Agents cannot connect, because their tokens name another CA
+              runbook: docs/troubleshooting.md#quorumdagentcaoutdated

@@ -38,7 +38,7 @@ pub(super) const OPEN_PER_AGENT_MAX: u32 = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     Ordinary,
-    /// Renewals and releases.
+    /// Renewals, releases and reports.
     Holder,
     /// Long polls, whose rate depends on how often others change the keys. A delayed poll returns
     /// several changes at once. While they are open, they count as ordinary requests.

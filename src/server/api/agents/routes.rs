@@ -23,6 +23,14 @@ use crate::node::Starting;
 const QUEUE_BYTES_PER_LEASE: u64 = 4_096;
 /// A rule may have the idempotency keys of so many seconds at `max_rate`, with their releases.
 const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
+/// The limit of a rule without `max_rate`, whose default is meant for bursts. These take 250 MB.
+const IDEMPOTENCY_KEYS_DEFAULT: usize = 1_000_000;
+
+const _: () = assert!(
+    IDEMPOTENCY_KEYS_DEFAULT as u64 >= 1_500 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000
+        && 7 * IDEMPOTENCY_KEYS_DEFAULT < limits::IDEMPOTENCY_KEYS_MAX,
+    "each of seven rules must be able to wait for 1,500 locks per second"
+);
 
 /// How the port serves a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,9 +76,10 @@ impl Offer {
 
     pub(super) fn class(self) -> Class {
         match self {
-            Self::Hold | Self::EndGrant => Class::Holder,
+            // A refused report would turn an orderly end into an alert.
+            Self::Hold | Self::EndGrant | Self::Report => Class::Holder,
             Self::Poll => Class::Poll,
-            Self::Read | Self::Write | Self::Enter | Self::Report | Self::Status => Class::Ordinary,
+            Self::Read | Self::Write | Self::Enter | Self::Status => Class::Ordinary,
         }
     }
 
@@ -126,6 +135,9 @@ impl Offer {
 
 /// Returns how many idempotency keys and tombstones the agents of a rule may have.
 pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
+    if rule.has_default_rate {
+        return IDEMPOTENCY_KEYS_DEFAULT;
+    }
     ((rule.max_rate * IDEMPOTENCY_SECONDS) as usize).min(limits::IDEMPOTENCY_KEYS_MAX / 4)
 }
 

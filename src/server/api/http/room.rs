@@ -11,13 +11,16 @@ use crate::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
 #[derive(Clone, Copy)]
 struct Counted;
 
-/// Handles a request with `handle`, and finds room for its response.
-pub async fn within_memory<F>(
+/// Handles a request with `handle`, and finds room for its response. A read that has to wait for
+/// that room is repeated with `handle_again`, which must not wait for a turn to scan.
+pub async fn within_memory<F, G>(
     mut request: ApiRequest,
-    handle: impl Fn(ApiRequest) -> F,
+    handle: impl FnOnce(ApiRequest) -> F,
+    handle_again: impl Fn(ApiRequest) -> G,
 ) -> Response<Body>
 where
     F: Future<Output = Response<Body>>,
+    G: Future<Output = Response<Body>>,
 {
     let account = request.account();
     request.body.charge_to(account.clone());
@@ -37,7 +40,7 @@ where
     drop(response);
     let Some(read) = read else { return ApiError::from(NoRoom).with_applied().into_response() };
 
-    let repeated = Box::pin(repeat(&account, bytes, read, handle)).await;
+    let repeated = Box::pin(repeat(&account, bytes, read, handle_again)).await;
     repeated.unwrap_or_else(|no_room| ApiError::from(no_room).into_response())
 }
 

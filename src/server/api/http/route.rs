@@ -254,7 +254,10 @@ pub async fn respond(context: &Arc<Context>, mut request: ApiRequest) -> Respons
 
     request.priority = priority::of(context, &request, route);
     let context = &context.with_priority(request.priority);
-    let response = within_memory(request, |request| serve_route(context, request, route)).await;
+    let serve = |request| serve_route(context, request, route);
+    let serve_again =
+        |request| async move { serve_route(&context.for_repeated_read(), request, route).await };
+    let response = within_memory(request, serve, serve_again).await;
 
     // On every standby this check returns 503, which the alerts would take for a failure.
     if route.method == Method::GET && route.pattern == "/v1/lead/{*rest}" {

@@ -13,6 +13,7 @@ use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header
 use crate::api::http::problem::ApiError;
 use crate::api::http::request::ApiRequest;
 use crate::api::http::stream::Body;
+use crate::api::services::agent_reports::history_if_down;
 use crate::api::services::applications;
 use crate::api::shared::context::Context;
 
@@ -92,6 +93,13 @@ pub(super) fn is_orderly(
     queue: &QueueName,
     service: &ServiceId,
 ) -> bool {
+    // Only the last leader's host may end an outage: its `DELETE` can be late, or be repeated.
+    if let Some(history) = history_if_down(&context.node, service) {
+        let last = history.first().and_then(|last| last.node.as_deref());
+        return order.departure.is_none()
+            && last == context.agent.as_ref().map(|agent| agent.name.as_str());
+    }
+
     let host = context.node.owner();
     let machine = &context.node.view().machine;
     let is_standby =

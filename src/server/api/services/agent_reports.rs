@@ -5,10 +5,12 @@
 
 use bytes::Bytes;
 use quorumd_base::{Feature, Priority, Span, limits};
-use quorumd_client::messages::{CandidateState, FullReport, ServiceId, ServiceReport};
+use quorumd_client::messages::{
+    CandidateState, EndReason, FullReport, PastHolder, Remark, ServiceId, ServiceReport,
+};
 use quorumd_engine::state::{Condition, Operation, Record};
 
-use super::facts::{queue_of, report_key};
+use super::facts::{Entry, queue_of, report_key};
 use super::rule_records::{self, KINDS, LastRun, RECORDS_MAX, agent_of, rule_of};
 use super::{changed, departed, id_of};
 use crate::api::http::body;
@@ -158,6 +160,18 @@ impl<'a> OwnRecord<'a> {
     }
 }
 
+/// Returns the last holders of a service that is down, the newest first. They tell a crash from an
+/// orderly stop.
+pub(crate) fn history_if_down(node: &Node, id: &ServiceId) -> Option<Vec<PastHolder>> {
+    let status = node.status();
+    let view = node.view();
+    if !id.kind.fails_over() || view.machine.queue_length(&queue_of(id)?) > 0 {
+        return None;
+    }
+    let entry = Entry::read(id.clone(), Vec::new(), &view, &status);
+    entry.lacks_holder().then_some(entry.history)
+}
+
 /// `PUT /v1/reports/{kind}/{name}` from an agent
 pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let max = limits::SERVICE_REPORT_BYTES_MAX;
@@ -178,7 +192,16 @@ pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
         && let Some(record) = OwnRecord::of(context, &id, timeout)
     {
         context.node.barrier(Consistency::Linearizable, timeout).await?;
-        record.unlist_if_last().await?;
+
+        // A supervisor also withdraws when its command has failed, or has lost its lease.
+        let was_stopped = |last: &PastHolder| {
+            last.end == EndReason::Released
+                && last.cause.as_deref().map(Remark::read) != Some(Remark::RenewedLate)
+        };
+        let history = history_if_down(&context.node, &id).unwrap_or_default();
+        if history.first().is_none_or(was_stopped) {
+            record.unlist_if_last().await?;
+        }
     }
     Ok(changed(context, Vec::new()))
 }

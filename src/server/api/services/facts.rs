@@ -102,6 +102,11 @@ impl Entry {
         }
     }
 
+    /// Returns true if it has no holder, and no pause or move explains that.
+    pub(super) fn lacks_holder(&self) -> bool {
+        self.holders.is_empty() && self.pause.is_none() && self.moves_to.is_none()
+    }
+
     pub(super) fn is_held_by(&self, host: &str) -> bool {
         self.holders.iter().any(|(holder, _)| holder == host)
     }

@@ -25,6 +25,8 @@ const SILENT_MS: u64 = 10_000;
 const FORGOTTEN_MS: u64 = 24 * 3_600_000;
 /// An application is down if this many candidates in a row have expired within a minute.
 const MISSED_TURNS_MAX: usize = 3;
+/// A command behind agents is down if it has failed this many times in a row.
+const FAILED_TURNS_MAX: usize = 3;
 /// Maximum number of hosts whose reasons one sentence lists.
 const REASONS_MAX: usize = 5;
 
@@ -236,7 +238,8 @@ fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
     }
 
     if fails_everywhere(view, entry, now_ms) {
-        return Some(format!("it fails on all hosts: {}", reasons(&all)));
+        let of_members = || format!("it fails on all hosts: {}", reasons(&all));
+        return Some(failures_behind_agents(entry, now_ms).unwrap_or_else(of_members));
     }
     None
 }
@@ -338,8 +341,7 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
     let all = distinct.map(|host| candidate(host, entry, hosts, files));
 
     // Nobody knows how many pods there should be, so a rule is missed only during an outage.
-    let is_missed = entry.holders.is_empty() && entry.pause.is_none() && entry.moves_to.is_none();
-    let missed = entry.rules.iter().filter(|_| is_missed).map(|rule| CandidateView {
+    let missed = entry.rules.iter().filter(|_| entry.lacks_holder()).map(|rule| CandidateView {
         host: rule.clone(),
         state: CandidateState::Absent,
         detail: String::new(),
@@ -410,7 +412,26 @@ fn fails_everywhere(view: &ServiceView, entry: &Entry, now_ms: u64) -> bool {
     let is_stable = view.since_ms.is_some_and(|since| age_ms(since, now_ms) >= STABLE_MS)
         && !in_states(view, &[Running]).is_empty();
     let able = in_states(view, &[Running, Starting, Stopping, Standby]);
-    !is_stable && !view.hosts.is_empty() && able.iter().all(has_failed)
+    let have_failed =
+        able.iter().all(has_failed) || failures_behind_agents(entry, now_ms).is_some();
+    !is_stable && !view.hosts.is_empty() && have_failed
+}
+
+/// Describes a command that fails on one pod after the other. Standbys behind agents have no
+/// reports, and may be many more than the history has room for.
+fn failures_behind_agents(entry: &Entry, now_ms: u64) -> Option<String> {
+    // In a rollout, the leaders of `/v1/lead` may exit without `DELETE`, which counts as a failure.
+    if !entry.is_led_by_agent || entry.reports.iter().any(|it| it.report.is_of_application()) {
+        return None;
+    }
+
+    let turns = entry.history.get(..FAILED_TURNS_MAX)?;
+    let have_failed = turns.iter().all(|past| {
+        past.end == EndReason::Failed && age_ms(past.until_ms, now_ms) < RECENT_FAILURE_MS
+    });
+    let host = turns[0].node.as_deref().unwrap_or("?");
+    let cause = turns[0].cause.as_deref().unwrap_or("it has failed");
+    have_failed.then(|| format!("it keeps failing, last on {host}: {cause}"))
 }
 
 fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a CandidateView> {

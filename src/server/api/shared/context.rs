@@ -103,6 +103,8 @@ pub struct Context {
     pub new_records: Arc<NewRecords>,
     pub poll_cache: Arc<PollCache>,
     pub scans: Arc<Scans>,
+    /// True if the request has had its turn to scan, and now holds the room for its response.
+    pub is_repeated_read: bool,
     /// Why the request has only a spare connection, on which it must not wait.
     shortage: Option<Shortage>,
     /// The number of open streams of each user.
@@ -153,6 +155,7 @@ impl Context {
             new_records: Arc::default(),
             poll_cache: Arc::default(),
             scans: Arc::default(),
+            is_repeated_read: false,
             shortage: None,
             streams: Arc::default(),
         }
@@ -170,6 +173,11 @@ impl Context {
         }
         let node = self.node.with_priority(priority);
         Arc::new(Self { priority, node, ..Self::clone(self) })
+    }
+
+    /// Returns the same context for a read that has waited for room.
+    pub fn for_repeated_read(&self) -> Arc<Self> {
+        Arc::new(Self { is_repeated_read: true, ..self.clone() })
     }
 
     /// Returns the same context for the requests of an agent.

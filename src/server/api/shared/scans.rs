@@ -2,12 +2,15 @@
 //!
 //! A scan costs its rule one request, however many keys it counts. So a rule's scans run one at a
 //! time, in the order of their arrival, with pauses in between. No other request waits for them.
+//!
+//! A new holder reads its queue before it starts the work, just when all standbys read it too. So
+//! the holders of a rule have a second budget.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorumd_base::Span;
-use quorumd_engine::state::{QueueName, RangeQuery, StateMachine};
+use quorumd_base::{Span, limits};
+use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, RangeQuery, StateMachine};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
@@ -25,6 +28,8 @@ const PARTS: u32 = 4;
 const BURST: Duration = Duration::from_secs(1);
 /// The longest pause, because an election or a stalled host makes any scan slow.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// About how long a transaction or a deletion takes to look at one key.
+const KEY_TIME: Duration = Duration::from_micros(1);
 
 /// At how much of the state a request looks.
 #[derive(Clone, Copy)]
@@ -39,10 +44,7 @@ pub enum Extent<'a> {
 impl Extent<'_> {
     fn is_small(self, machine: &StateMachine) -> bool {
         match self {
-            Self::Keys(queries) => {
-                let spend = |left: usize, it| left.checked_sub(machine.scan_length(it, left + 1));
-                queries.iter().try_fold(FREE_KEYS, spend).is_some()
-            }
+            Self::Keys(queries) => length_within(machine, queries, FREE_KEYS).is_some(),
             Self::Queue(queue) => machine.queue_length(queue) <= FREE_ENTRIES,
             Self::Entries(count) => count <= FREE_ENTRIES,
             Self::Unknown => false,
@@ -50,14 +52,39 @@ impl Extent<'_> {
     }
 }
 
-/// For each rule, the moment at which its past scans are paid for. Locking it takes the turn.
+/// Returns at how many keys these queries look, or `None` if they are more than `max`.
+fn length_within(machine: &StateMachine, queries: &[RangeQuery], max: usize) -> Option<usize> {
+    let spend = |left: usize, it| left.checked_sub(machine.scan_length(it, left + 1));
+    Some(max - queries.iter().try_fold(max, spend)?)
+}
+
+/// Names the budget that pays for a scan.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Payer {
+    rule: String,
+    is_holder: bool,
+}
+
+/// For each payer, the moment at which its past scans are paid for. Locking it takes the turn.
 #[derive(Default)]
-pub struct Scans(Mutex<BTreeMap<String, Arc<FairMutex<Instant>>>>);
+pub struct Scans(Mutex<BTreeMap<Payer, Arc<FairMutex<Instant>>>>);
 
 /// The permission to scan. Its rule pays for the time until it is dropped.
 pub struct ScanTurn {
     paid_at: OwnedMutexGuard<Instant>,
     began: Instant,
+}
+
+impl ScanTurn {
+    /// Pays for these keys in advance and ends the turn, so that no scan waits for a round of Raft.
+    /// Returns the turn if they are too many to count at once.
+    pub fn prepay(mut self, machine: &StateMachine, queries: &[RangeQuery]) -> Option<Self> {
+        let Some(keys) = length_within(machine, queries, limits::TXN_READ_KEYS_MAX) else {
+            return Some(self);
+        };
+        *self.paid_at = self.began.max(*self.paid_at) + KEY_TIME * keys as u32 * PARTS;
+        None
+    }
 }
 
 impl Drop for ScanTurn {
@@ -71,13 +98,13 @@ fn paid_after(paid_at: Instant, began: Instant, ended: Instant) -> Instant {
 }
 
 impl Scans {
-    async fn turn(&self, rule: &str) -> ScanTurn {
-        let of_rule = {
-            let mut rules = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    async fn turn(&self, payer: &Payer) -> ScanTurn {
+        let budget = {
+            let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let unused = || Arc::new(FairMutex::new(Instant::now()));
-            rules.entry(rule.to_owned()).or_insert_with(unused).clone()
+            budgets.entry(payer.clone()).or_insert_with(unused).clone()
         };
-        let paid_at = of_rule.lock_owned().await;
+        let paid_at = budget.lock_owned().await;
         if *paid_at > Instant::now() + BURST {
             sleep_until(*paid_at - BURST).await;
         }
@@ -93,11 +120,12 @@ impl Context {
         extent: Extent<'_>,
         patience: Span,
     ) -> Result<Option<ScanTurn>, ApiError> {
-        let Some(rule) = self.scanning_rule(extent) else { return Ok(None) };
+        let Some(payer) = self.payer(extent) else { return Ok(None) };
 
         // Boxing keeps the rare wait from enlarging every request.
-        let turn = Box::pin(timeout(patience.as_duration(), self.scans.turn(rule))).await;
+        let turn = Box::pin(timeout(patience.as_duration(), self.scans.turn(&payer))).await;
         turn.map(Some).map_err(|_| {
+            let rule = payer.rule.as_str();
             self.metrics.count_agent_refusal(rule, "scans");
             self.services.agents.note_reached_limit(rule, "scans");
             ApiError::too_many(format!(
@@ -109,12 +137,29 @@ impl Context {
 
     /// The same for a stream that has begun, and can no longer be refused.
     pub async fn scan_turn_of_stream(&self, extent: Extent<'_>) -> Option<ScanTurn> {
-        Some(Box::pin(self.scans.turn(self.scanning_rule(extent)?)).await)
+        Some(Box::pin(self.scans.turn(&self.payer(extent)?)).await)
     }
 
-    fn scanning_rule(&self, extent: Extent<'_>) -> Option<&str> {
+    fn payer(&self, extent: Extent<'_>) -> Option<Payer> {
         let (_, rule) = self.agent.as_ref()?.name.rsplit_once('@')?;
-        (!extent.is_small(&self.node.view().machine)).then_some(rule)
+        let host = self.node.owner();
+        let machine = &self.node.view().machine;
+        if self.is_repeated_read || extent.is_small(machine) {
+            return None;
+        }
+
+        // Any number of agents can share a lock or a barrier.
+        let is_own = |entry: &QueueEntry| {
+            entry.mode == Mode::Exclusive
+                && machine.lease(entry.lease).is_some_and(|lease| lease.node == host)
+        };
+        let is_holder = match extent {
+            Extent::Queue(queue) if queue.kind != QueueKind::Barrier => {
+                machine.holders(queue).iter().any(is_own)
+            }
+            _ => false,
+        };
+        Some(Payer { rule: rule.to_owned(), is_holder })
     }
 }
 
