@@ -192,6 +192,31 @@ fn a_leader_outlasts_restarts_but_not_a_takeover_or_the_majority() {
 }
 
 #[test]
+fn a_renewal_that_waits_for_a_quorum_does_not_undo_a_delete() {
+    let cluster = Cluster::with(&Options { proxied: true, ..Options::default() });
+    let network = cluster.network.as_ref().unwrap();
+    let [host, other] = cluster.others(cluster.leader());
+    let first = token(&cluster, host, "for=1h");
+
+    network.isolate(host);
+    let open = ["POST", "DELETE"].map(|method| {
+        let request = http::request(&format!("{method} {PATH}?for=1h&timeout=30s"), &[], b"");
+        let connection = http::send(cluster.socket(host), &request).unwrap();
+        // The request has arrived by the time that a later one has failed.
+        assert!(cluster.nodes[host].get("/v1/kv/a?timeout=200ms").status >= 503);
+        BufReader::new(connection)
+    });
+    // This ends the lease, as a longer outage would.
+    let takeover = format!("DELETE /v1/elections/billing?token={first}");
+    ask(cluster.socket(other), &takeover, &[], b"").expect(200);
+    network.heal();
+
+    assert_eq!(open.map(|mut it| read_answer(&mut it, false).unwrap().status), [409, 200]);
+    wait_until("nobody leads", || election(&cluster, other)["leader"].is_null().then_some(()));
+    assert!(token(&cluster, host, "for=1s") > first);
+}
+
+#[test]
 fn operators_move_drain_and_pause_an_application() {
     if differs("candidates") {
         return;

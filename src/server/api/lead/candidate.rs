@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use http::StatusCode;
-use quorumd_base::limits;
+use quorumd_base::{Instant, Span, limits};
 use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
 use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
 use ring::digest::{SHA256, digest};
@@ -122,17 +122,30 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         }
         released
     } else {
-        let release = context.grants.with_steps(|steps, view| {
-            steps.leave(&view.machine.candidate(own, &queue, &identity)?, arrived)
-        });
-        let outcome = match release {
-            Some(release) => Some(node.submit(release, None, timeout).await?),
-            None => None,
-        };
+        context.grants.open_steps.leave(&identity, arrived);
+        let released = release_entry(context, &queue, &identity, arrived, timeout).await?;
         applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
-        matches!(outcome, Some(Outcome::Released { .. }))
+        released
     };
 
     let version = StoreVersion::of(&node.view());
     Ok(json(StatusCode::OK, &LeaveAnswer::new(released, version.revision.get()), version))
+}
+
+/// Releases the entry of a candidate on this host, whose `DELETE` arrived at `left_at`. Returns
+/// true if this has ended the entry.
+pub(super) async fn release_entry(
+    context: &Context,
+    queue: &QueueName,
+    identity: &str,
+    left_at: Instant,
+    timeout: Span,
+) -> Result<bool, ApiError> {
+    let node = &context.node;
+    let own = node.owner();
+    let release = context.grants.with_steps(|steps, view| {
+        steps.leave(&view.machine.candidate(own, queue, identity)?, left_at)
+    });
+    let Some(release) = release else { return Ok(false) };
+    Ok(matches!(node.submit(release, None, timeout).await?, Outcome::Released { .. }))
 }

@@ -14,7 +14,7 @@ use quorumd_engine::state::{Candidacy, Lease, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
 use super::agent;
-use super::candidate::{NamedCandidate, PARAMETERS};
+use super::candidate::{NamedCandidate, PARAMETERS, release_entry};
 use crate::api::agents::grants::owner_of;
 use crate::api::agents::protocol::{STEP_HEADER, StepNote, read_header};
 use crate::api::http::body;
@@ -26,6 +26,7 @@ use crate::api::http::stream::Body;
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::{applications, standby};
 use crate::api::shared::context::Context;
+use crate::api::shared::open_steps::OpenStep;
 use crate::api::shared::permit::{AccessPermit, use_queue};
 use crate::api::shared::split::check_not_split;
 use crate::api::shared::taken_names::name_service;
@@ -45,6 +46,8 @@ const LEFT: &str = "the candidate has left the queue meanwhile";
 struct Campaign<'a> {
     context: &'a Arc<Context>,
     candidate: NamedCandidate,
+    /// Absent behind an agent, which tracks its own open requests.
+    open: Option<OpenStep<'a>>,
     uid: u32,
     process: Option<Arc<Process>>,
     pid: NamedPid,
@@ -85,9 +88,13 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let owner = step.worker.map(|_| pid.owner()).or_else(|| owner_of(context, &request));
     step.candidacy.owner = owner.map(Box::new);
     context.check_value(&step.candidacy.value)?;
+    let is_local = candidate.order.is_none();
+    let open =
+        is_local.then(|| context.grants.open_steps.open(candidate.identity.clone(), step.arrived));
     let campaign = Campaign {
         context,
         candidate,
+        open,
         uid: request.caller.uid,
         process: request.caller.process.clone(),
         pid,
@@ -238,6 +245,15 @@ impl Campaign<'_> {
         let mut joined = None;
         loop {
             // To join again would undo a `DELETE` from another thread of the caller.
+            if let Some(left_at) = self.left_at() {
+                // That `DELETE` may have overtaken this request's write.
+                if joined.is_some() {
+                    let NamedCandidate { queue, identity, .. } = &self.candidate;
+                    let timeout = deadline.since(Clock.instant());
+                    release_entry(self.context, queue, identity, left_at, timeout).await?;
+                }
+                return Err(ApiError::step_refused(LEFT));
+            }
             if joined.is_some_and(|lease| node.view().machine.lease(lease).is_none()) {
                 return Err(ApiError::step_refused(LEFT));
             }
@@ -272,7 +288,7 @@ impl Campaign<'_> {
                         Outcome::Acquired { lease, .. } => joined = Some(lease),
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
-                    if self.candidate.order.is_some() {
+                    if self.candidate.order.is_some() || self.left_at().is_some() {
                         continue;
                     }
                     grants.candidate_joined.notify_one();
@@ -282,6 +298,10 @@ impl Campaign<'_> {
                 }
             }
         }
+    }
+
+    fn left_at(&self) -> Option<Instant> {
+        self.open.as_ref()?.left_at()
     }
 
     /// Serves `wait`. This never grants a step, which the wait would already have used up.

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::inherited;
+use super::open_steps::OpenSteps;
 use super::workers::Dependents;
 use crate::node::{Clock, Consistency, Node};
 
@@ -25,6 +26,7 @@ pub struct Grants {
     pub candidate_joined: Notify,
     /// Wakes that task at once.
     pub candidate_exited: Notify,
+    pub open_steps: OpenSteps,
     earlier_deadline: Notify,
     node: Node,
     steps: Mutex<Steps>,
@@ -37,6 +39,7 @@ impl Grants {
         Self {
             candidate_joined: Notify::new(),
             candidate_exited: Notify::new(),
+            open_steps: OpenSteps::default(),
             earlier_deadline: Notify::new(),
             node: node.with_priority(Priority::System),
             steps: Mutex::new(Steps::new(own.node, own.boot)),

@@ -10,7 +10,8 @@
 //!   with the connection. `changes.rs` wakes the stream, and `validity.rs` decides what it reports.
 //! - Steps and timed locks: `grants.rs` has what this daemon has granted, `timed.rs` serves one
 //!   request for a timed lock, and `workers.rs` watches the processes that `pid` names.
-//!   `inherited.rs` ends the grants from before a restart.
+//!   `inherited.rs` ends the grants from before a restart, and `open_steps.rs` ends the requests
+//!   from before a `DELETE`.
 
 pub(super) mod agent;
 pub(super) mod bound;
@@ -24,6 +25,7 @@ pub(super) mod long_poll;
 pub(super) mod memory;
 pub(super) mod new_lease;
 pub(super) mod new_records;
+pub(super) mod open_steps;
 pub(super) mod page;
 pub(super) mod permit;
 pub(super) mod poll_cache;
