@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::dial::{Fault, Introduction, Session, connect, jittered};
 use super::names::MemberNames;
 use super::{Grants, Options};
-use crate::pki::{AgentToken, Pin};
+use crate::pki::{AgentToken, Pin, Urgency};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
 const STAGGER: Duration = Duration::from_millis(400);
@@ -23,6 +23,10 @@ const STAGGER: Duration = Duration::from_millis(400);
 const HEAD_START: Duration = Duration::from_millis(200);
 /// The pause after a pass doubles up to this. It is well below what the shortest step has to spare.
 const PAUSE_MAX: Duration = Duration::from_millis(1_600);
+/// The longest pause in a hurry. After an outage of 3 s, a leader has half a second to renew.
+const HURRIED_PAUSE: Duration = Duration::from_millis(200);
+/// For so long at the start of a search, an agent with holders is in a hurry.
+const HURRY_FOR: Duration = Duration::from_secs(4);
 /// The longest wait for each member that is in its handshake, before another is dialed. Such a
 /// member is more often busy than hung, and quick attempts of thousands of agents would keep all
 /// members busy for ever.
@@ -65,6 +69,8 @@ struct Schedule {
     pass: usize,
     pause: Duration,
     open_attempts: u32,
+    /// True if an address has accepted a connection during this pass.
+    was_accepted: bool,
 }
 
 /// One address in one pass.
@@ -121,47 +127,51 @@ impl Dialer {
 
         let mut schedules = self.schedules();
         let (patience, stagger) = (jittered(PATIENCE), jittered(STAGGER));
-        let mut accepted_at = Instant::now();
+        let began_at = Instant::now();
+        let mut accepted_at = began_at;
         loop {
             let next = schedules.iter_mut().min_by_key(|it| it.due).expect("there are two");
             let restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
 
             let (attempt, result) = tokio::select! {
-                () = sleep_until(next.due.max(accepted_at + restraint)) => {
-                    self.read_token();
-                    if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
-                        let address = attempt.address.clone();
-                        let tcp = connect(self.names.clone(), address, attempt.pass);
-                        connecting.spawn(async { (attempt, tcp.await) });
-                    }
-                    continue;
-                }
-                Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
-                    Ok(tcp) => {
-                        accepted_at = Instant::now();
-                        let address = attempt.address.clone();
-                        let session = Session::open(tcp, address, self.introduction());
-                        opening.spawn(async { (attempt, session.await) });
-                        continue;
-                    }
-                    Err(fault) => (attempt, Err(fault)),
-                },
-                Some(Ok((attempt, session))) = opening.join_next() => match session {
-                    Ok(session) => {
-                        unready.spawn(async { (attempt, session.ready().await) });
-                        continue;
-                    }
-                    Err(fault) => (attempt, Err(fault)),
-                },
-                Some(Ok(ended)) = unready.join_next() => ended,
-            };
+                            () = sleep_until(next.due.max(accepted_at + restraint)) => {
+                                self.read_token();
+                                if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
+                                    let address = attempt.address.clone();
+                                    let tcp = connect(self.names.clone(), address, attempt.pass);
+                                    connecting.spawn(async { (attempt, tcp.await) });
+                                }
+                                continue;
+                            }
+                            Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
+                                Ok(tcp) => {
+            accepted_at = Instant::now();
+            schedules[attempt.source as usize].was_accepted = true;
+                                    let address = attempt.address.clone();
+                                    let session = Session::open(tcp, address, self.introduction());
+                                    opening.spawn(async { (attempt, session.await) });
+                                    continue;
+                                }
+                                Err(fault) => (attempt, Err(fault)),
+                            },
+                            Some(Ok((attempt, session))) = opening.join_next() => match session {
+                                Ok(session) => {
+                                    unready.spawn(async { (attempt, session.ready().await) });
+                                    continue;
+                                }
+                                Err(fault) => (attempt, Err(fault)),
+                            },
+                            Some(Ok(ended)) = unready.join_next() => ended,
+                        };
 
             self.last_pass = attempt.pass;
             match result {
                 Ok(session) => return session,
                 Err(fault) => report(format!("{}: {fault}", attempt.address)),
             }
-            schedules[attempt.source as usize].attempt_failed(Instant::now());
+            let is_early = began_at.elapsed() < HURRY_FOR;
+            let urgency = if is_early { self.grants.urgency() } else { Urgency::Ordinary };
+            schedules[attempt.source as usize].attempt_failed(Instant::now(), urgency);
         }
     }
 
@@ -188,6 +198,7 @@ impl Dialer {
             pass: self.last_pass,
             pause: STAGGER / 4,
             open_attempts: 0,
+            was_accepted: false,
         })
     }
 
@@ -245,6 +256,7 @@ impl Schedule {
         if self.is_pass_over() {
             self.untried = dialer.addresses(self.source).into_iter();
             self.pass += 1;
+            self.was_accepted = false;
         }
         let address = self.untried.next();
         self.open_attempts += u32::from(address.is_some());
@@ -258,9 +270,16 @@ impl Schedule {
     }
 
     /// Ends the wait for an attempt. Only the pause between two passes remains.
-    fn attempt_failed(&mut self, now: Instant) {
+    fn attempt_failed(&mut self, now: Instant, urgency: Urgency) {
         self.open_attempts -= 1;
-        let pause = if self.is_pass_over() { self.pause } else { Duration::ZERO };
+        let pause = if !self.is_pass_over() {
+            Duration::ZERO
+        } else if urgency == Urgency::Holder && !self.was_accepted {
+            // Nobody listens, so no busy member suffers from the hurry.
+            jittered(HURRIED_PAUSE)
+        } else {
+            self.pause
+        };
         self.due = self.due.min(now + pause);
     }
 

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorumd::server::pki::{AgentToken, Authority, Credentials, TlsConfigs, Validity};
 use rustix::process::Signal;
@@ -30,6 +30,8 @@ const SNAPSHOT: &str = "GET /v1/watch?prefix=item/&initial=true";
 struct Mocked {
     agent: Agent,
     address: SocketAddr,
+    /// Until then, new connections are closed at once, as by a member that is too busy.
+    down_until: Arc<Mutex<Instant>>,
     _runtime: Runtime,
     _directory: TempDir,
 }
@@ -46,10 +48,14 @@ impl Mocked {
         let runtime = Runtime::new().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
+        let down_until = Arc::new(Mutex::new(Instant::now()));
+        let serves_from = down_until.clone();
         runtime.spawn(async move {
             for number in 1..u32::MAX {
                 let (socket, _) = listener.accept().await.unwrap();
-                tokio::spawn(serve(socket, tls.clone(), beat.clone(), number));
+                if Instant::now() >= *serves_from.lock().unwrap() {
+                    tokio::spawn(serve(socket, tls.clone(), beat.clone(), number));
+                }
             }
         });
 
@@ -61,7 +67,7 @@ impl Mocked {
         let mut agent =
             Agent { socket, token, arguments: vec!["--name=pod".into()], process: None };
         agent.restart();
-        Self { agent, address, _runtime: runtime, _directory: directory }
+        Self { agent, address, down_until, _runtime: runtime, _directory: directory }
     }
 
     fn assert_reconnects_after(&self, path: &str) {
@@ -134,6 +140,32 @@ fn only_an_agent_with_grants_hurries_and_surveys_after_a_restart() {
     mocked.agent.restart();
     assert_eq!(seen("protocols"), 2);
     wait_until("it looks for its grants", || (seen("surveys") > 0).then_some(()));
+}
+
+#[test]
+fn only_an_agent_with_holders_dials_quickly_and_only_where_nobody_listens() {
+    /// The most passes that fit into this outage if the pause doubles.
+    const UNHURRIED_MAX: usize = 8;
+
+    // With more faults than it remembers, the agent logs most attempts.
+    let closed = [(); 16].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+    let hints = closed.each_ref().map(|socket| {
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket.local_addr().unwrap()
+    });
+    let mocked = Mocked::start(&hints);
+    let accepted = || get(&mocked.agent.socket, "/number").expect(200).number("number");
+    let refused_passes_in_outage = || {
+        let (logged_before, accepted_before) = (mocked.agent.log().len(), accepted());
+        *mocked.down_until.lock().unwrap() = Instant::now() + Duration::from_secs(3);
+        mocked.assert_reconnects_after("/close");
+        assert!(accepted() - accepted_before <= UNHURRIED_MAX as u64);
+        let log = mocked.agent.log().split_off(logged_before);
+        hints.iter().map(|hint| log.matches(&format!("{hint}: ")).count()).max().unwrap()
+    };
+    assert!(refused_passes_in_outage() <= UNHURRIED_MAX);
+    post(&mocked.agent.socket, "/v1/lead/x?for=1h&id=a", "").expect(200);
+    assert!(refused_passes_in_outage() > UNHURRIED_MAX);
 }
 
 #[test]
