@@ -2,15 +2,33 @@
 
 import asyncio
 import contextlib
+import os
 import queue
+import signal
 import socket
+import subprocess
+import sys
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from unittest import mock
 
 import quorumd
 from harness import PATIENCE, Case, document, refusal, serve, some, until
+
+# Work whose clean-up lasts until its input ends.
+CONSUME = """
+import quorumd, sys
+async def consume(token):
+    try:
+        print("working")
+        await asyncio.Event().wait()
+    finally:
+        print("flushing")
+        await asyncio.to_thread(sys.stdin.read)
+        print("flushed")
+"""
 
 
 def granted(token: int) -> bytes:
@@ -99,6 +117,58 @@ class WithScript(unittest.TestCase):
                 self.responses.put(response)
             self.assertIn(b"DELETE /v1/lead/", self.last_of(1))
             self.assertIsInstance(program.exception(), asyncio.CancelledError)
+
+    def test_work_that_is_leaving_is_renewed_until_a_refusal(self) -> None:
+        candidate = self.candidate(granted(7), granted(7), refusal(409, "lock_held"), document())
+        with self.assertRaisesRegex(quorumd.HoldLost, "leaving"), candidate.lead(grace=2):
+            candidate.leave()
+            self.assertIn(b"POST", self.last_of(3))
+        self.assertIn(b"DELETE", self.requests.get(timeout=PATIENCE))
+
+    @unittest.skipIf(sys.version_info < (3, 11), "needs Python 3.11")
+    def test_a_loss_leaves_a_cancelled_block_its_grace_but_no_more(self) -> None:
+        async def main(grace: float, clean_up: float) -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
+            async with client.candidate("a").lead(grace=grace) as leadership:
+                try:
+                    some(asyncio.current_task()).cancel()
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    await leadership.lost()
+                    await asyncio.sleep(clean_up)
+                    finished.append(clean_up)
+
+        finished: list[float] = []
+        self.assertRaises(asyncio.CancelledError, asyncio.run, main(PATIENCE, 0.1))
+        self.assertRaises(asyncio.CancelledError, asyncio.run, main(0.1, PATIENCE))
+        self.assertEqual(finished, [0.1])
+
+    def test_the_asyncio_recipe_flushes_and_exits_if_sigterm_meets_a_loss(self) -> None:
+        page = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")
+        [recipe] = [block for block in page.split("```") if "await consume(" in block]
+        command = [sys.executable, "-uc", CONSUME + recipe.removeprefix("python")]
+
+        def terminate() -> None:
+            program.send_signal(signal.SIGTERM)
+
+        def refuse() -> None:
+            self.responses.put(refusal(409, "lock_held"))
+
+        for first, second in (terminate, refuse), (refuse, terminate):
+            env, pipe = {**os.environ, "QUORUMD_SOCKET": self.daemon(granted(7))}, subprocess.PIPE
+            program = subprocess.Popen(command, env=env, stdin=pipe, stdout=pipe, bufsize=0)
+            self.addCleanup(program.kill)
+            self.assertEqual(some(program.stdout).readline(), b"working\n")
+            first()
+            self.assertEqual(some(program.stdout).readline(), b"flushing\n")
+            second()
+            self.assertIn(b"POST", self.last_of(2))
+
+            for _ in range(2):
+                self.responses.put(document())
+            self.assertEqual(program.communicate(timeout=PATIENCE)[0], b"flushed\n")
+            self.assertEqual(program.returncode, 0)
+            self.assertIn(b"DELETE", self.requests.get(timeout=PATIENCE))
 
 
 class WithDaemon(Case):

@@ -111,7 +111,7 @@ class AsyncCandidate:
         an `Error` if repeating the request will not help. Earlier steps stay valid in all cases,
         even if this call is cancelled.
         """
-        outcome = await self._step(seconds(length), deadline_after(wait))
+        outcome = await self._step(seconds(length), deadline_after(wait), _REQUEST_WAIT_MAX)
         return outcome if isinstance(outcome, Step) else None
 
     def lead(self, *, grace: Duration, wait: Duration | None = None) -> AsyncLeadership:
@@ -122,7 +122,7 @@ class AsyncCandidate:
         """
         return AsyncLeadership(self, seconds(grace), wait)
 
-    async def _step(self, length: float, give_up: float) -> Step | Error | None:
+    async def _step(self, length: float, give_up: float, wait_max: float) -> Step | Error | None:
         """Returns the last error at `give_up`, and None after a concurrent `leave`."""
         # With a new id after `leave`, a DELETE that arrives late cannot end the new step.
         candidacy = self._candidacy
@@ -132,7 +132,7 @@ class AsyncCandidate:
         sent = -NEVER
         while candidacy.is_active():
             sent_before, sent = sent, now()
-            outcome = await self._request(candidacy, length, give_up - sent)
+            outcome = await self._request(candidacy, length, min(give_up - sent, wait_max))
             if not candidacy.is_active():
                 # A concurrent `leave` may have overtaken the request, which then joined again.
                 await self._leave_quietly(candidacy)
@@ -151,7 +151,8 @@ class AsyncCandidate:
         """Ends the current step and leaves the queue, so stop the work first.
 
         If this fails, the queue entry expires by itself. A later `step` joins the queue again.
-        During a block of `lead`, this tells the work to stop, and the block's end hands over.
+        During a block of `lead`, this tells the work to stop. The renewals go on until the block's
+        end, which hands over.
         """
         if call := self._end(self._candidacy):
             await call.within(retry_for=self._daemon.retry_for).fetch()
@@ -187,7 +188,7 @@ class AsyncCandidate:
     ) -> LeadAnswer | Error:
         call = self._step_request(candidacy, length)
         if wait > 0:
-            call.waiting(min(wait, _REQUEST_WAIT_MAX))
+            call.waiting(wait)
 
         try:
             return await call.grant(LeadAnswer)

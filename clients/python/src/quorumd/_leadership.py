@@ -32,29 +32,43 @@ if TYPE_CHECKING:
 
 _RENEW_EVERY = 0.5
 _RETRY_EVERY = 0.2
+# A paused standby notices a `leave` only when its request ends.
+_WAIT_MAX = 2.0
 # Covers the time between renewals, an outage of 3 s, and a retry.
 RENEW_WITHIN = 4.0
 
 LEFT = Loss(kind="reported", reason="its candidate is leaving")
 
 
-class Term(Validity):
-    """The steps of one block of work, which all have the same token."""
+class _Steps(Validity):
+    """A time that the steps of one token cover."""
 
     def __init__(self, first: Step, grace: float) -> None:
         super().__init__(first._valid_until, grace)
         self.first = first
-        self.is_working = True
-        """True until the block has ended, even after a loss."""
-        self.resignation: Call | None = None
-        """The request of a `leave` that must wait for the end of the block."""
-        self._is_renewing = True
 
     def is_inherited(self) -> bool:
         return self.first._candidacy.is_inherited()
 
     async def lost(self, deadline: float) -> Loss | None:
         return (await self.until(lambda _: False, deadline)).loss
+
+    def extend(self, valid_until: float) -> None:
+        self.update(lambda state: replace(state, valid_until=valid_until))
+
+
+class Term(_Steps):
+    """The steps of one block of work. The term is lost when the work must stop."""
+
+    def __init__(self, first: Step, grace: float) -> None:
+        super().__init__(first, grace)
+        self.is_working = True
+        """True until the block has ended, even after a loss."""
+        self.resignation: Call | None = None
+        """The request of a `leave` that must wait for the end of the block."""
+        self._renewed = _Steps(first, grace)
+        """Is lost when the renewals must stop. Unlike the term, it outlasts a `leave`."""
+        self._is_renewing = True
 
     async def run_timer(self) -> None:
         """Tells the listeners of an expiry, even while a request hangs."""
@@ -64,7 +78,7 @@ class Term(Validity):
         """`request` has no `wait`, which would delay a 409."""
         due = self.first._valid_until - self.grace - RENEW_WITHIN + _RENEW_EVERY
         try:
-            while not await self.lost(due):
+            while not await self._renewed.lost(due):
                 due = await self._renew(request)
         finally:
             self._is_renewing = False
@@ -76,18 +90,25 @@ class Term(Validity):
             token = (await request.grant(LeadAnswer)).token
         except Error as error:
             if not error.is_transient:
-                self.lose(Loss(kind="reported", reason=str(error)))
+                self._stop(Loss(kind="reported", reason=str(error)))
             return sent + _RETRY_EVERY
 
         if token == self.first.token:
-            self.update(lambda state: replace(state, valid_until=sent + RENEW_WITHIN + self.grace))
+            self._renewed.extend(sent + RENEW_WITHIN + self.grace)
+            self.extend(sent + RENEW_WITHIN + self.grace)
+            if self.state().loss is EXPIRED:  # The grant came too late for the work.
+                self._stop(EXPIRED)
         else:
             self.first._candidacy.token = token
-            self.lose(Loss(kind="reported", reason=f"its candidate has the new token {token}"))
+            self._stop(Loss(kind="reported", reason=f"its candidate has the new token {token}"))
         return sent + _RENEW_EVERY
 
+    def _stop(self, loss: Loss) -> None:
+        self._renewed.lose(loss)
+        self.lose(loss)
+
     def abandon(self) -> None:
-        self.lose(RELEASED)
+        self._stop(RELEASED)
         self.is_working = False
 
     async def end(self) -> Loss | None:
@@ -95,11 +116,12 @@ class Term(Validity):
         if self.is_inherited():
             return None
         try:
-            self.lose(RELEASED)
+            self._stop(RELEASED)
             loss = self.state().loss
+            has_expired = self._renewed.state().loss is EXPIRED
             # A renewal that arrived after the candidate's DELETE would join the queue again.
             give_up = now() + LEAVE_WITHIN
-            while self._is_renewing and loss is not EXPIRED and now() < give_up:
+            while self._is_renewing and not has_expired and now() < give_up:
                 await sleep_until(now() + 0.005)
         finally:
             self.abandon()
@@ -167,7 +189,7 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
     async def _first_step(self) -> Step:
         give_up = deadline_after(self._wait)
         while True:
-            step = await self._candidate._step(RENEW_WITHIN + self._grace, give_up)
+            step = await self._candidate._step(RENEW_WITHIN + self._grace, give_up, _WAIT_MAX)
             if isinstance(step, Error):
                 raise step
             if step is None:
@@ -209,7 +231,7 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
 
     async def __aenter__(self) -> Self:
         await self._enter()
-        self._block = CancelOnLoss(self._term())
+        self._block = CancelOnLoss(self._term(), self._grace)
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
