@@ -33,6 +33,7 @@ class Consumer {
     });
 
     static volatile boolean stopping;
+    static volatile Runnable interruptWork = () -> {};
 
     // Status 409: it is not this copy's turn.
     @SuppressWarnings("serial")
@@ -99,13 +100,13 @@ class Consumer {
         Runnable interrupt = () -> task.cancel(true); // Only once, which spares the clean-up.
         // The timer fires even while a request hangs.
         var timer = TIMERS.schedule(interrupt, stopAt - monotonicMillis(), MILLISECONDS);
-        worker.start();
+        interruptWork = interrupt;
+        if (!stopping) { // An earlier shutdown has missed this task.
+            worker.start();
+        }
 
         worker.join(500);
         while (worker.isAlive() && monotonicMillis() < stopAt) {
-            if (stopping) {
-                interrupt.run();
-            }
             long sent = monotonicMillis();
             try {
                 if (requestStep(path) != token || !timer.cancel(false)) { // wait would delay a 409.
@@ -131,6 +132,7 @@ class Consumer {
     // On SIGTERM, the JVM exits with status 143 as soon as this returns.
     static void shutDown(Thread main) {
         stopping = true;
+        interruptWork.run(); // The main thread may be waiting for a response.
         try {
             main.join(30_000); // Without a limit, System.exit in the work would hang forever.
         } catch (InterruptedException error) {

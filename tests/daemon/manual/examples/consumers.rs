@@ -291,6 +291,29 @@ fn work_that_is_paused_or_moved_never_overlaps() {
     check("py", |deployment| deployment.pause_and_move());
 }
 
+#[test]
+fn sigterm_interrupts_the_work_in_java_while_a_renewal_hangs() {
+    if !has(PROGRAMS) {
+        return;
+    }
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    compile(&cluster, &["Consumer"], "java");
+    let group = Group::start(&mut on_socket(&cluster, 0, "Consumer", "java"));
+    let batches = || group.said().matches("consuming").count();
+    let has_stopped = || group.said().contains("stopped with");
+    until("it works", || batches() > 0);
+
+    // A batch lasts as long as the pause between renewals. The timer would allow five more.
+    cluster.nodes[0].signal(Signal::STOP);
+    let before = batches();
+    until("a renewal hangs", || batches() >= before + 2 || has_stopped());
+    group.signal_parent(Signal::TERM);
+    let before = batches();
+    until("the work has stopped", has_stopped);
+    cluster.nodes[0].signal(Signal::CONT);
+    assert!(batches() <= before + 2);
+}
+
 macro_rules! under_all_events {
     ($($test:ident: $language:literal,)+) => {
         $(#[test]
