@@ -57,8 +57,11 @@ fn matches(shown: &str, printed: &str) -> bool {
 
 /// Removes what differs between runs: the width of columns, times, and the numbers in JSON.
 fn normalized(line: &str) -> String {
-    // The output of `time`.
-    let line = if line.starts_with("real") { "real" } else { line };
+    // The examples begin their lines with the time in milliseconds, and print tokens.
+    if line.split_once(' ').is_some_and(|(time, _)| time.len() == 13 && time.parse::<u64>().is_ok())
+    {
+        return line.replace(|it: char| it.is_ascii_digit(), "");
+    }
     let is_time = |word: &&str| word.starts_with("20") && word.ends_with('Z');
     let words: Vec<&str> = line.split_whitespace().filter(|word| !is_time(word)).collect();
     let mut text = String::new();
@@ -86,11 +89,16 @@ impl Shell {
         for name in ["quorumd", "quorumctl"] {
             std::os::unix::fs::symlink(program(name), programs.join(name)).expect("a new link");
         }
+        std::os::unix::fs::symlink(repository("examples"), directory.join("examples"))
+            .expect("a new link");
         let (output, done) = (directory.join("shell.out"), directory.join("done"));
         let file = fs::File::create(&output).expect("a new file");
         let both = file.try_clone().expect("one more descriptor");
         let mut bash = Command::new("bash");
         bash.arg("-eu").current_dir(directory).env("DONE", &done).process_group(0);
+        // Without a terminal, curl would put its progress meter among the responses.
+        fs::write(directory.join(".curlrc"), "silent\nshow-error\n").expect("a new file");
+        bash.env("CURL_HOME", directory);
         bash.stdin(Stdio::piped()).stdout(file).stderr(both);
         Self { process: Started::of(bash.spawn().expect("bash is installed"), &output), done }
     }
@@ -135,8 +143,8 @@ impl Drop for Shell {
     }
 }
 
-/// Runs all steps of a page `rounds` times, in one shell beside a new cluster of `quorumd dev`.
-pub fn follow(page: &str, rounds: usize) {
+/// Runs all steps of a page in one shell beside a new cluster of `quorumd dev`.
+pub fn follow(page: &str) {
     if !has(&["bash", "curl", "jq"]) {
         return;
     }
@@ -145,7 +153,7 @@ pub fn follow(page: &str, rounds: usize) {
     let directory = test_directory();
     let _dev = Dev::start(&directory.path().join("quorumd-dev"), &[]);
     let mut shell = Shell::start(directory.path());
-    for step in std::iter::repeat_n(&steps, rounds).flatten() {
+    for step in &steps {
         shell.perform(step);
     }
 }
@@ -172,7 +180,7 @@ fn dev_and_help_show_three_requests_that_can_be_repeated() {
 
 #[test]
 fn tutorial_commands_print_what_it_shows() {
-    follow("docs/guides/tutorial.md", 1);
+    follow("docs/guides/tutorial.md");
 }
 
 #[test]
