@@ -855,7 +855,7 @@ paths:
           description: >-
             Respond when the leader or its value has changed since this revision, or at `timeout`.
             Pass 0 at first, and then the last `revision`. Not together with `watch=true`.
-            The response then has neither `candidates` nor `history`. All others have `candidates`.
+            The response then shows only the leader: `candidates` is empty, and `history` is absent.
           schema: {$ref: "#/components/schemas/Number"}
         - name: epoch
           in: query
@@ -2817,7 +2817,7 @@ components:
         name: {"description":"The name of the election.","type":"string"}
         name_base64: {"contentEncoding":"base64","description":"`name` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
         revision: {"description":"The store's revision that this response reflects.","format":"int64","type":"integer"}
-      required: ["leader","revision"]
+      required: ["leader","candidates","revision"]
       type: "object"
     ElectionsAnswer:
       description: "The response to `GET /v1/elections`."

@@ -75,8 +75,6 @@ fn the_schemas_are_those_of_the_types() {
                 `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
         });
     }
-    // The same route returns `PolledLeader`.
-    schemas["ElectionView"]["required"] = json!(["leader", "revision"]);
     schemas["ElectionView"]["properties"]["epoch"] = json!({
         "description": "Only with `wait_after`: the epoch of `revision`.",
         "format": "int64", "type": "integer",

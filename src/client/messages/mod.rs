@@ -91,8 +91,7 @@ pub use services::{
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use timed::TimedLockAnswer;
 pub use timed_views::{
-    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, PolledLeader,
-    Timed,
+    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed,
 };
 pub use tokens::{
     FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest,

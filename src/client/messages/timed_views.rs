@@ -96,31 +96,16 @@ pub struct FullElectionView {
     pub history: Option<Vec<PastHolder>>,
     #[serde(default)]
     pub revision: u64,
+    /// Only in the response to a long poll.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
 }
 
 impl FullElectionView {
     pub fn new(view: ElectionView, describe: impl Fn(Place) -> MaybeTimed<Place>) -> Self {
         let ElectionView { name, leader, candidates, history, revision } = view;
         let candidates = candidates.into_iter().map(&describe).collect();
-        Self { name, leader: leader.map(describe), candidates, history, revision }
-    }
-}
-
-/// The response to the long poll of an election.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct PolledLeader {
-    #[serde(flatten, with = "text::name")]
-    pub name: Bytes,
-    pub leader: Option<MaybeTimed<Place>>,
-    pub revision: u64,
-    pub epoch: u64,
-}
-
-impl PolledLeader {
-    pub fn new(name: Bytes, leader: Option<MaybeTimed<Place>>, revision: u64, epoch: u64) -> Self {
-        Self { name, leader, revision, epoch }
+        Self { name, leader: leader.map(describe), candidates, history, revision, epoch: None }
     }
 }
 

@@ -134,35 +134,35 @@ impl Dialer {
             let restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
 
             let (attempt, result) = tokio::select! {
-                            () = sleep_until(next.due.max(accepted_at + restraint)) => {
-                                self.read_token();
-                                if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
-                                    let address = attempt.address.clone();
-                                    let tcp = connect(self.names.clone(), address, attempt.pass);
-                                    connecting.spawn(async { (attempt, tcp.await) });
-                                }
-                                continue;
-                            }
-                            Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
-                                Ok(tcp) => {
-            accepted_at = Instant::now();
-            schedules[attempt.source as usize].was_accepted = true;
-                                    let address = attempt.address.clone();
-                                    let session = Session::open(tcp, address, self.introduction());
-                                    opening.spawn(async { (attempt, session.await) });
-                                    continue;
-                                }
-                                Err(fault) => (attempt, Err(fault)),
-                            },
-                            Some(Ok((attempt, session))) = opening.join_next() => match session {
-                                Ok(session) => {
-                                    unready.spawn(async { (attempt, session.ready().await) });
-                                    continue;
-                                }
-                                Err(fault) => (attempt, Err(fault)),
-                            },
-                            Some(Ok(ended)) = unready.join_next() => ended,
-                        };
+                () = sleep_until(next.due.max(accepted_at + restraint)) => {
+                    self.read_token();
+                    if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
+                        let address = attempt.address.clone();
+                        let tcp = connect(self.names.clone(), address, attempt.pass);
+                        connecting.spawn(async { (attempt, tcp.await) });
+                    }
+                    continue;
+                }
+                Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
+                    Ok(tcp) => {
+                        accepted_at = Instant::now();
+                        schedules[attempt.source as usize].was_accepted = true;
+                        let address = attempt.address.clone();
+                        let session = Session::open(tcp, address, self.introduction());
+                        opening.spawn(async { (attempt, session.await) });
+                        continue;
+                    }
+                    Err(fault) => (attempt, Err(fault)),
+                },
+                Some(Ok((attempt, session))) = opening.join_next() => match session {
+                    Ok(session) => {
+                        unready.spawn(async { (attempt, session.ready().await) });
+                        continue;
+                    }
+                    Err(fault) => (attempt, Err(fault)),
+                },
+                Some(Ok(ended)) = unready.join_next() => ended,
+            };
 
             self.last_pass = attempt.pass;
             match result {

@@ -8,7 +8,7 @@ use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Token, limits};
 use quorumd_client::messages::{
     CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, FullElectionView, MaybeTimed,
-    Place, PolledLeader, ReleaseAnswer, Timed,
+    Place, ReleaseAnswer, Timed,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -146,11 +146,19 @@ fn mark_steps(view: &View, entry: Place) -> MaybeTimed<Place> {
 }
 
 /// Leaves out the candidates, because each of them may be polling.
-fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> PolledLeader {
+fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> FullElectionView {
     let machine = &view.machine;
-    let render = |entry: &QueueEntry| mark_steps(view, entry_view(view, status, queue.kind, entry));
-    let leader = machine.holders(queue).first().map(render);
-    PolledLeader::new(queue.name.clone(), leader, machine.revision().get(), machine.epoch().get())
+    let render = |entry: &QueueEntry| entry_view(view, status, queue.kind, entry);
+    let election = ElectionView {
+        name: queue.name.clone(),
+        leader: machine.holders(queue).first().map(render),
+        candidates: Vec::new(),
+        history: None,
+        revision: machine.revision().get(),
+    };
+    let mut election = FullElectionView::new(election, |entry| mark_steps(view, entry));
+    election.epoch = Some(machine.epoch().get());
+    election
 }
 
 fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {

@@ -59,7 +59,7 @@ fn it_returns_for_each_leader_and_value_but_for_no_standby() {
         step(node, "b", "b1", 409);
         step(node, "a", "a2", 200);
     });
-    assert_eq!((changed.get("candidates"), changed.get("history")), (None, None));
+    assert_eq!((&changed["candidates"], changed.get("history")), (&serde_json::json!([]), None));
     let promoted = poll(node, &changed, || leave(node, "a"));
     // The new leader's entry is older than this position.
     let late = poll(node, &changed, || {});
