@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
-use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer};
+use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer, Code};
 use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::terminal::escaped;
 
@@ -30,7 +31,12 @@ pub(crate) struct Agents {
 
 impl Agents {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let mut all = session.client.agents().await?;
+        let mut all = session.client.agents().await.map_err(|error| match error.code() {
+            Some(Code::NoSuchRoute) => {
+                anyhow!("this daemon is too old to list agents: upgrade it").into()
+            }
+            _ => Failure::from(error),
+        })?;
         if let Some(name) = &self.name {
             select(&mut all, name);
 
@@ -69,7 +75,9 @@ fn page(all: &AgentsAnswer) -> String {
 
     let mut parts = Vec::new();
     if all.agents.is_empty() {
-        parts.push("no agents found".to_owned());
+        let is_partial = all.members.iter().any(|member| member.error.is_some());
+        let scope = if is_partial { " on the members that responded" } else { "" };
+        parts.push(format!("no agents found{scope}"));
     } else {
         let head =
             ["AGENT", "ADDRESS", "KEY", "VERSION", "MEMBER", "CONNECTED", "OPEN", "REFUSED", "CA"];

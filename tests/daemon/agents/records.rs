@@ -231,6 +231,8 @@ fn a_failed_command_is_down_although_its_supervisor_has_exited() {
     let pod = agents.agent("shop", "pod");
     expect_ctl(&pod.socket, 1, "elect web -- false");
     assert_eq!(alerts(&agents), "web down");
+    let problem = services(&agents)[0]["problem"].to_string();
+    assert!(problem.contains("pod@shop: the command exited with status 1"), "{problem}");
     expect_ctl(&pod.socket, 0, "elect web -- true");
     assert_eq!(services(&agents), json!([]));
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use quorumd_base::age_ms;
 use quorumd_client::messages::{
-    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceKind, ServiceProblem,
-    ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
+    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure, ServiceKind,
+    ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
 
 use super::agreement::Files;
@@ -345,9 +345,19 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
         host: rule.clone(),
         state: CandidateState::Absent,
         detail: String::new(),
-        failure: None,
+        failure: last_failure(rule, entry),
     });
     all.chain(missed).collect()
+}
+
+/// Returns why the last holder has failed, if it was behind an agent of this `@RULE`.
+fn last_failure(rule: &str, entry: &Entry) -> Option<ServiceFailure> {
+    let last = entry.history.first().filter(|last| last.end == EndReason::Failed)?;
+    let host = last.node.as_deref().filter(|host| host.ends_with(rule))?;
+    Some(ServiceFailure {
+        at_ms: last.until_ms,
+        detail: format!("{host}: {}", last.cause.as_ref()?),
+    })
 }
 
 fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> CandidateView {
@@ -443,7 +453,8 @@ fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if host.starts_with('@') => {
-            format!("no agent of {host} has a candidate")
+            let cause = failure.as_ref().map(|it| format!(" ({})", it.detail));
+            format!("no agent of {host} has a candidate{}", cause.unwrap_or_default())
         }
         CandidateState::Absent if Remark::read(detail) == Remark::Application => {
             format!("no copy of the application is calling on {host}")
