@@ -125,23 +125,18 @@ class WithScript(unittest.TestCase):
             self.assertIn(b"POST", self.last_of(3))
         self.assertIn(b"DELETE", self.requests.get(timeout=PATIENCE))
 
-    @unittest.skipIf(sys.version_info < (3, 11), "needs Python 3.11")
-    def test_a_loss_leaves_a_cancelled_block_its_grace_but_no_more(self) -> None:
-        async def main(grace: float, clean_up: float) -> None:
+    def test_a_loss_stops_work_at_once_that_has_survived_a_cancellation(self) -> None:
+        async def main() -> None:
             client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
-            async with client.candidate("a").lead(grace=grace) as leadership:
-                try:
+            async with client.candidate("a").lead(grace=2 * PATIENCE):
+                # A `TaskGroup` whose child has failed leaves the task in the same state.
+                with contextlib.suppress(asyncio.CancelledError):
                     some(asyncio.current_task()).cancel()
-                    await asyncio.sleep(PATIENCE)
-                finally:
-                    await leadership.lost()
-                    await asyncio.sleep(clean_up)
-                    finished.append(clean_up)
+                    await asyncio.sleep(0)
+                await asyncio.sleep(PATIENCE)
+                self.fail("the work has gone on")
 
-        finished: list[float] = []
-        self.assertRaises(asyncio.CancelledError, asyncio.run, main(PATIENCE, 0.1))
-        self.assertRaises(asyncio.CancelledError, asyncio.run, main(0.1, PATIENCE))
-        self.assertEqual(finished, [0.1])
+        self.assertRaises((quorumd.HoldLost, asyncio.CancelledError), asyncio.run, main())
 
     def test_the_asyncio_recipe_flushes_and_exits_if_sigterm_meets_a_loss(self) -> None:
         page = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")

@@ -219,18 +219,13 @@ class AsyncHold(BaseHold, AsyncOwner):
 
 
 class CancelOnLoss:
-    """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline.
+    """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline."""
 
-    A task that is already being cancelled first gets up to `grace` to finish its clean-up. Only
-    Python 3.11 and newer can tell that.
-    """
-
-    def __init__(self, standing: Validity, grace: float = 0) -> None:
+    def __init__(self, standing: Validity) -> None:
         task = asyncio.current_task()
         assert task
         self._task = task
         self._standing = standing
-        self._grace = grace
         self._has_ended = False
         self._has_cancelled = False
         if sys.version_info >= (3, 11):
@@ -242,19 +237,8 @@ class CancelOnLoss:
 
     def _look(self) -> None:
         loss = self._standing.state().loss
-        if not loss or loss.kind == "released" or self._has_ended or self._has_cancelled:
-            return
-        left = min(self._grace, self._standing.latest_deadline - now())
-        if left > 0 and self._is_being_cancelled():
-            self._listening.callback(self._task.get_loop().call_later(left, self._cancel).cancel)
-        else:
-            self._cancel()
-
-    def _is_being_cancelled(self) -> bool:
-        return sys.version_info >= (3, 11) and self._task.cancelling() > self._cancellations
-
-    def _cancel(self) -> None:
-        self._has_cancelled = self._has_cancelled or self._task.cancel()
+        if loss and loss.kind != "released" and not (self._has_ended or self._has_cancelled):
+            self._has_cancelled = self._task.cancel()
 
     def end(self) -> bool:
         """Returns True if the loss has cancelled the task, and nothing else has."""

@@ -231,7 +231,7 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
 
     async def __aenter__(self) -> Self:
         await self._enter()
-        self._block = CancelOnLoss(self._term(), self._grace)
+        self._block = CancelOnLoss(self._term())
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
