@@ -10,8 +10,8 @@ use quorumd_testkit::scripted_daemon::{
 
 use super::{
     AcquireOptions, Applied, BootInstant, Client, Code, Condition, Error, GetOptions,
-    IdempotencyKey, ListOptions, Loss, PutCondition, PutOptions, ReadOptions, Target, Turn,
-    WatchMessage, WatchOptions, WatchStep, WriteOptions,
+    IdempotencyKey, ListOptions, Loss, PutCondition, PutOptions, ReadOptions, StopCause, Target,
+    Turn, WatchMessage, WatchOptions, WatchStep, WriteOptions,
 };
 
 const PUT_ANSWER: &str =
@@ -440,6 +440,29 @@ async fn release_returns_after_the_lease_is_revoked() {
     assert_eq!(hold.release().await.unwrap().revision, 9);
     let revoked = |seen: &&Seen| seen.line() == "DELETE /v1/leases/a1";
     assert_eq!(daemon.seen().iter().filter(revoked).count(), 1, "dropping sends no request");
+}
+
+#[tokio::test]
+async fn a_release_that_fails_is_repeated_with_its_cause() {
+    let (stream, reply) = StreamHandle::new();
+    let reply = Mutex::new(Some(reply));
+    let revoke = in_turn(vec![|| Reply::problem(503, "unavailable", "no"), lease_revoked]);
+    let daemon = ScriptedDaemon::start(move |seen| match (&*seen.method, &*seen.target) {
+        ("DELETE", _) => revoke(seen),
+        ("POST", "/v1/leases") => lease_granted(),
+        ("POST", _) => reply.lock().unwrap().take().unwrap_or(Reply::Silence),
+        _ => lease_answer(9_000),
+    });
+    stream.line(HELD);
+    let hold = Client::new(&daemon.socket).lock("l", &AcquireOptions::default()).await.unwrap();
+    let cause = StopCause { text: "crash".to_owned(), has_failed: true };
+    hold.release_with_cause(&cause).await.unwrap_err();
+
+    let releases = || Vec::from_iter(daemon.seen().into_iter().filter(|it| it.method == "DELETE"));
+    while releases().len() < 2 {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(releases()[1].target, "/v1/leases/a1?cause=crash&failed=true");
 }
 
 #[tokio::test]

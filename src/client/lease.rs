@@ -10,7 +10,7 @@ use super::clock::BootInstant;
 use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{
-    AcquireRequest, CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer,
+    AcquireRequest, CampaignRequest, Code, ElectionMessage, ElectionView, ElectionsAnswer,
     FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, GrantLeaseRequest,
     HeldAnswer, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer,
     LockView, LocksAnswer, MaybeTimed, ReleaseAnswer, RevokeAnswer,
@@ -105,16 +105,24 @@ impl Client {
         self.json(&call.write(options)).await
     }
 
-    pub(super) async fn revoke_lease_for(
+    /// Revokes a lease, and records the cause if all members can store it.
+    #[doc(hidden)]
+    pub async fn revoke_lease_for(
         &self,
         lease: HexId,
         cause: Option<&StopCause>,
         options: &WriteOptions,
     ) -> Result<RevokeAnswer, Error> {
-        let call = lease_call(Method::DELETE, lease, "")
-            .query_some("cause", cause.map(|it| &it.text))
-            .query_if("failed", cause.is_some_and(|it| it.has_failed));
-        self.json(&call.write(options).harmless_to_repeat()).await
+        let call = lease_call(Method::DELETE, lease, "").write(options).harmless_to_repeat();
+        if let Some(StopCause { text, has_failed }) = cause {
+            let with_cause = call.clone().query("cause", text).query_if("failed", *has_failed);
+            match self.json(&with_cause).await {
+                // An older daemon refuses the cause.
+                Err(error) if error.code() == Some(Code::InvalidRequest) => {}
+                response => return response,
+            }
+        }
+        self.json(&call).await
     }
 
     /// Acquires a lock under the existing lease of the request, which also keeps it.

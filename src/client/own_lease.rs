@@ -13,7 +13,7 @@ use super::call::{Client, IdempotencyKey, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::hold::StopCause;
-use super::messages::{Applied, Bind, Code, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::messages::{Applied, Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
 use super::tether::Tether;
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
@@ -35,6 +35,8 @@ pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
     pub(super) revokes_on_drop: bool,
+    /// The cause of a release that has begun. Without it, a crash would look like an orderly stop.
+    cause: Option<StopCause>,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
     /// Renews a lease of the kind [`LeaseKind::Background`] until a `Hold` does.
@@ -148,6 +150,7 @@ impl OwnLease {
             lease,
             runtime: Handle::current(),
             revokes_on_drop: true,
+            cause: None,
             tether: None,
             renewer: JoinSet::new(),
         }
@@ -176,13 +179,8 @@ impl OwnLease {
             },
         };
         let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
-        let mut revoked = client.revoke_lease_for(*id, cause, &options).await;
-        // An older daemon refuses the cause.
-        if cause.is_some()
-            && revoked.as_ref().is_err_and(|it| it.code() == Some(Code::InvalidRequest))
-        {
-            revoked = client.revoke_lease(*id, &options).await;
-        }
+        self.cause = cause.cloned();
+        let revoked = client.revoke_lease_for(*id, cause, &options).await;
         self.revokes_on_drop = revoked.is_err();
         revoked
     }
@@ -194,10 +192,11 @@ impl Drop for OwnLease {
             return;
         }
         let Lease { client, id, .. } = self.lease.clone();
-        let tether = self.tether.take();
+        let (tether, cause) = (self.tether.take(), self.cause.take());
         self.runtime.spawn(async move {
+            let retrying = WriteOptions::retrying(REVOKE_FOR);
             // This fails if the lease has already ended.
-            let _ = client.revoke_lease(id, &WriteOptions::retrying(REVOKE_FOR)).await;
+            let _ = client.revoke_lease_for(id, cause.as_ref(), &retrying).await;
             // A runtime that ends before this line drops the tether too, which ends the lease.
             drop(tether);
         });

@@ -14,7 +14,7 @@ use quorumd_client::{
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::needed_ttl::needed_ttl;
 use super::reporter::Reporter;
@@ -251,7 +251,8 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
         let mut files = listing.0.file.subscribe();
         let lacks_work = files.borrow().as_ref().is_some_and(|file| !file.has_work);
 
-        let sent = listing.send_once(&client, &id).await;
+        let report = || listing.send_once(&client, &id);
+        let sent = if is_last { send_last(report).await } else { report().await };
         match &sent {
             Ok(()) => has_warned = false,
             Err(error) if is_refusal(error) && !has_warned => {
@@ -276,7 +277,7 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
             stays = &mut end => match stays {
                 Ok(true) => is_last = true,
                 // After a failure, `quorumctl services remove` helps.
-                Ok(false) => return drop(client.delete_report(&id).await),
+                Ok(false) => return drop(send_last(|| client.delete_report(&id)).await),
                 Err(_) => return,
             },
             Ok(()) = reports.changed() => {}
@@ -287,8 +288,28 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
     }
 }
 
+/// Repeats the last request while the sidecar responds that it cannot serve it now. No later report
+/// would correct the list, so an orderly end would raise an alert.
+async fn send_last<T, F>(request: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let last_attempt = Instant::now() + END_WITHIN - RETRY_PAUSE;
+    loop {
+        let result = request().await;
+        let may_pass = result.as_ref().is_err_and(|it| it.is_transient() && it.problem().is_some());
+        if !may_pass || Instant::now() >= last_attempt {
+            return result;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::Relaxed;
+
     use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
 
     use super::*;
@@ -307,5 +328,21 @@ mod tests {
         let id = ServiceId::parse("service/db").unwrap();
         listing.send_once(&Client::new(&daemon.socket), &id).await.unwrap();
         assert_eq!(daemon.seen().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn the_last_request_is_repeated_while_the_sidecar_has_no_member() {
+        for (stays, method, sent) in [(true, "PUT", 3), (false, "DELETE", 2)] {
+            let requests = AtomicUsize::new(0);
+            let daemon = ScriptedDaemon::start(move |_| match requests.fetch_add(1, Relaxed) {
+                1 => Reply::problem(503, "unavailable", "no"),
+                _ => Reply::json(200, r#"{"hosts": []}"#),
+            });
+            let listing = Listing::default();
+            listing.set(CandidateState::Standby, "");
+            let id = ServiceId::parse("job/report").unwrap();
+            listing.publish(&Client::new(&daemon.socket), id).end(stays).await;
+            assert_eq!(daemon.seen().iter().filter(|it| it.method == method).count(), sent);
+        }
     }
 }

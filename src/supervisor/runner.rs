@@ -218,9 +218,10 @@ impl<'a> Runner<'a> {
     pub(super) async fn release(&self, hold: Hold, cause: Option<StopCause>) {
         let lease = hold.lease();
         let valid_until = hold.valid_until();
+        let cause = cause.map(|cause| StopCause { text: clipped(&cause.text), ..cause });
         let release = async {
-            let Some(cause) = cause else { return hold.release().await };
-            hold.release_with_cause(&StopCause { text: clipped(&cause.text), ..cause }).await
+            let Some(cause) = &cause else { return hold.release().await };
+            hold.release_with_cause(cause).await
         };
 
         // If the daemon is unavailable, revoking the lease still spares the next holder the wait
@@ -228,7 +229,8 @@ impl<'a> Runner<'a> {
         if let Ok(Err(error)) = timeout(RELEASE_WITHIN, release).await
             && error.is_transient()
         {
-            let _ = timeout(valid_until.remaining(), revoke(self.client, lease)).await;
+            let _ =
+                timeout(valid_until.remaining(), revoke(self.client, lease, cause.as_ref())).await;
         }
     }
 }
@@ -251,9 +253,9 @@ pub(super) async fn reached(deadline: Option<BootInstant>) {
 }
 
 /// Revokes a lease. If that fails, the lease has ended or will expire.
-pub(super) async fn revoke(client: &Client, lease: HexId) {
+pub(super) async fn revoke(client: &Client, lease: HexId, cause: Option<&StopCause>) {
     let retrying = WriteOptions::retrying(RELEASE_WITHIN);
-    let _ = timeout(RELEASE_WITHIN, client.revoke_lease(lease, &retrying)).await;
+    let _ = timeout(RELEASE_WITHIN, client.revoke_lease_for(lease, cause, &retrying)).await;
 }
 
 fn change_line(state: &HoldState) -> String {

@@ -42,7 +42,7 @@ pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure
     let client = &socket.map_or_else(Client::from_env, Client::new).with_priority(Priority::System);
     let Some(begin) = begin else {
         if let Some(lease) = lease {
-            revoke(client, lease).await;
+            revoke(client, lease, None).await;
         }
         return Ok(CANNOT_RUN);
     };

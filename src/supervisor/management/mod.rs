@@ -343,7 +343,7 @@ impl<'a> Management<'a> {
             && let Some(lease) = self.marker.lease
             && self.parts.are_addresses_absent()
         {
-            revoke(self.client, lease).await;
+            revoke(self.client, lease, None).await;
         }
         Ok(())
     }
