@@ -69,8 +69,6 @@ struct Schedule {
     pass: usize,
     pause: Duration,
     open_attempts: u32,
-    /// True if an address has accepted a connection during this pass.
-    was_accepted: bool,
 }
 
 /// One address in one pass.
@@ -146,7 +144,6 @@ impl Dialer {
                 Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
                     Ok(tcp) => {
                         accepted_at = Instant::now();
-                        schedules[attempt.source as usize].was_accepted = true;
                         let address = attempt.address.clone();
                         let session = Session::open(tcp, address, self.introduction());
                         opening.spawn(async { (attempt, session.await) });
@@ -165,12 +162,16 @@ impl Dialer {
             };
 
             self.last_pass = attempt.pass;
-            match result {
+            let fault = match result {
                 Ok(session) => return session,
-                Err(fault) => report(format!("{}: {fault}", attempt.address)),
-            }
-            let is_early = began_at.elapsed() < HURRY_FOR;
-            let urgency = if is_early { self.grants.urgency() } else { Urgency::Ordinary };
+                Err(fault) => fault,
+            };
+            report(format!("{}: {fault}", attempt.address));
+
+            // A proxy without a backend ends the handshake. Neither fault keeps a member busy.
+            let may_hurry = matches!(fault, Fault::Connect(_) | Fault::Handshake(_))
+                && began_at.elapsed() < HURRY_FOR;
+            let urgency = if may_hurry { self.grants.urgency() } else { Urgency::Ordinary };
             schedules[attempt.source as usize].attempt_failed(Instant::now(), urgency);
         }
     }
@@ -198,7 +199,6 @@ impl Dialer {
             pass: self.last_pass,
             pause: STAGGER / 4,
             open_attempts: 0,
-            was_accepted: false,
         })
     }
 
@@ -256,7 +256,6 @@ impl Schedule {
         if self.is_pass_over() {
             self.untried = dialer.addresses(self.source).into_iter();
             self.pass += 1;
-            self.was_accepted = false;
         }
         let address = self.untried.next();
         self.open_attempts += u32::from(address.is_some());
@@ -274,8 +273,7 @@ impl Schedule {
         self.open_attempts -= 1;
         let pause = if !self.is_pass_over() {
             Duration::ZERO
-        } else if urgency == Urgency::Holder && !self.was_accepted {
-            // Nobody listens, so no busy member suffers from the hurry.
+        } else if urgency == Urgency::Holder {
             jittered(HURRIED_PAUSE)
         } else {
             self.pause

@@ -30,7 +30,7 @@ const SNAPSHOT: &str = "GET /v1/watch?prefix=item/&initial=true";
 struct Mocked {
     agent: Agent,
     address: SocketAddr,
-    /// Until then, new connections are closed at once, as by a member that is too busy.
+    /// Until then, new connections are closed at once, as by a proxy without a backend.
     down_until: Arc<Mutex<Instant>>,
     _runtime: Runtime,
     _directory: TempDir,
@@ -143,7 +143,7 @@ fn only_an_agent_with_grants_hurries_and_surveys_after_a_restart() {
 }
 
 #[test]
-fn only_an_agent_with_holders_dials_quickly_and_only_where_nobody_listens() {
+fn only_an_agent_with_holders_dials_quickly_while_no_member_responds() {
     /// The most passes that fit into this outage if the pause doubles.
     const UNHURRIED_MAX: usize = 8;
 
@@ -155,17 +155,17 @@ fn only_an_agent_with_holders_dials_quickly_and_only_where_nobody_listens() {
     });
     let mocked = Mocked::start(&hints);
     let accepted = || get(&mocked.agent.socket, "/number").expect(200).number("number");
-    let refused_passes_in_outage = || {
+    let passes_in_outage = || {
         let (logged_before, accepted_before) = (mocked.agent.log().len(), accepted());
         *mocked.down_until.lock().unwrap() = Instant::now() + Duration::from_secs(3);
         mocked.assert_reconnects_after("/close");
-        assert!(accepted() - accepted_before <= UNHURRIED_MAX as u64);
         let log = mocked.agent.log().split_off(logged_before);
-        hints.iter().map(|hint| log.matches(&format!("{hint}: ")).count()).max().unwrap()
+        let refused = hints.iter().map(|hint| log.matches(&format!("{hint}: ")).count()).max();
+        [refused.unwrap(), (accepted() - accepted_before) as usize]
     };
-    assert!(refused_passes_in_outage() <= UNHURRIED_MAX);
+    assert_eq!(passes_in_outage().map(|passes| passes > UNHURRIED_MAX), [false; 2]);
     post(&mocked.agent.socket, "/v1/lead/x?for=1h&id=a", "").expect(200);
-    assert!(refused_passes_in_outage() > UNHURRIED_MAX);
+    assert_eq!(passes_in_outage().map(|passes| passes > UNHURRIED_MAX), [true; 2]);
 }
 
 #[test]
