@@ -18,12 +18,15 @@ use crate::api::for_agent::ApiError;
 
 /// How often a lingering agent looks whether it is still needed.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// For how long a caller still counts as a holder after its lease has ended. A supervisor withdraws
+/// its report only then, and would be missed if the agent had already exited.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
 /// The state of `--linger`.
 #[derive(Default)]
 pub(super) struct Linger {
     has_begun: watch::Sender<bool>,
-    /// The deadline that callers have last been told for each lease.
+    /// Until when the caller of each lease needs the agent.
     leases: Mutex<HashMap<u64, Instant>>,
     /// Each open request of a holder has this for reading, because a release must not be cut off.
     holder_requests: RwLock<()>,
@@ -36,7 +39,7 @@ pub(super) enum Intent {
     AcquireTimed,
     /// It asks for a lease, or for a queue entry under a lease.
     AcquireLeased,
-    /// It renews or releases a grant.
+    /// It renews or releases a grant, or reports on the work under it.
     Hold,
     Other,
 }
@@ -57,7 +60,7 @@ impl Linger {
     ) {
         self.has_begun.send_replace(true);
         inherited_grants.await;
-        while has_timed_grants() || self.has_leases() || self.holder_requests.try_write().is_err() {
+        while has_timed_grants() || self.has_holders() {
             sleep(LOOK_EVERY).await;
         }
     }
@@ -113,16 +116,21 @@ impl Linger {
         true
     }
 
-    /// Forgets a lease that has ended. `id` is as in a path.
-    pub(super) fn forget_lease(&self, id: &str) {
-        if let Ok(lease) = u64::from_str_radix(id, 16) {
-            self.leases().remove(&lease);
+    /// Notes that a lease has ended. `id` is as in a path.
+    pub(super) fn note_end(&self, id: &str) {
+        if let Ok(lease) = u64::from_str_radix(id, 16)
+            && let Some(deadline) = self.leases().get_mut(&lease)
+        {
+            *deadline = (Instant::now() + WITHDRAWAL_TIME).min(*deadline);
         }
     }
 
-    pub(super) fn has_leases(&self) -> bool {
+    /// Returns true if a lease is valid, or a renewal or release is open. After a restart, only
+    /// such a request shows a holder.
+    pub(super) fn has_holders(&self) -> bool {
         let now = Instant::now();
         self.leases().values().any(|deadline| *deadline > now)
+            || self.holder_requests.try_write().is_err()
     }
 
     fn leases(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {

@@ -287,7 +287,7 @@ impl Agent {
     fn intent(&self, caller: &Caller, call: &Call) -> Intent {
         let (relay, name) = call.relay();
         match call.usage() {
-            Some(Usage::Hold) => Intent::Hold,
+            Some(Usage::Hold | Usage::Report) => Intent::Hold,
             Some(Usage::Step) if self.grants.candidates.leads(caller, name, call) => Intent::Hold,
             Some(Usage::Step) => Intent::AcquireTimed,
             Some(Usage::Lock) if call.param("token").is_some() => Intent::Hold,
@@ -325,7 +325,7 @@ impl Agent {
                     (Relay::Renew, StatusCode::OK, Either::Left(Body::Full(json))) => {
                         linger.note_lease(json);
                     }
-                    (_, StatusCode::OK | StatusCode::NOT_FOUND, _) => linger.forget_lease(name),
+                    (_, StatusCode::OK | StatusCode::NOT_FOUND, _) => linger.note_end(name),
                     _ => {}
                 }
                 Ok(reply)

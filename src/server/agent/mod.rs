@@ -82,7 +82,7 @@ impl Grants {
     }
 
     fn urgency(&self) -> Urgency {
-        if self.has_holders() || self.linger.has_leases() {
+        if self.has_holders() || self.linger.has_holders() {
             Urgency::Holder
         } else {
             Urgency::Ordinary

@@ -21,7 +21,7 @@ fn terminate(agent: &Agent) {
     signal(agent.process.as_ref().unwrap().0.id(), Signal::TERM);
 }
 
-fn begin_to_linger(agent: &Agent) {
+pub(super) fn begin_to_linger(agent: &Agent) {
     terminate(agent);
     wait_until("the agent lingers", || {
         get(&agent.socket, "/readyz").text().contains("shutting_down").then_some(())

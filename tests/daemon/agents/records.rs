@@ -1,18 +1,23 @@
 //! Checks that elections and jobs behind agents are listed, and when they raise alerts.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::linger::begin_to_linger;
 use super::port::{STEP, one_voter};
 use crate::support::agents::{ALL, Agent, AgentCluster, Direct};
 use crate::support::harness::{Process, expect_ctl, has, quorumctl, signal, wait_until};
-use crate::support::http::{Answer, ask, post};
+use crate::support::http::{Answer, ask, get, post};
 
 /// What an agent sends when the process of its candidate has exited.
 const EXITED: &[(&str, &str)] =
     &[("quorumd-agent-step", r#"{"identity":"one","departure":"exited"}"#)];
+/// What a lingering agent sends for a standby.
+const DISMISSED: &[(&str, &str)] =
+    &[("quorumd-agent-step", r#"{"identity":"one","departure":"barred"}"#)];
 
 #[track_caller]
 fn ctl(agents: &AgentCluster, status: i32, line: &str) -> String {
@@ -151,6 +156,43 @@ fn a_standby_that_its_lingering_agent_dismisses_last_pages_nobody() {
 }
 
 #[test]
+fn a_repeated_dismissal_of_the_last_standby_pages_nobody() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let leader = agents.agent("shop", "one");
+    step(&leader).expect(200);
+    let standby = connect(&agents, "shop", "two");
+    standby.ask("POST /v1/lead/billing?for=1h", STEP, "").expect(409);
+    leave(&leader);
+    wait_until("the standby's entry has ended", || {
+        standby.get("/v1/elections/billing").json()["leader"].is_null().then_some(())
+    });
+
+    standby.ask("DELETE /v1/lead/billing", DISMISSED, "").expect(200);
+    assert_eq!(alerts(&agents), "");
+}
+
+#[test]
+fn a_supervisor_that_stops_together_with_its_lingering_agent_pages_nobody() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let mut pod = agents.agent_with("shop", "pod", &["--linger", "1m"]);
+    let lease = post(&pod.socket, "/v1/leases", r#"{"ttl":"1h"}"#).json()["lease"].take();
+    ask(&pod.socket, "PUT /v1/reports/election/web", &[], br#"{"state":"standby","since_ms":1}"#)
+        .expect(200);
+    begin_to_linger(&pod);
+
+    // A supervisor withdraws only after its release, and a busy one does so late.
+    let release = format!("DELETE /v1/leases/{}", lease.as_str().unwrap());
+    ask(&pod.socket, &release, &[], b"").expect(200);
+    let busy_until = Instant::now() + Duration::from_millis(100);
+    while Instant::now() < busy_until {
+        get(&pod.socket, "/healthz").expect(200);
+    }
+    ask(&pod.socket, "DELETE /v1/reports/election/web", &[], b"").expect(200);
+    assert!(pod.process.as_mut().unwrap().until_ended().success());
+    assert_eq!(services(&agents), json!([]));
+}
+
+#[test]
 fn the_last_run_of_a_job_counts_whichever_pod_it_had() {
     let agents = one_voter(&[("shop", ALL)]);
     let [one, two] = ["one", "two"].map(|name| agents.agent("shop", name));
@@ -265,6 +307,24 @@ fn only_the_last_leader_ends_an_outage_with_a_late_delete() {
         leave(pod);
         assert_eq!(alerts(&agents), left);
     }
+}
+
+#[test]
+fn a_standby_whose_delete_comes_after_its_entry_has_ended_pages_nobody() {
+    let agents = one_voter(&[("shop", ALL)]);
+    let [one, two] = ["one", "two"].map(|name| agents.agent("shop", name));
+    step(&one).expect(200);
+    step(&two).expect(409);
+    leave(&one);
+    until_alerts(&agents, "billing down");
+    wait_until("the standby's entry has ended", || {
+        agents.cluster.nodes[0].get("/v1/elections/billing").json()["leader"]
+            .is_null()
+            .then_some(())
+    });
+
+    leave(&two);
+    assert_eq!(alerts(&agents), "");
 }
 
 #[test]

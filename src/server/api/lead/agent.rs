@@ -4,7 +4,7 @@
 
 use http::Response;
 use quorumd_base::limits;
-use quorumd_client::messages::ServiceId;
+use quorumd_client::messages::{EndReason, ServiceId};
 use quorumd_engine::replica::{AgentDeparture, Departure};
 use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
@@ -93,25 +93,27 @@ pub(super) fn is_orderly(
     queue: &QueueName,
     service: &ServiceId,
 ) -> bool {
-    // Only the last leader's host may end an outage: its `DELETE` can be late, or be repeated.
+    let is_own = order.departure.is_none();
+    let is_dismissal = matches!(order.departure, Some(AgentDeparture::Barred))
+        && obstacle(context, service, &context.node.view().machine).is_none();
+    if !is_own && !is_dismissal {
+        return false;
+    }
+
+    // A `DELETE` can be late, or be repeated. After a crash, only that of the last leader counts.
     if let Some(history) = history_if_down(&context.node, service) {
-        let last = history.first().and_then(|last| last.node.as_deref());
-        return order.departure.is_none()
-            && last == context.agent.as_ref().map(|agent| agent.name.as_str());
+        let own_name = context.agent.as_ref().map(|agent| agent.name.as_str());
+        return history.first().is_none_or(|last| {
+            let has_resigned = last.end == EndReason::Released && last.cause.is_none();
+            has_resigned || (is_own && last.node.as_deref() == own_name)
+        });
     }
 
     let host = context.node.owner();
     let machine = &context.node.view().machine;
     let is_standby =
         |it: Candidate<'_>| it.lease.awaits_first_step() && !machine.is_outdated(it.token);
-    match order.departure {
-        None => true,
-        Some(AgentDeparture::Barred) => {
-            obstacle(context, service, machine).is_none()
-                && machine.candidate(host, queue, &order.identity).is_some_and(is_standby)
-        }
-        Some(AgentDeparture::Exited | AgentDeparture::Silent) => false,
-    }
+    is_own || machine.candidate(host, queue, &order.identity).is_some_and(is_standby)
 }
 
 pub(super) fn with_note(mut response: Response<Body>, note: StepNote) -> Response<Body> {

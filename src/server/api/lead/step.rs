@@ -248,9 +248,10 @@ impl Campaign<'_> {
             if let Some(left_at) = self.left_at() {
                 // That `DELETE` may have overtaken this request's write.
                 if joined.is_some() {
-                    let NamedCandidate { queue, identity, .. } = &self.candidate;
+                    let NamedCandidate { queue, identity, service, .. } = &self.candidate;
                     let timeout = deadline.since(Clock.instant());
                     release_entry(self.context, queue, identity, left_at, timeout).await?;
+                    applications::unlist_if_last(node, self.uid, service, timeout).await?;
                 }
                 return Err(ApiError::step_refused(LEFT));
             }
