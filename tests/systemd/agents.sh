@@ -60,7 +60,7 @@ agent_host() {
 }
 
 unreadable_token() {
-    follow_page guides/agents.md 'Stop one'
+    follow_page guides/agents.md 'Stop an agent'
     fails_with 'run: systemctl status quorumd-agent' inside web4 quorumctl doctor
     inside web4 chown root $AGENT_TOKEN
     fails_with 'quorumd-agent.service failed' inside web4 systemctl start quorumd-agent
