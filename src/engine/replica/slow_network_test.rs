@@ -100,6 +100,7 @@ fn leader_that_loses_packets_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_stays_if_no_voter_is_better_connected() {
     for positions in [&[0, 1, 2][..], &[1], &[1, 2]] {
         let (mut cluster, nodes) = three();

@@ -362,6 +362,7 @@ fn random_step(model: &Model, rng: &mut Rng) -> Step {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_each_point_of_a_save_leaves_before_or_after() {
     let rng = &mut Rng::new(4);
     let owner = identity(7);

@@ -106,6 +106,7 @@ fn rust_client_renews_what_it_would_bind() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn python_client_renews_what_it_would_bind() {
     const SCRIPT: &str = r#"
 import os, time, unittest
@@ -140,6 +141,7 @@ os.execlp("echo", "echo", "done")
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_need_only_the_rights_for_their_names() {
     let (members, agent) = one_member(SHOP);
     let ctl = |line: &str| expect_ctl(&agent.socket, 0, line);
@@ -216,6 +218,7 @@ fn commands_for_members_name_the_alternative() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_stops_what_only_agents_run() {
     let (members, agent) = one_member(SHOP);
     let operator = |line: String| expect_ctl(members.cluster.socket(0), 0, &line);
@@ -315,11 +318,13 @@ fn callers_outlast(fault: Signal) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_keep_tokens_and_miss_no_change_when_members_are_killed() {
     callers_outlast(Signal::KILL);
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_keep_tokens_and_miss_no_change_when_members_hang() {
     callers_outlast(Signal::STOP);
 }

@@ -146,6 +146,7 @@ fn a_release_outlasts_an_outage_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_whose_agent_hangs_blocks_the_lock_only_briefly() {
     let site = AgentCluster::start(&[("shop", ALL)]);
     let agent = site.agent("shop", "pod");

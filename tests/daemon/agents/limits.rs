@@ -142,6 +142,7 @@ fn assert_holders_work(agent: &Direct) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_that_never_reads_uses_up_only_the_memory_of_its_rule() {
     let agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000")), ("bank", ALL)]);
     let member = &agents.cluster.nodes[0];
@@ -197,6 +198,7 @@ fn holders_and_local_callers_go_on_while_the_memory_for_agents_is_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rule_has_only_a_share_of_the_remembered_results_of_transactions() {
     let mut agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000")), ("bank", ALL)]);
     agents.cluster.nodes[0].put("large", &"x".repeat(64_000));

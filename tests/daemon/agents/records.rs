@@ -114,6 +114,7 @@ fn a_crashed_application_is_down_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollout_and_a_last_delete_page_nobody() {
     let agents = AgentCluster::start(&[("shop", ALL)]);
     let start = |n: usize| {
@@ -156,6 +157,7 @@ fn a_standby_that_its_lingering_agent_dismisses_last_pages_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repeated_dismissal_of_the_last_standby_pages_nobody() {
     let agents = one_voter(&[("shop", ALL)]);
     let leader = agents.agent("shop", "one");
@@ -310,6 +312,7 @@ fn only_the_last_leader_ends_an_outage_with_a_late_delete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_standby_whose_delete_comes_after_its_entry_has_ended_pages_nobody() {
     let agents = one_voter(&[("shop", ALL)]);
     let [one, two] = ["one", "two"].map(|name| agents.agent("shop", name));
@@ -363,6 +366,7 @@ fn a_rule_changes_only_its_own_alerts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rule_at_its_limit_still_leads_and_crowds_out_nobody() {
     let agents = one_voter(&[("shop", &format!("{ALL}, max_rate: 50000")), ("bank", ALL)]);
     let [shop, bank] = ["shop", "bank"].map(|rule| connect(&agents, rule, "pod"));

@@ -65,6 +65,7 @@ fn the_list_has_the_agents_and_keys_of_all_members_and_names_a_silent_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_list_of_several_pages_has_each_row_once() {
     check_pages(210);
 }

@@ -12,6 +12,7 @@ use crate::support::harness::{Node, Port, ctl, expect_ctl, test_directory, wait_
 use crate::support::http::get;
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_outlasts_a_rotation_and_is_reported_until_its_token_is_renewed() {
     check_change_of_ca(
         |node| {

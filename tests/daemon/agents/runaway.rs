@@ -85,6 +85,7 @@ fn every_kind_of_scan_waits_for_its_rule_and_nothing_else_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_and_its_followers_do_not_wait_for_the_scans_of_standbys() {
     let site = one_voter(&[("shop", ALL)]);
     fill(&site, "job/", 100);
@@ -130,6 +131,7 @@ fn no_scan_waits_for_the_commit_of_another() {
 /// The logs get all room for responses. Three lists wait for it with all room for records, for
 /// which the fourth waits in its turn.
 #[test]
+#[ignore = "slow"]
 fn scans_that_have_waited_for_memory_do_not_block_each_other() {
     let site = one_voter(&[("shop", &format!("{ALL}, max_rate: 1000000"))]);
     let member = &site.cluster.nodes[0];

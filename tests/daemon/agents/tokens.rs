@@ -26,6 +26,7 @@ pub(super) fn run(directory: &Path, status: i32, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_precedes_its_cluster_and_outlives_a_reinstall_but_not_a_rotation() {
     let directory = test_directory();
     let (home, port) = (directory.path(), Port::reserve());

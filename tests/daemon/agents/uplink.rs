@@ -309,6 +309,7 @@ fn assert_gets_snapshot(agent: &Agent) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_drops_only_the_callers_that_leave_a_snapshot_unread() {
     let site = with_many_keys();
     let agent = site.agent("shop", "pod");
@@ -318,7 +319,7 @@ fn an_agent_drops_only_the_callers_that_leave_a_snapshot_unread() {
 
 #[test]
 #[ignore = "long: at the limits of size"]
-fn a_member_drops_an_agent_that_leaves_snapshots_unread() {
+fn long_a_member_drops_an_agent_that_leaves_snapshots_unread() {
     let site = with_many_keys();
     let stuck = site.connect(0, "shop");
     let _hung = [(); 4].map(|()| stuck.send(SNAPSHOT, &[], "").unwrap());

@@ -461,6 +461,7 @@ fn malformed_http_is_never_served() {
 /// The daemon closes connections on which the head of a request arrives too slowly. Many such
 /// connections do not delay other callers.
 #[test]
+#[ignore = "slow"]
 fn slow_callers_do_not_delay_others() {
     let cluster = Cluster::start();
     let socket = cluster.socket(0);

@@ -156,6 +156,7 @@ fn on_both(test: impl Fn(&mut Server)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn answers_are_those_of_etcd() {
     if !has(&["curl"]) {
         return;

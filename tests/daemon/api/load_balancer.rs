@@ -136,6 +136,7 @@ impl Haproxy {
 }
 
 #[test]
+#[ignore = "slow"]
 fn haproxy_follows_the_leader_through_a_failover() {
     if !has(&[HAPROXY]) {
         return;

@@ -199,6 +199,7 @@ fn unread_responses_delay_only_their_own_program_until_it_reads_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_etcd_watch_does_not_keep_the_memory_of_its_largest_message() {
     let daemon = Capped::start();
     let address = daemon.etcd.address.to_string();

@@ -98,6 +98,7 @@ fn promtool_accepts_the_metrics_and_openmetrics_is_sent_on_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn alerts_page_exactly_while_something_is_down() {
     if has(&["promtool"]) {
         let cases = repository("tests/daemon/api/alerts.yml");
@@ -199,6 +200,7 @@ fn alerts_name_the_largest_consumer() {
 /// All rules load, each query of the dashboard returns data, a healthy cluster causes no alert, and
 /// a killed node causes the right ones.
 #[test]
+#[ignore = "slow"]
 fn prometheus_reads_the_examples() {
     if !has(&["curl", "prometheus", "promtool"]) {
         return;

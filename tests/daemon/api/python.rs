@@ -54,11 +54,12 @@ fn run_module(module: &str) {
 
 /// Makes a test of each Python module, so that the modules run in parallel.
 macro_rules! modules {
-    ($($module:ident,)+) => {
+    ($($(#[$attribute:meta])? $module:ident,)+) => {
         const MODULES: &[&str] = &[$(stringify!($module)),+];
 
         mod package_passes_its_tests {
             $(#[test]
+            $(#[$attribute])?
             fn $module() {
                 super::run_module(stringify!($module));
             })+
@@ -67,21 +68,33 @@ macro_rules! modules {
 }
 
 modules! {
+    #[ignore = "slow"]
     test_admin,
     test_api_page,
     test_asyncio,
+    #[ignore = "slow"]
     test_children,
+    #[ignore = "slow"]
     test_endings,
     test_fences,
+    #[ignore = "slow"]
     test_holds,
+    #[ignore = "slow"]
     test_interruptions,
     test_keys,
+    #[ignore = "slow"]
     test_leadership,
+    #[ignore = "slow"]
     test_processes,
+    #[ignore = "slow"]
     test_readme,
+    #[ignore = "slow"]
     test_runtimes,
+    #[ignore = "slow"]
     test_scripted,
+    #[ignore = "slow"]
     test_timed,
+    #[ignore = "slow"]
     test_watch,
 }
 

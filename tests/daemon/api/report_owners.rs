@@ -12,6 +12,7 @@ const FINE: &str = r#"{"state": "standby", "since_ms": 1}"#;
 const FAILED: &str = r#"{"state": "unfit", "since_ms": 1}"#;
 
 #[test]
+#[ignore = "slow"]
 fn job_names_crowd_out_only_further_jobs_of_the_same_user() {
     if !can_send_as_other_users() {
         return;

@@ -49,6 +49,7 @@ fn the_table_has_every_route_and_every_method() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_caller_may_do_what_the_table_says() {
     if !can_send_as_other_users() {
         return;

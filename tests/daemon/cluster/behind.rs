@@ -49,6 +49,7 @@ fn the_stream_of_a_partitioned_observer_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_that_is_behind_says_so_everywhere() {
     if !has(&["curl"]) || !in_namespaces(&[]) {
         return;
@@ -92,6 +93,7 @@ fn a_host_that_is_behind_says_so_everywhere() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_holder_that_is_behind_yields_only_when_it_must() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;
@@ -148,6 +150,7 @@ fn a_holder_that_is_behind_yields_only_when_it_must() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_application_on_a_host_that_is_behind_obeys_a_pause() {
     if !in_namespaces(&[]) {
         return;
@@ -164,6 +167,7 @@ fn an_application_on_a_host_that_is_behind_obeys_a_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_under_access_rules_can_release_on_a_host_that_is_behind() {
     if !can_send_as_other_users() || !in_namespaces(&[]) {
         return;

@@ -139,6 +139,7 @@ fn writes_are_refused_below_the_reserve() {
 /// Without a reserve the disk becomes completely full. Acknowledged writes are kept, refused writes
 /// are not applied, and the daemons recover without a restart.
 #[test]
+#[ignore = "slow"]
 fn completely_full_disk_recovers_without_a_restart() {
     if !in_namespaces(&[]) {
         return;
@@ -220,6 +221,7 @@ pub fn use_up_the_spare_space(full: &Node, other: &Node) {
 /// A follower keeps working with its preallocated log space. When that is used up, it says so
 /// instead of letting requests time out.
 #[test]
+#[ignore = "slow"]
 fn follower_with_a_full_disk_serves_or_refuses_at_once() {
     if !in_namespaces(&[]) {
         return;
@@ -245,6 +247,7 @@ fn follower_with_a_full_disk_serves_or_refuses_at_once() {
 
 /// Such a follower would never learn that one of its callers holds, or no longer holds.
 #[test]
+#[ignore = "slow"]
 fn callers_of_a_follower_that_falls_behind_block_no_lock() {
     if !in_namespaces(&[]) {
         return;

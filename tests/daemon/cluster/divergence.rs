@@ -87,6 +87,7 @@ fn diverged_node_stops_and_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
     let mut cluster = crate::cluster::snapshot::cluster("32MiB");
     cluster.nodes[0].put("victim", "right").expect(201);

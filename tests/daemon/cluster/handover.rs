@@ -49,6 +49,7 @@ impl Writer {
 /// fail. Each time the term must grow by exactly one, because only the successor that the leader
 /// has chosen campaigns.
 #[test]
+#[ignore = "slow"]
 fn stopped_leader_transfers_leadership_without_failed_writes() {
     let mut cluster = Cluster::start();
     for round in 0..3 {
@@ -111,6 +112,7 @@ fn stopping_daemon_completes_a_write_whose_value_is_still_on_its_way() {
 
 /// The daemon of the holder is away for longer than the lease lasts, and another node leads since.
 #[test]
+#[ignore = "slow"]
 fn short_lease_outlasts_a_planned_restart() {
     let mut cluster = Cluster::start();
     let node = cluster.leader();

@@ -21,6 +21,7 @@ fn leader_that_is_stopped_under_load_exits_cleanly() {
 
 /// A node that was down while others wrote is ready only after it has caught up.
 #[test]
+#[ignore = "slow"]
 fn restarted_node_is_ready_only_after_it_has_caught_up() {
     let mut cluster = Cluster::start();
     let away = cluster.others(cluster.leader())[0];

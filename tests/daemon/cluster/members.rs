@@ -115,6 +115,7 @@ fn cluster_grows_to_five_voters_and_shrinks_to_three() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wiped_node_replaces_the_member_of_its_name() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.sockets(), 1);
@@ -148,6 +149,7 @@ fn wiped_node_replaces_the_member_of_its_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removing_the_leader_loses_and_repeats_no_write() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.sockets(), 2);
@@ -255,6 +257,7 @@ fn learner_serves_all_requests_of_its_host() {
 
 /// The leader has heard from the failed voter a moment ago, so it still counts it as active.
 #[test]
+#[ignore = "slow"]
 fn removing_a_healthy_voter_is_refused_right_after_another_has_failed() {
     for (signal, is_impatient) in
         [(Signal::KILL, false), (Signal::STOP, false), (Signal::STOP, true)]

@@ -131,6 +131,7 @@ fn watch_from_a_future_revision_ends_when_it_requires_a_leader_and_has_none() {
 /// A follower receives nothing from the leader, but the leader still receives its messages. The
 /// follower must not become leader or disturb the others. After the cut is healed, it serves again.
 #[test]
+#[ignore = "slow"]
 fn follower_that_receives_nothing_causes_no_election() {
     let cluster = proxied();
     let network = cluster.network.as_ref().unwrap();

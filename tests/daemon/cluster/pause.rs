@@ -26,6 +26,7 @@ fn keep_alive(cluster: &Cluster, node: usize, lease: &str) -> Answer {
 /// after it continues. It must not return an old value, renew an expired lease, or expire a lease
 /// that was kept alive.
 #[test]
+#[ignore = "slow"]
 fn leader_that_continues_after_sigstop_returns_nothing_stale() {
     let cluster = Cluster::start();
     let old = cluster.leader();

@@ -104,6 +104,7 @@ fn two_members_swap_their_addresses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn joined_hosts_move_and_then_admit_a_host_and_renew_their_certificates() {
     let mut hosts = Hosts::init(&[]);
     hosts.join_new_host("web2", true);
@@ -138,6 +139,7 @@ fn joined_hosts_move_and_then_admit_a_host_and_renew_their_certificates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_joins_while_a_voter_has_the_address_of_one_that_is_down() {
     let mut hosts = Hosts::init(&[]);
     hosts.join_new_host("web2", true);
@@ -189,6 +191,7 @@ fn an_address_that_works_is_kept_and_one_that_does_not_is_never_recorded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_that_expire_during_the_move_are_renewed() {
     let mut hosts = Hosts::init(&["--certificate-life", "8s"]);
     hosts.join_new_host("web2", true);

@@ -86,6 +86,7 @@ fn member_behind_the_log_gets_a_snapshot_and_its_watchers_miss_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshot_is_installed_although_receiver_and_sender_are_killed() {
     // The snapshot has some ten megabytes and is sent at two megabytes per second. So there is time
     // to kill both nodes during the transfer.

@@ -39,26 +39,31 @@ fn formats(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_1_fails_no_write_and_loses_no_lease() {
     upgrade_from(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_2_fails_no_write_and_loses_no_lease() {
     upgrade_from(2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_3_fails_no_write_and_loses_no_lease() {
     upgrade_from(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_4_fails_no_write_and_loses_no_lease() {
     upgrade_from(4);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_5_fails_no_write_and_loses_no_lease() {
     upgrade_from(5);
 }
@@ -157,16 +162,19 @@ fn a_cluster_of_format_3_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_format_4_opens_whole() {
     open_released_cluster(include_bytes!("format_4_cluster.tar.gz"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_format_5_opens_whole() {
     open_released_cluster(include_bytes!("format_5_cluster.tar.gz"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_format_6_opens_whole() {
     open_released_cluster(include_bytes!("format_6_cluster.tar.gz"));
 }

@@ -149,6 +149,7 @@ fn lock_runs_a_command_and_returns_its_status() {
 
 /// The node of the holder is partitioned from the other nodes.
 #[test]
+#[ignore = "slow"]
 fn command_on_an_isolated_node_stops_before_the_next_holder() {
     check_command_stops_before_the_next_holder(|cluster, away| {
         cluster.network.as_ref().unwrap().isolate(away);
@@ -157,6 +158,7 @@ fn command_on_an_isolated_node_stops_before_the_next_holder() {
 
 /// The daemon of the holder is stopped with SIGTERM, and not started again.
 #[test]
+#[ignore = "slow"]
 fn command_of_a_stopped_daemon_stops_before_the_next_holder() {
     check_command_stops_before_the_next_holder(|cluster, away| {
         assert_eq!(cluster.nodes[away].stop().code(), Some(0));
@@ -204,6 +206,7 @@ fn check_command_stops_before_the_next_holder(leave: impl FnOnce(&mut Cluster, u
 /// A package upgrade restarts the daemon. The commands keep running with the same tokens, also
 /// after the time for which the old daemon had promised them their leases.
 #[test]
+#[ignore = "slow"]
 fn commands_keep_running_when_the_daemon_restarts() {
     const TTL: Duration = Duration::from_secs(15);
     let mut cluster = Cluster::start();

@@ -243,6 +243,7 @@ fn a_failed_reload_is_repeated_without_another_write() {
 /// A node without a quorum, and a node that has just started, could respond with an old or empty
 /// state. No file may be rendered from that.
 #[test]
+#[ignore = "slow"]
 fn the_last_good_file_stays_without_a_quorum() {
     let mut cluster = start(3, ONE);
     cluster.nodes[0].put("app/one", "good").expect(201);

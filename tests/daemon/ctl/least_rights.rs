@@ -23,6 +23,7 @@ struct Row {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_command_works_with_its_least_rights() {
     if !is_root() || !has(&["bash", "curl", "ip", "setpriv", "tar"]) || !in_namespaces(&["--net"]) {
         return;

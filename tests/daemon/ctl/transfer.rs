@@ -69,6 +69,7 @@ fn env_and_properties_files_are_parsed_only_as_the_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_format_carries_every_value_and_is_private() {
     let cluster = one_node("");
     let socket = cluster.socket(0);

@@ -375,6 +375,7 @@ fn until_line(stream: &mut impl BufRead, wanted: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_page_shows_details_of_members_and_cuts_nothing_at_any_width() {
     /// Shows long names and numbers, and returns the text of all that overflows or is broken.
     const CUT: &str = r"{
@@ -414,6 +415,7 @@ fn the_page_shows_details_of_members_and_cuts_nothing_at_any_width() {
 /// Kills the leader and lets a lock change hands. Each time, the page must show what the daemon
 /// reports. Keys, values and descriptions contain HTML, which must stay text.
 #[test]
+#[ignore = "slow"]
 fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
     let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
     let mut cluster = Cluster::start();
@@ -483,6 +485,7 @@ fn the_page_shows_values_only_on_request() {
 
 /// The real commands write the records, so that a change of their format fails here.
 #[test]
+#[ignore = "slow"]
 fn the_page_shows_the_records_of_quorumd_as_sentences() {
     let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
     let cluster = one_node();

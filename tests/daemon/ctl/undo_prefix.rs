@@ -76,6 +76,7 @@ fn a_deletion_behind_later_writes_is_pointed_to() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
     let cluster = single_node();
     let socket = cluster.socket(0);

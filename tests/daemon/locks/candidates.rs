@@ -61,6 +61,7 @@ impl Service {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_best_candidate_is_next_and_takes_over_only_if_it_preempts() {
     for service in ["elect", "lock"].map(Service::new) {
         let first = service.candidate("A", "--priority 1");

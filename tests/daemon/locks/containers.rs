@@ -80,6 +80,7 @@ fn the_unit_keeps_the_directory_that_the_recipe_mounts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_application_that_mounts_the_directory_keeps_its_lock_over_a_restart() {
     if !python::is_installed() || !in_namespaces(&[]) {
         return;
@@ -119,6 +120,7 @@ fn stop(mut container: Process, by: Signal) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_daemon_in_its_own_pid_namespace_recognizes_holders_after_a_restart() {
     if !python::is_installed() || !in_namespaces(&[]) {
         return;

@@ -50,6 +50,7 @@ fn statuses(node: &Node, fence: &str) -> [u16; 4] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_holder_that_is_overtaken_writes_through_no_host() {
     let cluster = Cluster::start();
     cluster.nodes[0].put("k", "old");

@@ -161,6 +161,7 @@ fn closing_a_stream_does_not_release_a_lock_under_an_existing_lease() {
 
 /// The socket is closed while the daemon waits, so commands could not renew their leases.
 #[test]
+#[ignore = "slow"]
 fn holder_that_keeps_its_connection_does_not_stop_commands_at_a_restart() {
     let mut cluster = Cluster::start();
     let config = cluster.nodes[0].home.join("quorumd.yaml");

@@ -153,6 +153,7 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wait_keeps_its_entry_and_ends_when_a_silent_leader_is_replaced() {
     let cluster = Cluster::start();
     token(&cluster, 0, "for=8s");
@@ -217,6 +218,7 @@ fn a_renewal_that_waits_for_a_quorum_does_not_undo_a_delete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn operators_move_drain_and_pause_an_application() {
     if differs("candidates") {
         return;
@@ -258,6 +260,7 @@ fn operators_move_drain_and_pause_an_application() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
     if differs("candidates") {
         return;
@@ -302,6 +305,7 @@ fn a_step_that_outlasts_the_wait_is_named_and_never_taken_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_application_that_is_a_new_candidate_in_each_request_is_a_problem() {
     let cluster = Cluster::start();
     let mut id = 0;

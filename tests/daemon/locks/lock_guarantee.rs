@@ -114,6 +114,7 @@ fn check_stalled_follower(cluster: &mut Cluster, stall: impl FnOnce(&mut Cluster
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_whose_fsync_hangs_extends_only_unaffected_leases() {
     if !has(&["cc"]) {
         return;
@@ -129,6 +130,7 @@ fn a_follower_whose_fsync_hangs_extends_only_unaffected_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_refuses_its_snapshot_extends_only_unaffected_leases() {
     if !has(&["cc"]) || !in_namespaces(&[]) {
         return;
@@ -185,6 +187,7 @@ fn a_leader_whose_fsync_hangs_transfers_leadership() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_fsync_hangs_is_not_ready_even_if_it_has_no_successor() {
     if !has(&["cc"]) {
         return;
@@ -262,16 +265,19 @@ fn check_restart(end: impl FnOnce(&mut Node)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_daemon_leaves_its_locks_for_as_long_as_it_has_reported() {
     check_restart(Node::kill);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_daemon_leaves_the_locks_of_open_connections_for_as_long_as_it_has_reported() {
     check_restart(|node| assert!(node.stop().success()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_clock_is_slewed_ends_no_lease_early() {
     if !has(&["cc"]) {
         return;
@@ -357,6 +363,7 @@ fn locks_move_while_the_remaining_voters_are_below_their_disk_reserve() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn elections_do_not_restart_the_count_of_a_lease() {
     let mut cluster = Cluster::start();
     let lease = grant(&cluster.nodes[0], &json!({"ttl": "6s"}));

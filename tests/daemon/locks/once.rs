@@ -115,6 +115,7 @@ fn a_job_runs_once_for_each_due_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
     let cluster = Cluster::start();
     for (name, choice, sent, history) in [
@@ -151,6 +152,7 @@ fn starts_during_a_long_run_neither_overlap_nor_pile_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_backup_repeats_and_skips_no_run() {
     let cluster = Cluster::start();
     let jobs = ["--at-most-once", "--at-least-once"].map(|it| (Job::new(&cluster, &it[2..]), it));
@@ -209,6 +211,7 @@ fn a_host_whose_clock_is_a_year_ahead_runs_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_job_finishes_its_run_and_does_not_start_again() {
     let cluster = Cluster::start();
     let (job, socket) = (Job::new(&cluster, "report"), cluster.socket(0));

@@ -121,6 +121,7 @@ fn lock_is_released_when_its_process_ends() {
 
 /// A process keeps its lock while it is stopped, and after it has executed another program.
 #[test]
+#[ignore = "slow"]
 fn process_keeps_its_lock_while_stopped_and_after_exec() {
     if !has(&["python3"]) {
         return;

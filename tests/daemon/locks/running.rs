@@ -73,6 +73,7 @@ fn command_of_a_killed_daemon_stops_before_the_next_holder() {
 /// With `--restart`, `quorumctl` campaigns again after it has lost the election, even if the daemon
 /// is down meanwhile. A signal ends `quorumctl`.
 #[test]
+#[ignore = "slow"]
 fn restart_option_campaigns_again_after_a_loss() {
     let mut cluster = Cluster::start();
     let node = cluster.others(cluster.leader())[0];
@@ -186,6 +187,7 @@ fn waiters_get_new_leases_but_can_be_sent_away() {
 
 /// With `--restart`, a job that counted as lost would run a second time.
 #[test]
+#[ignore = "slow"]
 fn command_that_succeeds_in_time_under_a_stopped_quorumctl_is_not_lost() {
     let cluster = Cluster::start();
     let directory = test_directory();

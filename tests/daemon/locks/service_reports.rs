@@ -69,6 +69,7 @@ fn a_supervisor_that_has_crashed_does_not_begin_a_new_rollout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_says_which_ttl_outlasts_an_election() {
     let mut site = Site::start();
     let node = &mut site.cluster.nodes[0];

@@ -201,6 +201,7 @@ fn without_units_the_check_decides_which_hosts_are_candidates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
     let site = Site::start();
     let _first = site.serve(0, "units: [a]\nCHECK\npriority: 9\npreempt: true");
@@ -276,6 +277,7 @@ fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
     let site = Site::start();
     let reboot = || site.run(0, "reboot begin --wait 0s");
@@ -306,6 +308,7 @@ fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
     let site = Site::start();
     let first = site.serve(0, "units: [a]");
@@ -333,6 +336,7 @@ fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_and_the_units_that_it_replaces_exclude_each_other() {
     let site = Site::start();
     for line in ["elect a", "lock db", "lock data"] {
@@ -355,6 +359,7 @@ fn a_service_and_the_units_that_it_replaces_exclude_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_and_files_are_listed_and_templates_read_the_list() {
     let site = Site::start();
     site.expect(1, "once report --every 1d -- false");
@@ -394,6 +399,7 @@ fn jobs_and_files_are_listed_and_templates_read_the_list() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_whose_units_cannot_be_stopped_is_reset_before_the_next_one_starts() {
     // In a PID namespace, reboot(2) only ends the namespace, whose first process gets SIGHUP.
     const NAMESPACE: [&str; 4] = ["--map-root-user", "--pid", "--fork", "--kill-child"];

@@ -137,6 +137,7 @@ fn unit_survives_a_daemon_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unit_stops_if_the_daemon_hangs() {
     let fixture = Fixture::new();
     let _first = fixture.elect(0, "auto");

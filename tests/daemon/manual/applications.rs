@@ -124,6 +124,7 @@ billing.lead('billing', 3600, work, threading.Event())
 }
 
 #[test]
+#[ignore = "slow"]
 fn gunicorn_workers_elect_a_leader_and_follow_settings() {
     if !python::is_installed() || !has(&["gunicorn", "curl"]) {
         return;

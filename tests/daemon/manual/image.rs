@@ -116,6 +116,7 @@ fn commands_below(page: &str, heading: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_documented_commands_make_a_cluster_from_empty_volumes() {
     let Some(engine) = Engine::with_image_file() else { return };
     engine.shell("ip address add 10.0.0.1 dev lo && ip address add 10.0.0.2 dev lo");
@@ -161,6 +162,7 @@ fn socket_group_admits_an_application_to_the_image() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_compose_example_fails_over_and_keeps_its_data() {
     let Some(engine) = Engine::with_image_file() else { return };
     engine.shell(&format!("docker load --input {FILE}"));

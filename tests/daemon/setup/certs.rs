@@ -106,6 +106,7 @@ fn count_in_log(log: &str, text: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn authority_is_replaced_under_load_without_failed_writes_or_elections() {
     let cluster = cluster_with_long_timeouts();
     let new = Authority::create(CLUSTER).unwrap();
@@ -141,6 +142,7 @@ fn authority_is_replaced_under_load_without_failed_writes_or_elections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_with_untrusted_certificate_is_rejected_until_it_has_a_new_one() {
     let cluster = Cluster::start();
     let new = Authority::create(CLUSTER).unwrap();

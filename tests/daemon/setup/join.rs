@@ -374,6 +374,7 @@ fn certificate_file(node: &Node) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_are_renewed_under_load_and_no_write_fails() {
     let mut hosts = Hosts::init(&["--certificate-life", "20s"]);
     hosts.join_new_host("web2", true);

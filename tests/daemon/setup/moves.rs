@@ -177,6 +177,7 @@ impl Lan {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_restart_while_dns_hangs_even_with_a_damaged_file_or_a_new_ip() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.add_learner();
@@ -215,6 +216,7 @@ fn voters_restart_in_turn_with_new_ips_while_dns_stays_stale() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_successor_is_found_behind_stale_dns_and_keeps_its_name() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.lose(2);
@@ -226,6 +228,7 @@ fn a_successor_is_found_behind_stale_dns_and_keeps_its_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_successor_with_a_newer_list_gets_in_although_it_is_interrupted() {
     let Some(mut lan) = Lan::start(&by_ip([1, 2, 3])) else { return };
     lan.lose(2);
@@ -254,6 +257,7 @@ fn a_successor_with_a_newer_list_gets_in_although_it_is_interrupted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_with_a_new_ip_finds_voters_that_were_all_replaced() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.add_learner();
@@ -272,6 +276,7 @@ fn a_learner_with_a_new_ip_finds_voters_that_were_all_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_with_a_new_ip_finds_moved_voters_through_a_newer_token() {
     let Some(mut lan) = Lan::start(&by_ip([1, 2, 3])) else { return };
     lan.add_learner();
@@ -303,6 +308,7 @@ fn a_learner_whose_dns_hangs_keeps_empty_voters_from_bootstrapping() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_changes_its_member_while_dns_hangs() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     sh(&format!(

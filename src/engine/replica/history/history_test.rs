@@ -268,6 +268,7 @@ fn elected_after_restore(delivered: usize) -> (Cluster, NodeId) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_rise_whenever_the_first_leader_after_a_restore_dies() {
     for delivered in 0..40 {
         let (mut cluster, leader) = elected_after_restore(delivered);
@@ -291,6 +292,7 @@ fn a_reservation_of_the_administration_does_not_prevent_the_jump() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deposed_leader_causes_no_later_jump() {
     for delivered in 0..30 {
         let (mut cluster, leader) = elected_after_restore(delivered);
@@ -324,6 +326,7 @@ fn one_voter_with_a_list_makes_the_cluster_declared() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_connects_during_a_jump_has_its_numbers_exceeded_too() {
     let far_ahead = Revision(1 << 50);
     for delivered in 0..30 {

@@ -48,6 +48,7 @@ fn survivors(cluster: &mut Cluster, end: Instant) -> Vec<LeaseId> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_leases_end_in_time_after_a_restart_of_a_voter_and_the_death_of_the_leader() {
     let (mut cluster, leader, end) = crowded(FORMAT);
     let next = cluster.node_other_than(leader);
@@ -68,6 +69,7 @@ fn all_leases_end_in_time_after_a_restart_of_a_voter_and_the_death_of_the_leader
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_page_undoes_no_renewal_by_the_old_leader_or_the_new_one() {
     let (mut cluster, leader, end) = crowded(FORMAT);
     let renewed = alive(&cluster).split_off(LEASES - 2);
@@ -86,6 +88,7 @@ fn a_page_undoes_no_renewal_by_the_old_leader_or_the_new_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_of_an_older_format_get_no_request_for_a_page() {
     let (mut cluster, leader, end) = crowded(Feature::AgePages.first_format() - 1);
     cluster.isolate(leader);

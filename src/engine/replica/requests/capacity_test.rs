@@ -161,6 +161,7 @@ fn history_yields_to_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_queue_admits_its_holder_and_from_format_4_on_a_forwarded_supervisor() {
     let mut pair = Pair::new();
     let Ok(Outcome::Acquired { lease, .. }) = pair.run(Application, campaign(0)) else {

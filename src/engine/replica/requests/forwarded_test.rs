@@ -20,6 +20,7 @@ const SEEDS: u64 = 150;
 const COMMANDS: u64 = 400;
 
 #[test]
+#[ignore = "slow"]
 fn no_command_that_can_be_decoded_makes_the_state_machine_panic() {
     for seed in 0..SEEDS {
         let mut rng = Rng::new(seed);

@@ -99,6 +99,7 @@ fn only_etcd_restores_the_keys_of_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_etcd_and_quorumd_restore_a_snapshot() {
     if !has(&["curl", "etcdctl"]) {
         return;

@@ -112,6 +112,7 @@ fn check_room_is_full(url: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_answers_that_nobody_reads_make_others_wait() {
     if !has(&["curl"]) {
         return;
@@ -132,6 +133,7 @@ fn large_answers_that_nobody_reads_make_others_wait() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_answers_of_the_gateway_count_with_the_size_of_their_text() {
     if !has(&["curl"]) {
         return;
@@ -157,6 +159,7 @@ fn unread_answers_of_the_gateway_count_with_the_size_of_their_text() {
 
 /// The HTTP/2 window of such a client is full long before its socket is.
 #[test]
+#[ignore = "slow"]
 fn a_caller_without_a_deadline_outlasts_clients_that_do_not_read() {
     if !has(&["curl"]) {
         return;

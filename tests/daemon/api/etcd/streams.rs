@@ -113,6 +113,7 @@ fn health_and_watches_are_those_of_etcd() {
 
 /// Go's client drops what arrives for other watchers while it collects the fragments of one.
 #[test]
+#[ignore = "slow"]
 fn nothing_comes_between_the_fragments_of_an_answer() {
     on_both(|server| {
         let all = ["a", "b", "c", "d"];

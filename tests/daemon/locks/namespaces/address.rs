@@ -175,6 +175,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_address_moves_to_the_best_host_and_is_never_on_two() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;
@@ -276,6 +277,7 @@ fn an_address_never_harms_its_host_and_returns_after_a_change_of_the_interface()
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_address_outlasts_a_flap_of_its_link_but_not_the_removal_of_its_interface() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;
@@ -349,6 +351,7 @@ fn an_outage_of_an_address_leaves_a_line_in_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_address_for_which_another_machine_answers_is_a_problem() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;

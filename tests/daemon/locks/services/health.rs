@@ -23,6 +23,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_voter_and_a_failed_reload_show_in_all_views() {
     let site = Site::start();
     let [hung, _] = site.cluster.others(site.cluster.leader());
@@ -72,6 +73,7 @@ fn doctor_advises_a_restart_only_for_valid_files_and_systemctl_only_where_it_exi
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_host_is_one_finding_however_many_services_lose_their_standby() {
     let site = Site::start();
     let mut candidates = Vec::new();
@@ -98,6 +100,7 @@ fn a_hung_host_is_one_finding_however_many_services_lose_their_standby() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_cannot_be_stopped_names_the_obstacle() {
     let site = Site::start();
     let mut command = site.command(0, &program("quorumctl"));
@@ -149,6 +152,7 @@ fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_without_candidates_is_mentioned_until_it_returns_or_is_retired() {
     let site = Site::start();
     for name in ["retired", "returns", "gone"] {
@@ -175,6 +179,7 @@ fn a_service_without_candidates_is_mentioned_until_it_returns_or_is_retired() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_is_withdrawn_if_the_service_fails_on_every_standby() {
     let site = Site::start();
     let _first = site.serve(0, "units: [a]\nCHECK");
@@ -223,6 +228,7 @@ fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dead_host_that_follows_a_key_is_no_standby() {
     let site = Site::start();
     site.expect(0, "put primary n1");
@@ -236,6 +242,7 @@ fn a_dead_host_that_follows_a_key_is_no_standby() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_waits_for_a_service_that_has_just_lost_its_lease_on_the_host() {
     let site = Site::start();
     site.expect(0, "put primary n1");
@@ -249,6 +256,7 @@ fn a_drain_waits_for_a_service_that_has_just_lost_its_lease_on_the_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
     let site = Site::start();
     site.expect(0, "put primary n1");

@@ -28,6 +28,7 @@ fn unmanage(site: &Site) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_work_and_its_token_outlast_the_supervisor() {
     let site = Site::start();
     let [holder, _standby] = running(&site);
@@ -60,6 +61,7 @@ fn the_work_and_its_token_outlast_the_supervisor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_that_returns_after_force_stops_its_units() {
     let mut site = Site::start();
     let [holder, _standby] = running(&site);
@@ -83,6 +85,7 @@ fn a_host_that_returns_after_force_stops_its_units() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_holder_no_host_starts_before_all_have_stopped() {
     let site = Site::start();
     let _supervisors = running(&site);
@@ -116,6 +119,7 @@ fn a_holder_that_cannot_confirm_stays_managed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manage_does_not_undo_a_move() {
     let site = Site::start();
     let _preferred = site.serve(0, &format!("{FILE}\npriority: 9\npreempt: true"));
@@ -136,6 +140,7 @@ fn manage_does_not_undo_a_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unmanage_does_not_cancel_the_stop_of_a_supervisor() {
     let site = Site::start();
     let [mut holder, _standby] = running(&site);

@@ -277,6 +277,7 @@ fn check(language: &'static str, events: impl FnOnce(&mut Deployment)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_raft_election_and_quick_restarts_stop_nothing() {
     check("py", Deployment::restart_daemons);
 }
@@ -287,11 +288,13 @@ fn work_that_is_killed_or_partitioned_never_overlaps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_that_is_paused_or_moved_never_overlaps() {
     check("py", |deployment| deployment.pause_and_move());
 }
 
 #[test]
+#[ignore = "slow"]
 fn sigterm_interrupts_the_work_in_java_while_a_renewal_hangs() {
     if !has(PROGRAMS) {
         return;

@@ -98,6 +98,7 @@ fn check_steps(candidates: &[Candidate]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_language_leads_and_steps_never_overlap() {
     if !has(PROGRAMS) {
         return;

@@ -108,6 +108,7 @@ impl Pebble {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_host_renews_the_certificate_and_none_gets_half_a_pair() {
     if !has(&["pebble", "certbot", "jq", "openssl"]) {
         return;

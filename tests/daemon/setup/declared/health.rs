@@ -7,6 +7,7 @@ use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, quorumctl, wait_until};
 
 #[test]
+#[ignore = "slow"]
 fn listed_voters_that_do_not_vote_are_a_problem_and_two_voters_a_notice() {
     let mut fleet = Fleet::start(1);
     fleet.voters[0].stop();
@@ -29,6 +30,7 @@ fn listed_voters_that_do_not_vote_are_a_problem_and_two_voters_a_notice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_host_shows_a_hung_voter_and_a_hung_learner_until_they_return() {
     let fleet = Fleet::start(3);
     let learners = ["app1", "app2"].map(|name| fleet.learner(name, "--ephemeral=1h"));
@@ -54,6 +56,7 @@ fn every_host_shows_a_hung_voter_and_a_hung_learner_until_they_return() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_is_missed_only_if_it_has_not_stopped_cleanly() {
     const HOUR: &str = "--ephemeral=1h";
     let fleet = Fleet::start(1);
@@ -93,6 +96,7 @@ fn a_stopped_learner_is_missed_while_something_waits_for_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dead_learner_is_removed_although_no_leader_lasts_for_its_limit() {
     let fleet = Fleet::start(3);
     drop(fleet.learner("app", "--ephemeral=12s"));

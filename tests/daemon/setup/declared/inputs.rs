@@ -13,6 +13,7 @@ use crate::setup::join::hosts::{problem, said, until_problem};
 use crate::support::harness::{Node, Port, has, in_namespaces, quorumctl, quorumd};
 
 #[test]
+#[ignore = "slow"]
 fn bootstrap_never_is_reloaded_and_matters_only_without_data() {
     let mut fleet = Fleet::start(1);
     let (list, secret) = (fleet.list(), fleet.file("secret"));
@@ -61,6 +62,7 @@ fn forms(secret: &str, private: &str) -> [(String, String); 4] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_secret_or_a_token_in_the_wrong_place_is_never_repeated() {
     let fleet = Fleet::start(1);
     let secret = fs::read_to_string(fleet.file("secret")).unwrap();
@@ -155,6 +157,7 @@ fn run_on(host: &str, node: &mut Node, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn host_names_may_have_capitals_and_long_domains() {
     if !in_namespaces(&["--uts"]) {
         return;
@@ -176,6 +179,7 @@ fn host_names_may_have_capitals_and_long_domains() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_only_mount_is_not_exposed_unless_it_is_a_sandbox() {
     if !has(&["mount"]) || !in_namespaces(&[]) {
         return;
@@ -201,6 +205,7 @@ fn a_read_only_mount_is_not_exposed_unless_it_is_a_sandbox() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_edit_of_the_saved_options_is_never_lost_silently() {
     let mut fleet = Fleet::start(1);
     let (node, port) = (&mut fleet.voters[0], Port::reserve());

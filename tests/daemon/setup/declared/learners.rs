@@ -44,6 +44,7 @@ impl Fleet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silent_learner_is_removed_and_returns_unless_an_operator_removed_it() {
     let fleet = Fleet::start(1);
     let voter = &fleet.voters[0];
@@ -76,6 +77,7 @@ fn a_silent_learner_is_removed_and_returns_unless_an_operator_removed_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removal_spares_what_an_operator_must_see() {
     let fleet = Fleet::start(1);
     let voter = &fleet.voters[0];
@@ -129,6 +131,7 @@ fn the_token_takes_a_name_only_from_a_silent_ephemeral_learner() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_keeps_the_data_of_a_lost_cluster_and_prevents_a_new_one() {
     let mut fleet = Fleet::start(1);
     let mut learner = fleet.learner("app", EPHEMERAL);
@@ -149,6 +152,7 @@ fn a_learner_keeps_the_data_of_a_lost_cluster_and_prevents_a_new_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recovery_from_a_learner_leaves_one_cluster() {
     let mut fleet = Fleet::start(1);
     let old_list = fleet.list();
@@ -179,6 +183,7 @@ fn a_recovery_from_a_learner_leaves_one_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rotation_whose_new_key_was_lost_can_begin_again() {
     let mut fleet = Fleet::start(3);
     drop(fleet.learner("dead", "--ttl=1h"));

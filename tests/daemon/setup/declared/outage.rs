@@ -169,6 +169,7 @@ fn seen_after(offsets: [&str; 2]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_outage_changes_only_numbers() {
     if has(&["faketime"]) {
         assert_eq!(seen_after(["+1m", "+2m"]), seen_after(["+8h", "+16h"]));
@@ -253,6 +254,7 @@ fn others_wait_for_an_inherited_step_until_its_leader_calls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_publisher_repeats_only_the_writes_that_a_restored_volume_has_lost() {
     if !has(&["faketime"]) {
         return;

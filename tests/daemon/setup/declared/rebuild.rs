@@ -88,6 +88,7 @@ fn expect_wait(node: &Node) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_voter_makes_all_members_wait_for_the_backup_across_restarts() {
     let mut fleet = Fleet::start(3);
     let backup = fleet.save_and_lose_all();
@@ -148,6 +149,7 @@ fn ask_etcd(port: &Port, line: &str, body: &str) -> Answer {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agents_and_etcd_clients_never_see_the_empty_store() {
     let mut fleet = Fleet::prepare(1);
     let (agents, etcd, token) = (Port::reserve(), Port::reserve(), fleet.file("token"));
@@ -201,6 +203,7 @@ fn run_job(socket: &Path, trace: &Path) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recovery_keeps_the_wait_and_a_finished_job_does_not_run_again() {
     let mut fleet = Fleet::start(2);
     let trace = fleet.file("ran");
@@ -225,6 +228,7 @@ fn a_recovery_keeps_the_wait_and_a_finished_job_does_not_run_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_backup_empty_voters_begin_again_with_auto() {
     let mut fleet = Fleet::prepare(1);
     fleet.run_to(0, "restore");

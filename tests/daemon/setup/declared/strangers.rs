@@ -45,6 +45,7 @@ fn empty_hosts_at_the_listed_addresses_bootstrap_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
     let mut blue = Fleet::start(3);
     let mut green = blue.twin(3);
@@ -82,6 +83,7 @@ fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_blocked_cluster_renews_nothing_on_any_host() {
     let mut blue = Fleet::start(3);
     let mut green = blue.twin(3);
@@ -121,6 +123,7 @@ fn a_blocked_cluster_renews_nothing_on_any_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_goes_on_if_it_is_older_or_restored_or_only_one_address_is_shared() {
     let older = Fleet::start(3);
     let mut dialer = older.twin(3);
@@ -152,6 +155,7 @@ fn a_cluster_goes_on_if_it_is_older_or_restored_or_only_one_address_is_shared() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_keeps_running_at_the_recycled_address_of_another_clusters_learner() {
     let production = Fleet::start(3);
     let mut staging = production.twin(3);

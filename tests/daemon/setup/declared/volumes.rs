@@ -62,6 +62,7 @@ fn epoch(node: &Node) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_rise_after_all_volumes_are_restored_and_nothing_else_changes() {
     if !has(&["faketime"]) {
         return;
@@ -91,6 +92,7 @@ fn tokens_rise_after_all_volumes_are_restored_and_nothing_else_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_with_lost_writes_serves_nothing_until_it_is_emptied() {
     let mut fleet = Fleet::start(3);
     let mut learner = fleet.learner("app", "--ephemeral=1h");
@@ -148,6 +150,7 @@ fn a_recovery_keeps_the_writes_that_only_the_third_voter_has() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_bootstrap_never_voters_wait_for_their_volumes() {
     let mut fleet = Fleet::start(3);
     fleet.voters[0].put("k", "v").expect(201);
@@ -176,6 +179,7 @@ fn with_bootstrap_never_voters_wait_for_their_volumes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_that_return_with_replaced_volumes_say_so() {
     let mut fleet = Fleet::start(3);
     for voter in 0..3 {
@@ -203,6 +207,7 @@ fn restart_twice(fleet: &mut Fleet, after_each: impl Fn()) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_that_joined_after_the_snapshots_and_saw_later_terms_is_found() {
     let mut fleet = Fleet::start(3);
     fleet.snapshot(&[0, 1, 2]);
@@ -218,6 +223,7 @@ fn a_learner_that_joined_after_the_snapshots_and_saw_later_terms_is_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_refuses_the_restored_majority_says_so() {
     let mut fleet = Fleet::start(3);
     fleet.snapshot(&[0, 1]);

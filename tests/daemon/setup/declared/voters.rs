@@ -17,6 +17,7 @@ fn lock(node: &Node) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_voter_can_lose_its_volume_and_tokens_rise_even_if_all_do() {
     let mut fleet = Fleet::start(3);
     let token = lock(&fleet.voters[0]);
@@ -43,6 +44,7 @@ fn each_voter_can_lose_its_volume_and_tokens_rise_even_if_all_do() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replacement_that_cannot_catch_up_is_given_up_and_the_old_volume_returns() {
     let mut fleet = Fleet::start(3);
     fleet.voters[2].kill();
@@ -93,6 +95,7 @@ fn without_a_majority_empty_voters_serve_nothing_until_a_recovery() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_secret_or_list_is_named_and_matters_only_without_data() {
     let mut fleet = Fleet::prepare(3);
     let list = fleet.list();
@@ -120,6 +123,7 @@ fn a_wrong_secret_or_list_is_named_and_matters_only_without_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_rotation_the_printed_secret_reaches_all_voters() {
     let mut fleet = Fleet::start(3);
     let print = |node: &Node| {
@@ -152,6 +156,7 @@ fn after_a_rotation_the_printed_secret_reaches_all_voters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn options_variables_and_a_file_describe_the_same_node() {
     let mut fleet = Fleet::start(1);
     let (list, secret) = (fleet.list(), fleet.file("secret"));

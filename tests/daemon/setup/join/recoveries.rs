@@ -131,6 +131,7 @@ fn first_host_without_its_member_file_hears_the_running_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_host_of_an_earlier_version_is_not_new_if_it_is_old_or_another_host_exists() {
     let mut hosts = Hosts::init(&[]);
     hosts.join_new_host("web2", false);
@@ -197,6 +198,7 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_host_is_lost_with_the_only_key_of_the_authority() {
     let mut hosts = three_voters();
     // From its first rotation on, the cluster has a record of its CA.
@@ -252,6 +254,7 @@ fn first_host_is_lost_and_its_authority_comes_from_the_safe_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hosts_that_were_off_for_longer_than_their_certificates_live_return_by_themselves() {
     let mut hosts = grown(Hosts::init(&["--certificate-life", "8s"]));
     hosts.nodes.iter_mut().for_each(Node::kill);

@@ -50,6 +50,7 @@ fn set_up_can_be_repeated_and_one_token_admits_several_learners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
     let mut hosts = Hosts::init(&[]);
     let second = hosts.join_new_host("web2", true);

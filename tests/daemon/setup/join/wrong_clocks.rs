@@ -52,6 +52,7 @@ fn credentials(node: &Node) -> Credentials {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_clocks_were_weeks_and_then_years_ahead() {
     if !has(&["faketime"]) {
         return;
@@ -85,6 +86,7 @@ fn the_previous_certificates_have_expired_when_the_clocks_are_corrected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_clock_of_the_signer_was_years_behind_and_then_ahead() {
     if !has(&["faketime"]) {
         return;

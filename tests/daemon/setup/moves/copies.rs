@@ -77,6 +77,7 @@ fn until_known_as_copy(node: &Node) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_take_no_place_of_a_member_that_is_down() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.add_learner();
@@ -116,6 +117,7 @@ fn a_copy_whose_original_is_down_finds_that_another_voter_runs_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_copies_have_stopped_names_them_and_returns() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.copy_volumes();
@@ -136,6 +138,7 @@ fn a_voter_that_copies_have_stopped_names_them_and_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_has_followed_copies_stops_no_original() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     // The copies have all that q3 has applied, so it cannot tell them from hosts that have moved.

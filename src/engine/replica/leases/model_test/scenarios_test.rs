@@ -173,6 +173,7 @@ fn long_elections_keep_the_properties() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarts_of_a_voter_keep_the_properties() {
     [RESTARTED_VOTER, LATE_AGES].into_iter().for_each(explore);
 }
@@ -219,6 +220,7 @@ fn each_deliberate_error_violates_a_property() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_removed_rule_violates_a_property() {
     find(BOUND, Removed::CountingFromSending, Fact::DoubleHolder);
     find(BOUND, Removed::Margin, Fact::DoubleHolder);

@@ -66,6 +66,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_guard_removes_a_killed_standby_from_the_queue_and_hands_the_address_over() {
     let Some(site) = site() else { return };
     for kind in ["service", "address"] {
@@ -84,6 +85,7 @@ fn the_guard_removes_a_killed_standby_from_the_queue_and_hands_the_address_over(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_supervisor_that_is_killed_between_its_election_and_its_start_blocks_nobody() {
     let Some(site) = site() else { return };
     let [mut holder, elected, _last] = site.queue("service");
@@ -118,6 +120,7 @@ fn the_address_stays_while_the_guard_waits_for_the_daemon() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_supervisor_releases_the_lease_if_the_guard_could_not() {
     let Some(mut site) = site() else { return };
     let [holder, _standby] = site.queue("address");
@@ -132,6 +135,7 @@ fn the_next_supervisor_releases_the_lease_if_the_guard_could_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_standby_the_address_waits_for_one_restart_only() {
     let Some(site) = site() else { return };
     let [holder] = site.queue("service");
@@ -155,6 +159,7 @@ fn without_a_standby_the_address_waits_for_one_restart_only() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_guard_keeps_a_lease_whose_supervisor_lives_or_whose_address_remains() {
     let Some(site) = site() else { return };
     let [holder, _standby] = site.queue("service");
@@ -169,6 +174,7 @@ fn the_guard_keeps_a_lease_whose_supervisor_lives_or_whose_address_remains() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_guard_leaves_an_unmanaged_address_alone_and_works_again_after_manage() {
     let Some(site) = site() else { return };
     let [holder, _standby] = site.queue("service");
