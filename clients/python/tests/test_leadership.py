@@ -136,7 +136,35 @@ class WithScript(unittest.TestCase):
                 await asyncio.sleep(PATIENCE)
                 self.fail("the work has gone on")
 
-        self.assertRaises((quorumd.HoldLost, asyncio.CancelledError), asyncio.run, main())
+        self.assertRaises(quorumd.HoldLost, asyncio.run, main())
+
+    def test_work_that_swallows_the_loss_is_cancelled_again(self) -> None:
+        async def main() -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
+            async with client.candidate("a").lead(grace=0.1):
+                # Before Python 3.13, a `TaskGroup` does this while it handles a child's failure.
+                for _ in range(3):
+                    with contextlib.suppress(asyncio.CancelledError):
+                        await asyncio.sleep(PATIENCE)
+                        self.fail("the work has gone on")
+                await asyncio.sleep(PATIENCE)
+
+        with self.assertLogs("quorumd", "WARNING") as logs:
+            self.assertRaises(quorumd.HoldLost, asyncio.run, main())
+        self.assertEqual(len(logs.output), 1)
+
+    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
+    def test_a_loss_during_the_clean_up_does_not_swallow_a_shutdown(self) -> None:
+        async def main() -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
+            async with client.candidate("a").lead(grace=2):
+                try:
+                    some(asyncio.current_task()).cancel()
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    await asyncio.sleep(PATIENCE)
+
+        self.assertRaises(asyncio.CancelledError, asyncio.run, main())
 
     def test_the_asyncio_recipe_flushes_and_exits_if_sigterm_meets_a_loss(self) -> None:
         page = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")

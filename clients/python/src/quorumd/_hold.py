@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import os
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypedDict
 
 from ._call import WriteOptions
+from ._cancel import CancelOnLoss
 from ._child import Argument, Child, RunOptions
 from ._codec import Data, Duration, deadline_after, seconds, to_bytes
 from ._errors import Error, HoldLost, Invalid, LeaseNotFound
-from ._follower import LEASE_ENDED, RELEASED, Standing, Validity
+from ._follower import LEASE_ENDED, RELEASED, Standing
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
 from ._txn import Compare
-from ._wait import NEVER, in_this_loop, now
+from ._wait import NEVER, now
 from .messages import HoldState, Loss, ReleaseAnswer
 
 if TYPE_CHECKING:
@@ -208,42 +207,11 @@ class AsyncHold(BaseHold, AsyncOwner):
         if self._block:
             raise RuntimeError("a Hold can be entered only once")
         await self._enter()
-        self._block = CancelOnLoss(self._standing)
+        self._block = CancelOnLoss(self.name, self._standing, insists=False)
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         assert self._block
-        was_stopped = self._block.end() and isinstance(error, asyncio.CancelledError)
+        was_stopped = self._block.end(error)
         if (loss := await self._leave()) and (error is None or was_stopped):
             raise HoldLost(self.name, loss) from error
-
-
-class CancelOnLoss:
-    """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline."""
-
-    def __init__(self, standing: Validity) -> None:
-        task = asyncio.current_task()
-        assert task
-        self._task = task
-        self._standing = standing
-        self._has_ended = False
-        self._has_cancelled = False
-        if sys.version_info >= (3, 11):
-            self._cancellations = task.cancelling()
-        look = in_this_loop(self._look)
-        self._listening = contextlib.ExitStack()
-        self._listening.enter_context(standing.listening(look))
-        look()
-
-    def _look(self) -> None:
-        loss = self._standing.state().loss
-        if loss and loss.kind != "released" and not (self._has_ended or self._has_cancelled):
-            self._has_cancelled = self._task.cancel()
-
-    def end(self) -> bool:
-        """Returns True if the loss has cancelled the task, and nothing else has."""
-        self._has_ended = True
-        self._listening.close()
-        if sys.version_info >= (3, 11) and self._has_cancelled:
-            return self._task.uncancel() <= self._cancellations
-        return self._has_cancelled

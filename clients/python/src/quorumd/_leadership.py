@@ -8,19 +8,18 @@ time away, because a sidecar hands over only when the granted steps have ended.
 from __future__ import annotations
 
 import abc
-import asyncio
 import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ._call import Call
+from ._cancel import CancelOnLoss
 from ._codec import Duration, deadline_after
 from ._errors import Error, HoldLost, Invalid, TimedOut
 from ._fence import Fence
 from ._follower import EXPIRED, RELEASED, Validity
 from ._guard import AsyncOwner
-from ._hold import CancelOnLoss
 from ._own_lease import LEAVE_WITHIN
 from ._wait import NEVER, in_thread, now, sleep_until
 from .messages import LeadAnswer, Loss
@@ -231,10 +230,10 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
 
     async def __aenter__(self) -> Self:
         await self._enter()
-        self._block = CancelOnLoss(self._term())
+        self._block = CancelOnLoss(self.name, self._term(), insists=True)
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
-        was_stopped = self._block.end() and isinstance(error, asyncio.CancelledError)
+        was_stopped = self._block.end(error)
         if (loss := await self._term().end()) and (error is None or was_stopped):
             raise HoldLost(self.name, loss) from error

@@ -1,0 +1,92 @@
+"""Stops the block of an `async with` when its lock or leadership is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+
+from ._follower import Validity
+from ._wait import in_this_loop, now
+
+_log = logging.getLogger("quorumd")
+
+# Work that has survived its cancellation must end this long before another leader can begin.
+_INSIST_BEFORE = 1.0
+_INSIST_EVERY = 0.1
+
+
+class CancelOnLoss:
+    """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline.
+
+    With `insists`, it cancels again and again once the work's time is up. One cancellation is not
+    enough, because a `TaskGroup` before Python 3.13 drops it while a child is failing.
+    """
+
+    def __init__(self, name: str, standing: Validity, *, insists: bool) -> None:
+        task = asyncio.current_task()
+        assert task
+        self._task = task
+        self._standing = standing
+        self._insists = insists
+        self._message = f"{name!r} is lost"
+        self._has_ended = False
+        self._cancellations = 0
+        self._others_at_entry = self._others_at_loss = self._other_cancellations()
+        look = in_this_loop(self._look)
+        self._listening = contextlib.ExitStack()
+        self._listening.enter_context(standing.listening(look))
+        look()
+
+    def _look(self) -> None:
+        loss = self._standing.state().loss
+        if loss and loss.kind != "released" and not (self._has_ended or self._cancellations):
+            self._cancel()
+            if self._insists:
+                self._task.get_loop().call_later(self._standing.grace, self._insist)
+
+    def _insist(self) -> None:
+        if self._has_ended or self._task.done():
+            return
+        # During a `leave`, the renewals keep moving this deadline.
+        left = self._standing.latest_deadline - _INSIST_BEFORE - now()
+        if left <= 0:
+            if self._cancellations == 1:
+                _log.warning("%s, but its work has not ended: cancelling it again", self._message)
+            self._cancel()
+        self._task.get_loop().call_later(max(left, _INSIST_EVERY), self._insist)
+
+    def _cancel(self) -> None:
+        self._others_at_loss = self._other_cancellations()
+        self._cancellations += self._task.cancel(self._message)
+
+    def _other_cancellations(self) -> int:
+        """Before Python 3.11, tasks do not count them."""
+        if sys.version_info >= (3, 11):
+            return self._task.cancelling() - self._cancellations
+        return 0
+
+    def end(self, error: BaseException | None) -> bool:
+        """Returns True if the block has ended with the loss's cancellation, and with no other."""
+        self._has_ended = True
+        self._listening.close()
+        others = self._other_cancellations()
+        if sys.version_info >= (3, 11):
+            for _ in range(self._cancellations):
+                self._task.uncancel()
+
+        if not (self._cancellations and isinstance(error, asyncio.CancelledError)):
+            return False
+        if others <= self._others_at_entry:
+            return True
+        # The count also includes cancellations that are long over, such as that of a `TaskGroup`.
+        return others <= self._others_at_loss and not self._involves_another(error)
+
+    def _involves_another(self, error: BaseException | None) -> bool:
+        """Returns True if the error is another cancellation, or has interrupted its clean-up."""
+        while error:
+            if isinstance(error, asyncio.CancelledError) and error.args != (self._message,):
+                return True
+            error = error.__context__
+        return False
