@@ -31,6 +31,10 @@ const HURRY_FOR: Duration = Duration::from_secs(4);
 /// member is more often busy than hung, and quick attempts of thousands of agents would keep all
 /// members busy for ever.
 const PATIENCE: Duration = Duration::from_millis(1_600);
+/// How much longer that wait is for an agent that has just started, and has no holders. Agents
+/// often start together, and their second attempts would keep the holders waiting. The sum stays
+/// below the time for which a request waits for a member.
+const PATIENCE_AT_START: Duration = Duration::from_secs(3);
 /// How often the agent looks whether its token was replaced.
 const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
 
@@ -124,7 +128,7 @@ impl Dialer {
         let mut unready = JoinSet::<(Attempt, _)>::new();
 
         let mut schedules = self.schedules();
-        let (patience, stagger) = (jittered(PATIENCE), jittered(STAGGER));
+        let (patience, stagger) = (self.patience(), jittered(STAGGER));
         let began_at = Instant::now();
         let mut accepted_at = began_at;
         loop {
@@ -173,6 +177,13 @@ impl Dialer {
                 && began_at.elapsed() < HURRY_FOR;
             let urgency = if may_hurry { self.grants.urgency() } else { Urgency::Ordinary };
             schedules[attempt.source as usize].attempt_failed(Instant::now(), urgency);
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        match (&self.last, self.grants.urgency()) {
+            (None, Urgency::Ordinary) => jittered(PATIENCE) + PATIENCE_AT_START,
+            _ => jittered(PATIENCE),
         }
     }
 

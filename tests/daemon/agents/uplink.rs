@@ -169,6 +169,20 @@ fn only_an_agent_with_holders_dials_quickly_while_no_member_responds() {
 }
 
 #[test]
+fn a_starting_agent_gives_a_busy_member_time_before_it_dials_again() {
+    let mut mocked = Mocked::start(&[]);
+    let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+    busy.set_nonblocking(true).unwrap();
+    mocked.agent.kill();
+    mocked.agent.arguments.push(format!("--members={}", busy.local_addr().unwrap()));
+
+    let started = Instant::now();
+    mocked.agent.spawn();
+    let _open = [(); 2].map(|()| wait_until("the agent dials", || busy.accept().ok()));
+    assert!(started.elapsed() >= Duration::from_secs(3));
+}
+
+#[test]
 fn unreachable_hints_do_not_delay_the_return_to_a_load_balancer() {
     // A listener with a full backlog drops packets, as a firewall does.
     let firewall = TcpListener::bind("127.0.0.1:0").unwrap();

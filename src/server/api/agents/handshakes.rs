@@ -4,8 +4,8 @@
 //! slow connections keep nobody waiting.
 //!
 //! When thousands of agents dial together, the queue can be longer than a lease. So agents with
-//! holders have a queue of their own. Anybody can claim to have one, so it gets only every second
-//! turn.
+//! holders have a queue of their own, which gets most of the turns. It does not get all of them,
+//! because anybody can claim to have a holder.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::sync::Mutex as Turn;
+use tokio::sync::{Mutex as Turn, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::connection::{Activity, CloseCommand};
@@ -25,6 +25,8 @@ use crate::pki::Urgency;
 const PACE: Duration = Duration::from_millis(1);
 /// The longest one, on a slow or busy host.
 const REST_MAX: Duration = Duration::from_millis(50);
+/// So many agents with holders may go before each other agent.
+const HOLDER_TURNS: usize = 15;
 
 /// A fair queue for each [`Urgency`].
 type Queues = [Turn<()>; 2];
@@ -34,6 +36,17 @@ pub(super) struct Handshakes {
     table: Mutex<Table>,
     queues: Queues,
     pace: Turn<Interval>,
+    /// The number of [`WaitingHolder`]s. Only a decrease is announced.
+    holders: watch::Sender<usize>,
+}
+
+/// An agent with holders, until it has had its turn or has left.
+struct WaitingHolder<'a>(&'a watch::Sender<usize>);
+
+impl Drop for WaitingHolder<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
 }
 
 #[derive(Default)]
@@ -66,7 +79,27 @@ impl Handshakes {
             table: Mutex::default(),
             queues: Queues::default(),
             pace: Turn::new(pace),
+            holders: watch::Sender::new(0),
         })
+    }
+
+    fn count_holder(&self) -> WaitingHolder<'_> {
+        self.holders.send_if_modified(|count| {
+            *count += 1;
+            false
+        });
+        WaitingHolder(&self.holders)
+    }
+
+    async fn let_holders_pass(&self) {
+        let mut holders = self.holders.subscribe();
+        for _ in 0..HOLDER_TURNS {
+            if *holders.borrow_and_update() == 0 {
+                return;
+            }
+            // This cannot fail, because `self` owns the sender.
+            let _ = holders.changed().await;
+        }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -126,8 +159,12 @@ impl Stranger {
         socket: S,
         begin: impl FnOnce(S) -> T,
     ) -> Option<T> {
+        let _holder = (urgency == Urgency::Holder).then(|| self.handshakes.count_holder());
         let _first_of_source = self.queues[urgency as usize].lock().await;
         let _first_of_urgency = self.handshakes.queues[urgency as usize].lock().await;
+        if urgency == Urgency::Ordinary {
+            self.handshakes.let_holders_pass().await;
+        }
         let mut pace = self.handshakes.pace.lock().await;
         let mut hang_up = [PollFd::new(&socket, PollFlags::RDHUP)];
         if poll(&mut hang_up, Some(&Timespec::default())) == Ok(1) {
@@ -180,12 +217,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn holders_get_every_second_turn_from_one_source_or_many() {
-        for sources in [1, 8] {
-            let handshakes = Handshakes::new(8);
+    async fn holders_get_most_turns_but_not_all_from_one_source_or_many() {
+        for sources in [1, 50] {
+            let handshakes = Handshakes::new(50);
             let pause = handshakes.pace.lock().await;
             let mut turns = tokio::task::JoinSet::new();
-            for number in 0..8_u8 {
+            for number in 0..50_u8 {
                 let ip = [10, 0, 0, number % sources].into();
                 let stranger = handshakes.enter(ip, Activity::new().into()).unwrap();
                 let urgency = if number < 5 { Urgency::Ordinary } else { Urgency::Holder };
@@ -196,7 +233,14 @@ mod tests {
             }
             tokio::task::yield_now().await;
             drop(pause);
-            assert_eq!(turns.join_all().await, [0, 5, 1, 6, 2, 7, 3, 4]);
+            // The first was in its turn before any holder came.
+            let order = turns.join_all().await;
+            let place = |number| order.iter().position(|&it| it == number).unwrap();
+            assert_eq!(place(0), 0);
+            for ordinary in [1, 2] {
+                let holders = place(ordinary) - place(ordinary - 1) - 1;
+                assert!((HOLDER_TURNS..=HOLDER_TURNS + 1).contains(&holders), "{order:?}");
+            }
         }
     }
 }
