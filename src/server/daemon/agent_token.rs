@@ -104,10 +104,19 @@ fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
     }
     if let Some(old) = renew {
         let (cluster, pin) = current_ca(options)?;
-        let Some(token) = AgentToken::load(old)?.renewed(&cluster, pin) else {
+        let previous = AgentToken::load(old)?;
+        let Some(token) = previous.clone().renewed(&cluster, pin) else {
             return usage(anyhow!("{} is not a token of the cluster {cluster:?}", old.display()));
         };
         token.save(file)?;
+        if token == previous {
+            let _ = writeln!(
+                io::stderr(),
+                "warning: {} already names this CA, so the copy is the same. If the CA has \
+                 changed, give the new secret, or the file of a member that has the new CA",
+                old.display()
+            );
+        }
         return Ok(token);
     }
     if members.is_empty() && file.exists() {

@@ -106,7 +106,9 @@ fn check_change_of_ca(prepare: impl Fn(&Node) -> String, change: impl Fn(&Node))
 
     run(home, 0, "secret other --cluster other");
     run(home, 2, "agent-token next --renew token --secret-file other");
-    run(home, 0, "agent-token next --renew token --config q.yaml");
+    let renew = |files| run(home, 0, &format!("agent-token {files} --config q.yaml"));
+    assert!(!renew("next --renew token").contains("warning"));
+    assert!(renew("same --renew next").contains("next already names this CA"));
     fs::rename(home.join("next"), &agent.token).unwrap();
     fresh.until_ready();
     wait_until("it is over", || (!has_problem(&node, "agent_ca_outdated")).then_some(()));
