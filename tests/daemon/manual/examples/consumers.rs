@@ -239,9 +239,7 @@ impl Deployment {
         assert!(self.consumers.iter().all(|consumer| consumer.current_run().is_none()));
         self.operate("resume orders");
         self.leader_after(token);
-        if !differs("candidates") {
-            self.hand_over("move orders");
-        }
+        self.hand_over("move orders");
     }
 
     /// Runs a command that takes the election from its host.
