@@ -304,7 +304,7 @@ impl Agent {
         let linger = &grants.linger;
         let (relay, name) = call.relay();
         let name = &name.to_owned();
-        if matches!(relay, Relay::Step | Relay::Lock) {
+        if matches!(relay, Relay::Step | Relay::Lock | Relay::Lease | Relay::Renew) {
             grants.files.mark_as_used();
         }
         match relay {

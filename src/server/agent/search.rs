@@ -31,7 +31,7 @@ const HURRY_FOR: Duration = Duration::from_secs(4);
 /// member is more often busy than hung, and quick attempts of thousands of agents would keep all
 /// members busy for ever.
 const PATIENCE: Duration = Duration::from_millis(1_600);
-/// How much longer that wait is for an agent that has just started, and has no holders. Agents
+/// How much longer that wait is for an agent that has just started, and can have no holders. Agents
 /// often start together, and their second attempts would keep the holders waiting. The sum stays
 /// below the time for which a request waits for a member.
 const PATIENCE_AT_START: Duration = Duration::from_secs(3);
@@ -181,10 +181,9 @@ impl Dialer {
     }
 
     fn patience(&self) -> Duration {
-        match (&self.last, self.grants.urgency()) {
-            (None, Urgency::Ordinary) => jittered(PATIENCE) + PATIENCE_AT_START,
-            _ => jittered(PATIENCE),
-        }
+        // The holder of a lease shows itself only with its next renewal.
+        let may_have_holders = self.last.is_some() || self.grants.has_predecessor;
+        jittered(PATIENCE) + if may_have_holders { Duration::ZERO } else { PATIENCE_AT_START }
     }
 
     fn introduction(&self) -> Introduction {

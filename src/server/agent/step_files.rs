@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::ProcessIdentity;
 
-/// An empty file, which says that a caller has requested a step or a lock.
+/// An empty file, which says that a caller has requested a step, a lock or a lease.
 const USED: &str = "used";
 
 /// The directory, which this agent has locked.

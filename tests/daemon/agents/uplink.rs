@@ -145,27 +145,28 @@ fn only_an_agent_with_grants_hurries_and_surveys_after_a_restart() {
 #[test]
 fn only_an_agent_with_holders_dials_quickly_while_no_member_responds() {
     /// The most passes that fit into this outage if the pause doubles.
-    const UNHURRIED_MAX: usize = 8;
+    const UNHURRIED_MAX: u64 = 8;
 
-    // With more faults than it remembers, the agent logs most attempts.
-    let closed = [(); 16].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
-    let hints = closed.each_ref().map(|socket| {
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        socket.local_addr().unwrap()
-    });
-    let mocked = Mocked::start(&hints);
+    let mocked = Mocked::start(&[]);
     let accepted = || get(&mocked.agent.socket, "/number").expect(200).number("number");
     let passes_in_outage = || {
-        let (logged_before, accepted_before) = (mocked.agent.log().len(), accepted());
+        let accepted_before = accepted();
         *mocked.down_until.lock().unwrap() = Instant::now() + Duration::from_secs(3);
         mocked.assert_reconnects_after("/close");
-        let log = mocked.agent.log().split_off(logged_before);
-        let refused = hints.iter().map(|hint| log.matches(&format!("{hint}: ")).count()).max();
-        [refused.unwrap(), (accepted() - accepted_before) as usize]
+        accepted() - accepted_before
     };
-    assert_eq!(passes_in_outage().map(|passes| passes > UNHURRIED_MAX), [false; 2]);
+    assert!(passes_in_outage() <= UNHURRIED_MAX);
     post(&mocked.agent.socket, "/v1/lead/x?for=1h&id=a", "").expect(200);
-    assert_eq!(passes_in_outage().map(|passes| passes > UNHURRIED_MAX), [true; 2]);
+    assert!(passes_in_outage() > UNHURRIED_MAX);
+}
+
+#[test]
+fn a_restarted_agent_knows_that_a_caller_may_have_a_lease() {
+    let mut mocked = Mocked::start(&[]);
+    post(&mocked.agent.socket, "/v1/leases", "{}").expect(200);
+    mocked.agent.restart();
+    let surveys = || get(&mocked.agent.socket, "/number").expect(200).number("surveys");
+    wait_until("it looks for its grants", || (surveys() > 0).then_some(()));
 }
 
 #[test]

@@ -12,8 +12,8 @@ from ._wait import in_this_loop, now
 
 _log = logging.getLogger("quorumd")
 
-# Work that has survived its cancellation must end this long before another leader can begin.
-_INSIST_BEFORE = 1.0
+# Work that has survived its cancellation needs its grace again, and at least this long.
+_TIME_TO_STOP_MIN = 1.0
 _INSIST_EVERY = 0.1
 
 
@@ -50,7 +50,8 @@ class CancelOnLoss:
         if self._has_ended or self._task.done():
             return
         # During a `leave`, the renewals keep moving this deadline.
-        left = self._standing.latest_deadline - _INSIST_BEFORE - now()
+        margin = max(self._standing.grace, _TIME_TO_STOP_MIN)
+        left = self._standing.latest_deadline - margin - now()
         if left <= 0:
             if self._cancellations == 1:
                 _log.warning("%s, but its work has not ended: cancelling it again", self._message)
