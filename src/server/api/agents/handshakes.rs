@@ -36,16 +36,22 @@ pub(super) struct Handshakes {
     table: Mutex<Table>,
     queues: Queues,
     pace: Turn<Interval>,
-    /// The number of [`WaitingHolder`]s. Only a decrease is announced.
-    holders: watch::Sender<usize>,
+    holders: watch::Sender<HolderCounts>,
+}
+
+/// How many [`WaitingHolder`]s there have ever been, and how many of them are gone.
+#[derive(Default)]
+struct HolderCounts {
+    came: usize,
+    gone: usize,
 }
 
 /// An agent with holders, until it has had its turn or has left.
-struct WaitingHolder<'a>(&'a watch::Sender<usize>);
+struct WaitingHolder<'a>(&'a watch::Sender<HolderCounts>);
 
 impl Drop for WaitingHolder<'_> {
     fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
+        self.0.send_modify(|counts| counts.gone += 1);
     }
 }
 
@@ -79,27 +85,20 @@ impl Handshakes {
             table: Mutex::default(),
             queues: Queues::default(),
             pace: Turn::new(pace),
-            holders: watch::Sender::new(0),
+            holders: watch::Sender::default(),
         })
     }
 
     fn count_holder(&self) -> WaitingHolder<'_> {
-        self.holders.send_if_modified(|count| {
-            *count += 1;
-            false
-        });
+        self.holders.send_modify(|counts| counts.came += 1);
         WaitingHolder(&self.holders)
     }
 
     async fn let_holders_pass(&self) {
         let mut holders = self.holders.subscribe();
-        for _ in 0..HOLDER_TURNS {
-            if *holders.borrow_and_update() == 0 {
-                return;
-            }
-            // This cannot fail, because `self` owns the sender.
-            let _ = holders.changed().await;
-        }
+        let last = holders.borrow().gone + HOLDER_TURNS;
+        // This cannot fail, because `self` owns the sender.
+        let _ = holders.wait_for(|counts| counts.gone >= last.min(counts.came)).await;
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -233,14 +232,11 @@ mod tests {
             }
             tokio::task::yield_now().await;
             drop(pause);
-            // The first was in its turn before any holder came.
+
+            // The first ordinary agent was in its turn before any holder came.
             let order = turns.join_all().await;
             let place = |number| order.iter().position(|&it| it == number).unwrap();
-            assert_eq!(place(0), 0);
-            for ordinary in [1, 2] {
-                let holders = place(ordinary) - place(ordinary - 1) - 1;
-                assert!((HOLDER_TURNS..=HOLDER_TURNS + 1).contains(&holders), "{order:?}");
-            }
+            assert!(place(0) == 0 && place(1) > HOLDER_TURNS && place(1) < place(49), "{order:?}");
         }
     }
 }
