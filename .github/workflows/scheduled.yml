@@ -53,6 +53,9 @@ jobs:
           persist-credentials: false
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3
       - run: >-
+          cargo test --locked --profile sim --features faults --test daemon long_250_pods --
+          --ignored
+      - run: >-
           cargo test --locked --profile sim --features faults --test faults services_stay_up --
           --ignored --nocapture
       # A run that passes with an inconclusive round leaves its files too.

@@ -14,6 +14,7 @@ use super::port::one_voter;
 use crate::support::agents::{ALL, Agent, AgentCluster};
 use crate::support::harness::wait_until;
 use crate::support::http::try_ask;
+use crate::support::machine::run_alone;
 
 const PODS: usize = 250;
 const WORKERS: usize = 4;
@@ -161,8 +162,9 @@ fn stop(site: &AgentCluster, pods: Vec<Pod>) {
 
 /// All pods start together. The first wave of a rollout follows, which the others only repeat.
 #[test]
-#[ignore = "long: hundreds of agents"]
+#[ignore = "long: hundreds of agents, with `--profile sim`"]
 fn long_250_pods_of_four_workers_start_and_roll_on_one_member_without_a_refusal() {
+    run_alone();
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
     let site = one_voter(&[("shop", ALL)]);

@@ -13,6 +13,7 @@ use tokio_rustls::TlsConnector;
 use super::port::one_voter;
 use crate::support::agents::{ALL, AgentCluster};
 use crate::support::harness::{Node, ctl, expect_ctl, wait_until};
+use crate::support::machine::run_alone;
 
 /// Returns true if the metrics count a problem with this code.
 pub(super) fn has_problem(node: &Node, code: &str) -> bool {
@@ -73,6 +74,7 @@ fn a_list_of_several_pages_has_each_row_once() {
 #[test]
 #[ignore = "long: at the limits of size"]
 fn long_a_list_of_5000_agents_on_one_member_is_complete() {
+    run_alone();
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
     check_pages(5_000);
