@@ -35,8 +35,6 @@ pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
     pub(super) revokes_on_drop: bool,
-    /// The cause of a release that has begun. Without it, a crash would look like an orderly stop.
-    cause: Option<StopCause>,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
     /// Renews a lease of the kind [`LeaseKind::Background`] until a `Hold` does.
@@ -71,8 +69,8 @@ enum Revoker {
     /// The background task of a lost hold. A later release gets the same response, by the same key
     /// or from here, and does not fail because the lease has already ended.
     Background { key: IdempotencyKey, response: OnceLock<RevokeAnswer> },
-    /// The program.
-    Owner,
+    /// The program. A repetition without its cause would make a crash look like an orderly stop.
+    Owner(Option<StopCause>),
 }
 
 impl OwnLease {
@@ -150,7 +148,6 @@ impl OwnLease {
             lease,
             runtime: Handle::current(),
             revokes_on_drop: true,
-            cause: None,
             tether: None,
             renewer: JoinSet::new(),
         }
@@ -168,8 +165,9 @@ impl OwnLease {
     /// Revokes the lease, and returns when that is done.
     pub(super) async fn revoke(mut self, cause: Option<&StopCause>) -> Result<RevokeAnswer, Error> {
         let Lease { client, id, revoker, .. } = &self.lease;
-        let (idempotency_key, cause) = match revoker.get_or_init(|| Revoker::Owner) {
-            Revoker::Owner => (None, cause),
+        let owner = || Revoker::Owner(cause.cloned());
+        let (idempotency_key, cause) = match revoker.get_or_init(owner) {
+            Revoker::Owner(_) => (None, cause),
             Revoker::Background { key, response } => match response.get() {
                 Some(response) => {
                     self.revokes_on_drop = false;
@@ -179,7 +177,6 @@ impl OwnLease {
             },
         };
         let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
-        self.cause = cause.cloned();
         let revoked = client.revoke_lease_for(*id, cause, &options).await;
         self.revokes_on_drop = revoked.is_err();
         revoked
@@ -191,12 +188,16 @@ impl Drop for OwnLease {
         if !self.revokes_on_drop {
             return;
         }
-        let Lease { client, id, .. } = self.lease.clone();
-        let (tether, cause) = (self.tether.take(), self.cause.take());
+        let Lease { client, id, revoker, .. } = self.lease.clone();
+        let tether = self.tether.take();
         self.runtime.spawn(async move {
+            let cause = match revoker.get() {
+                Some(Revoker::Owner(cause)) => cause.as_ref(),
+                Some(Revoker::Background { .. }) | None => None,
+            };
             let retrying = WriteOptions::retrying(REVOKE_FOR);
             // This fails if the lease has already ended.
-            let _ = client.revoke_lease_for(id, cause.as_ref(), &retrying).await;
+            let _ = client.revoke_lease_for(id, cause, &retrying).await;
             // A runtime that ends before this line drops the tether too, which ends the lease.
             drop(tether);
         });
