@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::support::harness::{Cluster, Options, ctl};
 use crate::support::http::{ask, get, put};
+use crate::support::sidecar::differs;
 
 fn one_node(more: &str) -> Cluster {
     Cluster::with(&Options { size: Some(1), more: more.to_owned(), ..Options::default() })
@@ -156,12 +157,18 @@ fn long_a_large_import_obeys_the_daemons_limits_and_continues_where_it_stopped()
     let cluster = one_node(&format!("{limits}quota: {{store_bytes: 1MiB}}\n"));
     let socket = cluster.socket(0);
     let lines = |count| (0..count).map(|it| format!("k{it:04}: {it}\n")).collect::<String>();
+    // An agent's first write also stores the name of its host, which takes a revision.
+    put(socket, "/v1/kv/first", "").expect(201);
     let before = revision(socket);
     let too_long = format!("{}last: {}", lines(1_100), "v".repeat(1_000_000));
     let error = expect_failure(socket, &["import", "a", &file(&cluster, "in", &too_long)], 1);
     assert!(error.contains("\"a/last\"") && error.contains("nothing was changed"), "{error}");
-    let error = expect_failure(socket, &["import", "a", &file(&cluster, "in", &lines(3_000))], 1);
-    assert!(error.contains("quota.store_bytes"), "{error}");
+    // The import reads the quota from the metrics, which an agent does not serve.
+    if !differs("administration") {
+        let too_many = file(&cluster, "in", &lines(3_000));
+        let error = expect_failure(socket, &["import", "a", &too_many], 1);
+        assert!(error.contains("quota.store_bytes"), "{error}");
+    }
     assert_eq!(revision(socket), before);
 
     // An interruption leaves the first keys.
