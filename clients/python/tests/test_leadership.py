@@ -153,6 +153,37 @@ class WithScript(unittest.TestCase):
             self.assertRaises(quorumd.HoldLost, asyncio.run, main())
         self.assertEqual(len(logs.output), 1)
 
+    def test_a_child_that_swallows_the_loss_is_cancelled_again_and_no_other_task(self) -> None:
+        if sys.version_info < (3, 11):
+            self.skipTest("there is no TaskGroup")
+
+        async def stubborn() -> str:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(PATIENCE)
+            return "has gone on"
+
+        async def parent(children: list[asyncio.Task[str]]) -> None:
+            async with asyncio.TaskGroup() as group:
+                children.append(group.create_task(stubborn()))
+
+        async def main() -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
+            children: list[asyncio.Task[str]] = []
+            stranger = asyncio.create_task(stubborn())
+            with self.assertRaises(quorumd.HoldLost):
+                async with client.candidate("a").lead(grace=0.1), asyncio.TaskGroup() as group:
+                    detached = asyncio.create_task(asyncio.sleep(2 * PATIENCE))
+                    children.append(group.create_task(stubborn()))
+                    group.create_task(parent(children))
+                    await asyncio.sleep(0)
+                    stranger.cancel()
+            self.assertEqual([child.cancelled() for child in children], [True, True])
+            self.assertEqual((stranger.done(), detached.done()), (False, False))
+
+        with self.assertLogs("quorumd", "WARNING"):
+            asyncio.run(main())
+
     @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
     def test_a_loss_during_the_clean_up_does_not_swallow_a_shutdown(self) -> None:
         async def main() -> None:

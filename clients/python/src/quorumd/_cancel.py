@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import sys
 
@@ -16,12 +17,24 @@ _log = logging.getLogger("quorumd")
 _TIME_TO_STOP_MIN = 1.0
 _INSIST_EVERY = 0.1
 
+# The blocks in which a task runs, or was started.
+_BLOCKS = contextvars.ContextVar[frozenset[object]]("quorumd.blocks")
+
+
+def _was_started_in(block: object, task: asyncio.Task[object]) -> bool:
+    if sys.version_info >= (3, 12):
+        contexts = [task.get_context()]
+    else:  # Python 3.11 hides that context, but a `TaskGroup` gives its callback a copy.
+        contexts = [context for _, context in getattr(task, "_callbacks", None) or ()]
+    return any(block in context.get(_BLOCKS, ()) for context in contexts)
+
 
 class CancelOnLoss:
     """Cancels the current task when the lock is lost, as `asyncio.timeout` does at a deadline.
 
     With `insists`, it cancels again and again once the work's time is up. One cancellation is not
-    enough, because a `TaskGroup` before Python 3.13 drops it while a child is failing.
+    enough, because a `TaskGroup` before Python 3.13 drops it while a child is failing. That
+    includes the block's tasks that have survived a cancellation: a `TaskGroup` passes on only one.
     """
 
     def __init__(self, name: str, standing: Validity, *, insists: bool) -> None:
@@ -34,6 +47,8 @@ class CancelOnLoss:
         self._has_ended = False
         self._cancellations = 0
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
+        self._mark = object()
+        _BLOCKS.set(_BLOCKS.get(frozenset()) | {self._mark})
         look = in_this_loop(self._look)
         self._listening = contextlib.ExitStack()
         self._listening.enter_context(standing.listening(look))
@@ -55,12 +70,20 @@ class CancelOnLoss:
         if left <= 0:
             if self._cancellations == 1:
                 _log.warning("%s, but its work has not ended: cancelling it again", self._message)
+            self._cancel_survivors()
             self._cancel()
         self._task.get_loop().call_later(max(left, _INSIST_EVERY), self._insist)
 
     def _cancel(self) -> None:
         self._others_at_loss = self._other_cancellations()
         self._cancellations += self._task.cancel(self._message)
+
+    def _cancel_survivors(self) -> None:
+        """Spares a task that nobody has cancelled, such as that of a connection pool."""
+        if sys.version_info >= (3, 11):
+            for task in asyncio.all_tasks() - {self._task}:
+                if task.cancelling() and _was_started_in(self._mark, task):
+                    task.cancel(self._message)
 
     def _other_cancellations(self) -> int:
         """Before Python 3.11, tasks do not count them."""
@@ -72,6 +95,7 @@ class CancelOnLoss:
         """Returns True if the block has ended with the loss's cancellation, and with no other."""
         self._has_ended = True
         self._listening.close()
+        _BLOCKS.set(_BLOCKS.get(frozenset()) - {self._mark})
         others = self._other_cancellations()
         if sys.version_info >= (3, 11):
             for _ in range(self._cancellations):
