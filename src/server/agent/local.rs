@@ -306,6 +306,7 @@ impl Agent {
         let name = &name.to_owned();
         if matches!(relay, Relay::Step | Relay::Lock | Relay::Lease | Relay::Renew) {
             grants.files.mark_as_used();
+            grants.requested.notify_one();
         }
         match relay {
             Relay::Alive => Ok(plain("ok\n")),

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumd_engine::replica::Worker;
+use tokio::sync::Notify;
 
 use self::linger::Linger;
 pub use self::local::Sockets;
@@ -66,6 +67,8 @@ struct Grants {
     files: Arc<StepFiles>,
     /// True if an earlier agent has used the directory, and may have made grants.
     has_predecessor: bool,
+    /// Tells the search for a member that a caller has requested or renewed a grant.
+    requested: Notify,
 }
 
 impl Grants {
@@ -116,8 +119,8 @@ pub async fn serve(
     let files = Arc::new(StepFiles::open(&options.directory)?);
     let has_predecessor = files.is_used()?;
     let candidates = Candidates::resume(files.clone(), uplink.clone())?;
-    let (locks, linger) = (Locks::new(uplink.clone()), Linger::default());
-    let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor });
+    let (locks, linger, requested) = (Locks::new(uplink.clone()), Linger::default(), Notify::new());
+    let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor, requested });
 
     let surveying = uplink.clone();
     let ending = inherited::end_grants(move |it| surveying.clone().survey(it));

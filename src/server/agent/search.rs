@@ -31,9 +31,9 @@ const HURRY_FOR: Duration = Duration::from_secs(4);
 /// member is more often busy than hung, and quick attempts of thousands of agents would keep all
 /// members busy for ever.
 const PATIENCE: Duration = Duration::from_millis(1_600);
-/// How much longer that wait is for an agent that has just started, and can have no holders. Agents
-/// often start together, and their second attempts would keep the holders waiting. The sum stays
-/// below the time for which a request waits for a member.
+/// How much longer an agent waits that has just started, until a caller requests or renews a grant.
+/// Agents often start together, and their second attempts would keep the holders waiting. With one
+/// hung member, the sum stays below the time for which a request waits for a member.
 const PATIENCE_AT_START: Duration = Duration::from_secs(3);
 /// How often the agent looks whether its token was replaced.
 const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
@@ -121,19 +121,23 @@ impl Dialer {
     }
 
     /// Dials until a member is ready. An attempt that hangs only delays the next one.
-    pub(super) async fn search(&mut self, report: impl Fn(String)) -> Session {
+    pub(super) async fn search(&mut self, report: impl Fn(&str, &Fault)) -> Session {
         // Each attempt passes through these three stages.
         let mut connecting = JoinSet::<(Attempt, _)>::new();
         let mut opening = JoinSet::<(Attempt, Result<Session, Fault>)>::new();
         let mut unready = JoinSet::<(Attempt, _)>::new();
 
         let mut schedules = self.schedules();
-        let (patience, stagger) = (self.patience(), jittered(STAGGER));
+        let (patience, stagger) = (jittered(PATIENCE), jittered(STAGGER));
+        let mut is_patient = self.last.is_none() && !self.grants.has_predecessor;
         let began_at = Instant::now();
         let mut accepted_at = began_at;
         loop {
             let next = schedules.iter_mut().min_by_key(|it| it.due).expect("there are two");
-            let restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
+            let mut restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
+            if is_patient && !opening.is_empty() {
+                restraint += PATIENCE_AT_START;
+            }
 
             let (attempt, result) = tokio::select! {
                 () = sleep_until(next.due.max(accepted_at + restraint)) => {
@@ -143,6 +147,10 @@ impl Dialer {
                         let tcp = connect(self.names.clone(), address, attempt.pass);
                         connecting.spawn(async { (attempt, tcp.await) });
                     }
+                    continue;
+                }
+                () = self.grants.requested.notified(), if is_patient => {
+                    is_patient = false;
                     continue;
                 }
                 Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
@@ -170,20 +178,20 @@ impl Dialer {
                 Ok(session) => return session,
                 Err(fault) => fault,
             };
-            report(format!("{}: {fault}", attempt.address));
+            report(&attempt.address, &fault);
 
             // A proxy without a backend ends the handshake. Neither fault keeps a member busy.
             let may_hurry = matches!(fault, Fault::Connect(_) | Fault::Handshake(_))
                 && began_at.elapsed() < HURRY_FOR;
-            let urgency = if may_hurry { self.grants.urgency() } else { Urgency::Ordinary };
+            let urgency = if may_hurry { self.urgency() } else { Urgency::Ordinary };
             schedules[attempt.source as usize].attempt_failed(Instant::now(), urgency);
         }
     }
 
-    fn patience(&self) -> Duration {
-        // The holder of a lease shows itself only with its next renewal.
-        let may_have_holders = self.last.is_some() || self.grants.has_predecessor;
-        jittered(PATIENCE) + if may_have_holders { Duration::ZERO } else { PATIENCE_AT_START }
+    fn urgency(&self) -> Urgency {
+        // After a restart, the holder of a lease shows itself only with its next renewal.
+        let may_have_holders = self.last.is_none() && self.grants.has_predecessor;
+        if may_have_holders { Urgency::Holder } else { self.grants.urgency() }
     }
 
     fn introduction(&self) -> Introduction {
@@ -191,7 +199,7 @@ impl Dialer {
             host: self.options.name.clone(),
             token: self.options.token.clone(),
             cas: self.cas.clone(),
-            urgency: self.grants.urgency(),
+            urgency: self.urgency(),
         }
     }
 

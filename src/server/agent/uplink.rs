@@ -4,7 +4,7 @@
 //! The agent leaves a member only for one that is ready. So an election among the voters, or a
 //! pause of the agent itself, usually breaks no stream.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,8 +44,8 @@ pub(super) enum Health {
 /// The connection to the current member.
 pub(super) struct Uplink {
     current: watch::Sender<Option<(Arc<Link>, Health)>>,
-    /// Why no member was found, since the last one was.
-    faults: Mutex<VecDeque<String>>,
+    /// The addresses that have failed since the last member was found, and why. The latest is first.
+    faults: Mutex<VecDeque<(String, String)>>,
     /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
     pub(super) releases: Arc<RwLock<()>>,
 }
@@ -86,14 +86,17 @@ impl Uplink {
     /// Returns the error of a request that no member has received.
     pub(super) fn unavailable(&self) -> ApiError {
         let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
-        let reasons: String = faults.iter().flat_map(|fault| ["; ", fault]).collect();
+        let mut seen = HashSet::new();
+        let latest = faults.iter().filter(|(address, _)| seen.insert(address));
+        let reasons: String =
+            latest.flat_map(|(address, why)| ["; ", address, ": ", why]).collect();
         ApiError::unavailable(format!("this agent reaches no member that is ready{reasons}"))
     }
 
     /// Runs as long as the agent serves.
     pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
         notify(&[SEARCHING]);
-        let mut session = dialer.search(|fault| self.report(fault)).await;
+        let mut session = dialer.search(|at, fault| self.report(at, fault)).await;
         loop {
             let Session { link, name, token, .. } = &session;
             log::info!(member = %link.address, %name, key = %token.key(), "connected to a member");
@@ -120,7 +123,7 @@ impl Uplink {
             let grace = if may_recover { UNREADY_GRACE } else { Duration::ZERO };
             let mut search = pin!(async {
                 sleep(jittered(grace)).await;
-                dialer.search(|fault| self.report(fault)).await
+                dialer.search(|at, fault| self.report(at, fault)).await
             });
             while let Some(last) = health.filter(|&it| it != Health::Ready || has_new_token) {
                 tokio::select! {
@@ -152,20 +155,22 @@ impl Uplink {
             Err(_) if last == Health::Silent => Err(Fault::Silent),
             Err(_) => Ok(Health::Silent),
         };
-        let next = next.map_err(|why| self.report(format!("{}: {why}", session.link.address))).ok();
+        let next = next.map_err(|why| self.report(&session.link.address, &why)).ok();
         if next != Some(last) {
             self.current.send_replace(next.map(|health| (session.link.clone(), health)));
         }
         next
     }
 
-    fn report(&self, fault: String) {
+    fn report(&self, address: &str, fault: &Fault) {
+        let entry = (address.to_owned(), fault.to_string());
         let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
-        if !faults.contains(&fault) {
-            log::warn!(reason = %fault, "cannot use a member");
-            faults.push_front(fault);
-            faults.truncate(FAULTS_MAX);
+        if !faults.contains(&entry) {
+            log::warn!(reason = %format_args!("{address}: {fault}"), "cannot use a member");
         }
+        faults.retain(|earlier| *earlier != entry);
+        faults.push_front(entry);
+        faults.truncate(FAULTS_MAX);
     }
 }
 

@@ -32,7 +32,7 @@ struct Mocked {
     address: SocketAddr,
     /// Until then, new connections are closed at once, as by a proxy without a backend.
     down_until: Arc<Mutex<Instant>>,
-    _runtime: Runtime,
+    runtime: Runtime,
     _directory: TempDir,
 }
 
@@ -67,7 +67,7 @@ impl Mocked {
         let mut agent =
             Agent { socket, token, arguments: vec!["--name=pod".into()], process: None };
         agent.restart();
-        Self { agent, address, down_until, _runtime: runtime, _directory: directory }
+        Self { agent, address, down_until, runtime, _directory: directory }
     }
 
     fn assert_reconnects_after(&self, path: &str) {
@@ -165,8 +165,9 @@ fn a_restarted_agent_knows_that_a_caller_may_have_a_lease() {
     let mut mocked = Mocked::start(&[]);
     post(&mocked.agent.socket, "/v1/leases", "{}").expect(200);
     mocked.agent.restart();
-    let surveys = || get(&mocked.agent.socket, "/number").expect(200).number("surveys");
-    wait_until("it looks for its grants", || (surveys() > 0).then_some(()));
+    let seen = |name| get(&mocked.agent.socket, "/number").expect(200).number(name);
+    assert_eq!(seen("protocols"), 2);
+    wait_until("it looks for its grants", || (seen("surveys") > 0).then_some(()));
 }
 
 #[test]
@@ -181,6 +182,46 @@ fn a_starting_agent_gives_a_busy_member_time_before_it_dials_again() {
     mocked.agent.spawn();
     let _open = [(); 2].map(|()| wait_until("the agent dials", || busy.accept().ok()));
     assert!(started.elapsed() >= Duration::from_secs(3));
+}
+
+#[test]
+fn a_caller_learns_only_the_latest_fault_of_each_member() {
+    let mut mocked = Mocked::start(&[]);
+    let member = tokio::net::TcpSocket::new_v4().unwrap();
+    member.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = member.local_addr().unwrap();
+    mocked.agent.kill();
+    mocked.agent.arguments.push(format!("--members={address}"));
+    mocked.agent.spawn();
+    let logged = |text| wait_until(text, || mocked.agent.log().contains(text).then_some(()));
+    logged("Connection refused");
+
+    mocked.runtime.spawn(async move {
+        let listener = member.listen(8).unwrap();
+        while listener.accept().await.is_ok() {}
+    });
+    logged("has responded");
+    let said = get(&mocked.agent.socket, "/readyz").expect(503).text();
+    assert_eq!(said.matches(&address.to_string()).count(), 1, "{said}");
+    assert!(!said.contains("Connection refused"), "{said}");
+}
+
+/// The directory of a released agent does not show that a caller has a lease.
+#[test]
+fn a_renewal_ends_the_patience_of_a_starting_agent() {
+    let mut mocked = Mocked::start(&[]);
+    let hung = TcpListener::bind("127.0.0.1:0").unwrap();
+    hung.set_nonblocking(true).unwrap();
+    mocked.agent.kill();
+    mocked.agent.arguments.push(format!("--members={}", hung.local_addr().unwrap()));
+    mocked.agent.spawn();
+
+    let dialed = || (wait_until("the agent dials", || hung.accept().ok()), Instant::now());
+    let (_first, first_at) = dialed();
+    let renewal = request("POST /v1/leases/7/keepalive", &[], b"");
+    let _open = send(&mocked.agent.socket, &renewal).unwrap();
+    let (_second, second_at) = dialed();
+    assert!(second_at - first_at < Duration::from_secs(3));
 }
 
 #[test]
