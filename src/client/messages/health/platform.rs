@@ -1,4 +1,4 @@
-//! Adapts the remedies, which are written for systemd, to a container.
+//! Adapts the remedies, which are written for systemd, to a container or a pod.
 
 use std::env;
 
@@ -16,12 +16,28 @@ const IN_CONTAINER: [(&str, &str); 8] = [
     ("systemctl status", LOGS),
 ];
 
+const POD_LOGS: &str = "kubectl logs --tail 50 POD";
+const POD_STATE: &str = "kubectl describe pod POD";
+
+/// The same for a pod. An upgrade or a removal needs an edit of the manifests.
+const IN_POD: [(&str, &str); 8] = [
+    ("apt install", "kubectl apply -k MANIFESTS"),
+    ("journalctl --vacuum", "kubectl get persistentvolumeclaims"),
+    ("journalctl", POD_LOGS),
+    ("systemctl disable", POD_STATE),
+    ("systemctl list-units", "quorumctl services"),
+    ("systemctl restart", "kubectl rollout restart statefulset/NAME"),
+    ("systemctl start", POD_STATE),
+    ("systemctl status", POD_LOGS),
+];
+
 /// What runs the daemons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Platform {
     Systemd,
     Container,
+    Pod,
 }
 
 impl Platform {
@@ -31,6 +47,8 @@ impl Platform {
         let path = env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         if env::split_paths(&path).any(|directory| directory.join("systemctl").exists()) {
             Self::Systemd
+        } else if env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+            Self::Pod
         } else {
             Self::Container
         }
@@ -38,9 +56,12 @@ impl Platform {
 
     /// Returns the command that does the job of `remedy` on this platform.
     pub fn adapt(self, remedy: &str) -> String {
-        match IN_CONTAINER.iter().find(|(start, _)| remedy.starts_with(start)) {
-            Some((_, replacement)) if self == Self::Container => (*replacement).to_owned(),
-            _ => remedy.to_owned(),
-        }
+        let table: &[(&str, &str)] = match self {
+            Self::Systemd => &[],
+            Self::Container => &IN_CONTAINER,
+            Self::Pod => &IN_POD,
+        };
+        let found = table.iter().find(|(start, _)| remedy.starts_with(start));
+        found.map_or(remedy, |(_, replacement)| replacement).to_owned()
     }
 }

@@ -86,8 +86,13 @@ fn every_view_shows_every_problem_once() {
 fn no_remedy_needs_systemd_in_a_container() {
     for finding in HealthCode::ALL.iter().flat_map(|code| findings(&cluster_with(*code))) {
         assert_eq!(finding.clone().on(Platform::Systemd), finding);
-        let page = finding.on(Platform::Container).page();
-        assert!(!page.contains("systemctl") && !page.contains("journalctl"), "{page}");
+        for (platform, foreign) in [(Platform::Container, "kubectl"), (Platform::Pod, "docker")] {
+            let page = finding.clone().on(platform).page();
+            assert!(
+                !["systemctl", "journalctl", foreign].iter().any(|it| page.contains(it)),
+                "{page}"
+            );
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests that no view is green during a fault, and that no hand-over leaves a service down.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use quorumd::os::replace_file;
@@ -64,8 +65,11 @@ fn doctor_advises_a_restart_only_for_valid_files_and_systemctl_only_where_it_exi
     for view in ["doctor", "status"] {
         let mut command = site.command(2, &program("quorumctl"));
         command.env("PATH", site.path("nothing")).args([view, "--output=json"]);
-        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let printed = |it: &mut Command| String::from_utf8(it.output().unwrap().stdout).unwrap();
+        let said = printed(command.env_remove("KUBERNETES_SERVICE_HOST"));
         assert!(said.contains("docker restart") && !said.contains("systemctl"), "{said}");
+        let said = printed(command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1"));
+        assert!(said.contains("kubectl rollout restart") && !said.contains("docker"), "{said}");
     }
 
     let said = advice_for(&format!("{valid}nonsense: 1\n"));
