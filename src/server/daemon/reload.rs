@@ -252,7 +252,9 @@ impl Reloader {
     ) -> Result<Vec<String>, String> {
         let path = self.path.clone();
         let checked_files = blocking(move || check::check_files(&path)).await;
-        host.set_awaiting_restart(Vec::new());
+        if !matches!(checked_files, Some(Ok(_))) {
+            host.set_awaiting_restart(Vec::new());
+        }
         let result = match checked_files {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
@@ -295,9 +297,8 @@ impl Reloader {
             errors.extend(check_open_files(config.limits.connections).err());
         }
 
-        if errors.len() == awaiting_restart.len() {
-            host.set_awaiting_restart(awaiting_restart);
-        }
+        let restart_helps = errors.len() == awaiting_restart.len();
+        host.set_awaiting_restart(if restart_helps { awaiting_restart } else { Vec::new() });
         if !errors.is_empty() {
             return Err(errors.join("\n"));
         }
