@@ -92,7 +92,11 @@ fn agent_status(session: &Session, node: StatusAnswer) -> Result<u8, Failure> {
 
 /// Waits until the daemon runs, knows a leader and has caught up.
 pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), Failure> {
+    const EXPLAIN_AFTER: Duration = Duration::from_secs(10);
+
     let begun = Instant::now();
+    // Scripts may take any output for an error.
+    let mut owes_reason = std::io::stderr().is_terminal();
     loop {
         // A daemon that hangs must not prolong the wait.
         let left = limit.saturating_sub(begun.elapsed()).max(Duration::from_secs(1));
@@ -104,6 +108,10 @@ pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), 
         if begun.elapsed() >= limit {
             let message = format!("not ready after {}: {reason}", DurationText(limit));
             return Err(Failure::new(UNAVAILABLE, message));
+        }
+        if owes_reason && begun.elapsed() >= EXPLAIN_AFTER {
+            owes_reason = false;
+            print_note(&format!("still waiting, for up to {}: {reason}", DurationText(limit)));
         }
         sleep(Duration::from_millis(100)).await;
     }

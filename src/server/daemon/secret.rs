@@ -49,7 +49,8 @@ fn write(options: &SecretOptions) -> Result<(), Failure> {
     print_line(&format!("Wrote {file}. Give it to each voter, and to nobody else."));
     if !options.current {
         print_line(&format!(
-            "\nNext, on each voter:\n  quorumd run --voters HOST1,HOST2,HOST3 --secret-file {file}"
+            "\nTo start a voter without a configuration file:\n  \
+             quorumd run --voters HOST1,HOST2,HOST3 --secret-file {file}"
         ));
     }
     Ok(())

@@ -30,7 +30,7 @@ pub enum PkiError {
         path: PathBuf,
     },
     /// A file cannot be read or written.
-    #[error("cannot use {}: {source}; check it, its directory and the free space", path.display())]
+    #[error("cannot use {}: {source}; check the file and its directory", path.display())]
     File {
         /// The file that cannot be used.
         path: PathBuf,

@@ -239,11 +239,14 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
             hangs.then(|| format!("{} does not respond to the leader", member.name))
         })?;
 
+        // A voter that answers only `doctor` is of no use to the leader either.
+        let spare = spare.saturating_sub(usize::from(member.status.is_some()));
         let mut why: String = match (member.role, spare) {
             (MemberRole::Learner, _) => {
                 "programs on that host may have no access to the cluster".into()
             }
             (_, 0) => "if one more voter fails, nobody can write".into(),
+            (_, 1) => "only one more voter may fail".into(),
             _ => format!("only {spare} more voters may fail"),
         };
         if let exposed @ [_, ..] = &without_standby(facts, &member.name)[..] {
@@ -458,6 +461,17 @@ mod tests {
         assert_eq!(both.len(), 1);
         assert!(both[0].what.starts_with("n1 is partitioned, or most voters are down"));
         assert_eq!(both[0].why, NO_MAJORITY);
+    }
+
+    #[test]
+    fn a_voter_that_is_silent_only_for_the_leader_counts_as_failed() {
+        let mut cluster = healthy();
+        status(&mut cluster.members[2]).uptime_ms = 60_000;
+        let silent = serde_json::from_value(serde_json::json!([{"name": "n3", "silent_ms": 11_000,
+            "blocks_format": false, "blocks_ca_rotation": false, "has_lost_data": false}]));
+        let (cluster, silent) = (Ok(cluster), silent.unwrap());
+        let found = findings(&Facts { cluster, check: None, services: Vec::new(), silent });
+        assert!(found[0].why.starts_with("if one more voter fails"), "{found:?}");
     }
 
     #[test]
