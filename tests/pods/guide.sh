@@ -12,6 +12,11 @@ step_text() {
         in_step { print substr($0, 4) }' "$1"
 }
 
+# blocks LANGUAGE: prints the content of the input's code blocks in that language.
+blocks() {
+    awk -v language="$1" '/^```/ { inside = substr($0, 4) == language; next } inside'
+}
+
 # matches SHOWN PRINTED
 matches() {
     local pattern
@@ -41,7 +46,7 @@ follow_step() {
         else
             shown[-1]+=$line$'\n'
         fi
-    done < <(awk '/^```/ { inside = !inside; next } inside' <<<"$text")
+    done < <(blocks console <<<"$text")
     ((${#commands[@]})) || fail "step $3 of \"$2\" has no command"
 
     for index in "${!commands[@]}"; do

@@ -107,7 +107,7 @@ import_image() {
 
 # import_images REPOSITORY PROGRAMS: nothing is pulled.
 import_images() {
-    local modules tool registry=registry.example.com
+    local modules tool registry=registry.example.com/infra
     "$1/packaging/build-image" "$2" shipped image.tar
     mkdir image
     tar --extract --file image.tar --directory image
@@ -121,6 +121,10 @@ import_images() {
     done
     { echo /var/lib/tools && libraries /var/lib/tools/{busybox,kubectl}; } |
         import_image $registry/kubectl:1.34.0 0 '.config = {Env: ["PATH=/var/lib/tools"]}'
+
+    { printf '%s\n' /usr/bin/{curl,sleep} && libraries /usr/bin/{curl,sleep}; } |
+        import_image registry.example.com/orders:1.0 0 \
+            '.config = {Env: ["PATH=/usr/bin"], Entrypoint: ["sleep", "infinity"]}'
 
     { echo /usr/bin/catatonit && libraries /usr/bin/catatonit; } |
         import_image pause:test 0 '.config = {Entrypoint: ["/usr/bin/catatonit", "-P"]}'
