@@ -44,7 +44,7 @@ pub(super) enum Health {
 /// The connection to the current member.
 pub(super) struct Uplink {
     current: watch::Sender<Option<(Arc<Link>, Health)>>,
-    /// The addresses that have failed since the last member was found, and why. The latest is first.
+    /// Each address that has failed since the last member was found, and why, latest first.
     faults: Mutex<VecDeque<(String, String)>>,
     /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
     pub(super) releases: Arc<RwLock<()>>,
