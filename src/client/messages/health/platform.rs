@@ -19,14 +19,14 @@ const IN_CONTAINER: [(&str, &str); 8] = [
 const POD_LOGS: &str = "kubectl logs --tail 50 POD";
 const POD_STATE: &str = "kubectl describe pod POD";
 
-/// The same for a pod. An upgrade or a removal needs an edit of the manifests.
+/// The same for a pod. `rollout restart` would stop a healthy voter while another one is down.
 const IN_POD: [(&str, &str); 8] = [
     ("apt install", "kubectl apply -k MANIFESTS"),
     ("journalctl --vacuum", "kubectl get persistentvolumeclaims"),
     ("journalctl", POD_LOGS),
     ("systemctl disable", POD_STATE),
     ("systemctl list-units", "quorumctl services"),
-    ("systemctl restart", "kubectl rollout restart statefulset/NAME"),
+    ("systemctl restart", "kubectl delete pod POD"),
     ("systemctl start", POD_STATE),
     ("systemctl status", POD_LOGS),
 ];

@@ -69,7 +69,7 @@ fn doctor_advises_a_restart_only_for_valid_files_and_systemctl_only_where_it_exi
         let said = printed(command.env_remove("KUBERNETES_SERVICE_HOST"));
         assert!(said.contains("docker restart") && !said.contains("systemctl"), "{said}");
         let said = printed(command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1"));
-        assert!(said.contains("kubectl rollout restart") && !said.contains("docker"), "{said}");
+        assert!(said.contains("kubectl delete pod") && !said.contains("docker"), "{said}");
     }
 
     let said = advice_for(&format!("{valid}nonsense: 1\n"));
