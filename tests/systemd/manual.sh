@@ -50,6 +50,15 @@ manual_routine() {
     start_daemon web1
     is blue 'ctl get app/color'
     shown "with the new secret, a voter returns by itself after the loss of its data"
+
+    inside web1 rm /home/shop.new.token
+    until_so 30 "all voters are back" prints 'no problems found' ctl doctor
+    ctl ca rotate --force >/dev/null 2>&1
+    until_so 30 "the rotation has ended" lacks '^rotation:' ctl ca status
+    until_so 30 "the agent's token is outdated" prints '^web4@shop .* outdated' ctl agents
+    follow_page guides/agents.md 'After a change of the CA'
+    inside web4 systemctl restart quorumd-agent
+    until_so 30 "the agent starts with its renewed token" ready web4
 }
 
 # Runs the Prometheus of this host on web5, with an empty configuration.
@@ -111,6 +120,83 @@ manual_recovery() {
     follow_page operations/recovery.md 'Quorum lost for good'
     lose_data web1 web2 web3
     follow_page operations/recovery.md 'In a declared cluster'
+
+    lose_data web1 web2 web3
+    on_all sed -i 's/^bootstrap:.*/bootstrap: restore/' /etc/quorumd/quorumd.yaml
+    on_all systemctl start quorumd
+    until_so 30 "the cluster waits for its backup" \
+        fails_with '^web1, web2, web3: .* waits for its backup' ctl doctor
+    follow_page operations/recovery.md 'Without a backup'
+    fails_with 'no key is named' ctl get app/color
+}
+
+manual_address() {
+    local name voters="web1=$NET.11:7400,web2=$NET.12:7400,web3=$NET.13:7400"
+    three_new_voters
+    on_all sed -i "s/^voters:.*/voters: [$voters]/" /etc/quorumd/quorumd.yaml
+    # A voter listens on the IP address of its entry, which takes a restart.
+    for name in $MACHINES; do
+        stop_daemon "$name"
+        start_daemon "$name"
+    done
+    ctl members set --voters "$voters" >/dev/null 2>&1
+
+    inside web2 ip address delete "$NET.12/24" dev eth0
+    inside web2 ip address add "$NET.19/24" dev eth0
+    follow_page operations/cluster.md 'Change the address of a host'
+    is blue 'inside web2 quorumctl get app/color'
+}
+
+# copy_volumes MACHINE...: gives web6 a snapshot of web1's data, web7 one of web2's, and so on. All
+# snapshots are of the same moment.
+copy_volumes() {
+    local name MACHINES=$*
+    on_all systemctl kill --signal=STOP quorumd.service
+    for name; do cp -aT "$RUN/$name/lib" "$RUN/web$((${name#web} + 5))/lib"; done
+    on_all systemctl kill --signal=CONT quorumd.service
+}
+
+manual_copies() {
+    local name
+    three_new_voters
+    # Unlike `new_hosts`, these do not get the addresses of the voters in /etc/hosts.
+    for name in web6 web7 web8; do
+        boot "$name" "$(number "$name")"
+        upgrade "$name" >/dev/null 2>&1
+    done
+    copy_volumes web1 web2 web3
+    ctl put app/color green >/dev/null
+    follow_page operations/backup.md 'Try out snapshots of volumes'
+    is green 'ctl get app/color'
+    power_off web8
+
+    ctl put app/color blue >/dev/null
+    let_copies_reach_web3
+    follow_page operations/recovery.md 'A copy has reached a member'
+    prints '"value":"red"' inside web3 cat /home/web3-keys.json
+}
+
+# Makes web3 follow copies of web1 and web2, and then meet the originals again.
+let_copies_reach_web3() {
+    local name
+    stop_daemon web3
+    # The copies must have all that web3 has applied, or it would stop serving instead.
+    ctl put app/size large >/dev/null
+    is large 'inside web2 quorumctl get app/size'
+    copy_volumes web1 web2
+    for name in web6 web7; do
+        cp -a "$RUN/web1/etc/cluster.secret" "$RUN/$name/etc"
+        inside "$name" ip route delete blackhole "$NET.13"
+        inside "$name" systemctl start quorumd
+    done
+    until_so 30 "the copies are ready" ready web6
+    inside web6 quorumctl put app/color red >/dev/null
+
+    for name in web1 web2; do inside web3 ip route add blackhole "$NET.$(number $name)"; done
+    start_daemon web3
+    is red 'inside web3 quorumctl get app/color'
+    inside web3 ip route flush type blackhole
+    until_so 30 "web1 has met web3" fails_with "met a copy of web1's volume" ctl doctor
 }
 
 manual_init() {
@@ -120,6 +206,11 @@ manual_init() {
     new_hosts web3
     follow_page operations/recovery.md 'Replace a host with a join token'
     is 3 voters
+
+    ctl put app/color blue >/dev/null
+    ctl backup save /home/today.backup >/dev/null
+    lose_data web1 web2 web3
+    follow_page operations/recovery.md 'In a cluster made with `init`'
     follow_page operations/cluster.md 'Copy the CA key to a second voter'
 
     inside web2 sed -i '/^ca:/d' /etc/quorumd/quorumd.yaml
