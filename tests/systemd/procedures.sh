@@ -97,7 +97,8 @@ types() {
     page=$(printf '%s\n' "${@:3}")
     reply=$(sed -nE "s#.*$QUESTION##p" <<<"$page")
     output=$(printf %s "${reply:+$reply$'\n'}" |
-        inside "$1" env --chdir=/home TERM=dumb no_proxy='*' script -qec "$(with_real_keys "$2")" /dev/null |
+        inside "$1" env --chdir=/home TERM=dumb no_proxy='*' \
+            script --echo=never -qec "$(with_real_keys "$2")" /dev/null |
         sed -E "s#$QUESTION#&$reply\n#; s/\r+\$//; s/[^\n]*\r//g; s/\x1b\[K//g") || result=failure
     [[ $page != quorumctl:* && $page != *'  why: '* ]] || wanted=failure
     [ $result = $wanted ] || mismatch "expected $wanted: $output" || return
