@@ -185,6 +185,25 @@ class WithScript(unittest.TestCase):
             asyncio.run(main())
 
     @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
+    def test_a_child_of_gather_that_swallows_the_loss_ends_before_the_block(self) -> None:
+        async def stubborn() -> None:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(PATIENCE)
+
+        async def main() -> None:
+            client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
+            with self.assertRaises(quorumd.HoldLost):
+                async with client.candidate("a").lead(grace=0.1):
+                    detached = asyncio.create_task(asyncio.sleep(2 * PATIENCE))
+                    child = asyncio.create_task(stubborn())
+                    await asyncio.gather(child, asyncio.sleep(PATIENCE))
+            self.assertEqual((child.cancelled(), detached.done()), (True, False))
+
+        with self.assertLogs("quorumd", "WARNING"):
+            asyncio.run(main())
+
+    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
     def test_a_loss_during_the_clean_up_does_not_swallow_a_shutdown(self) -> None:
         async def main() -> None:
             client = quorumd.AsyncClient(self.daemon(granted(7), granted(8)))
@@ -254,6 +273,29 @@ class WithDaemon(Case):
             candidate.leave()
             self.assertTrue(leadership.lost(0))
             self.assertEqual(self.leader(), leadership.token)
+        until(lambda: not self.leader())
+
+    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
+    def test_leaving_hands_over_only_after_the_children_of_gather(self) -> None:
+        leaders = []
+
+        async def flush_at_the_end() -> None:
+            try:
+                await asyncio.sleep(PATIENCE)
+            finally:
+                await asyncio.sleep(0.5)
+                leaders.append(self.leader())
+
+        async def main() -> None:
+            candidate = quorumd.AsyncClient(self.client.socket).candidate(self.name)
+            with self.assertRaises(quorumd.HoldLost):
+                async with candidate.lead(grace=3600) as leadership:
+                    leaving = asyncio.create_task(candidate.leave())
+                    await asyncio.gather(flush_at_the_end(), asyncio.sleep(PATIENCE))
+            await leaving
+            self.assertEqual(leaders, [leadership.token])
+
+        asyncio.run(main())
         until(lambda: not self.leader())
 
     def test_a_second_block_a_standby_and_invalid_arguments_are_refused(self) -> None:

@@ -7,9 +7,10 @@ import contextlib
 import contextvars
 import logging
 import sys
+from collections.abc import Iterable
 
 from ._follower import Validity
-from ._wait import in_this_loop, now
+from ._wait import NEVER, in_this_loop, now
 
 _log = logging.getLogger("quorumd")
 
@@ -46,6 +47,9 @@ class CancelOnLoss:
         self._message = f"{name!r} is lost"
         self._has_ended = False
         self._cancellations = 0
+        self._has_warned = False
+        self._grace_ends = NEVER
+        self._children_before_loss: dict[asyncio.Task[object], int] = {}
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
         self._mark = object()
         _BLOCKS.set(_BLOCKS.get(frozenset()) | {self._mark})
@@ -57,20 +61,23 @@ class CancelOnLoss:
     def _look(self) -> None:
         loss = self._standing.state().loss
         if loss and loss.kind != "released" and not (self._has_ended or self._cancellations):
-            self._cancel()
             if self._insists:
+                self._grace_ends = now() + self._standing.grace
+                self._children_before_loss = self._cancelled_children()
                 self._task.get_loop().call_later(self._standing.grace, self._insist)
+            self._cancel()
+
+    def _time_left(self) -> float:
+        # During a `leave`, the renewals keep moving this deadline.
+        margin = max(self._standing.grace, _TIME_TO_STOP_MIN)
+        return max(self._grace_ends, self._standing.latest_deadline - margin) - now()
 
     def _insist(self) -> None:
         if self._has_ended or self._task.done():
             return
-        # During a `leave`, the renewals keep moving this deadline.
-        margin = max(self._standing.grace, _TIME_TO_STOP_MIN)
-        left = self._standing.latest_deadline - margin - now()
+        left = self._time_left()
         if left <= 0:
-            if self._cancellations == 1:
-                _log.warning("%s, but its work has not ended: cancelling it again", self._message)
-            self._cancel_survivors()
+            self._cancel_again(self._cancelled_children())
             self._cancel()
         self._task.get_loop().call_later(max(left, _INSIST_EVERY), self._insist)
 
@@ -78,12 +85,40 @@ class CancelOnLoss:
         self._others_at_loss = self._other_cancellations()
         self._cancellations += self._task.cancel(self._message)
 
-    def _cancel_survivors(self) -> None:
-        """Spares a task that nobody has cancelled, such as that of a connection pool."""
+    def _cancelled_children(self) -> dict[asyncio.Task[object], int]:
+        """Returns the block's running tasks that were cancelled, and how often.
+
+        This spares a task that nobody has cancelled, such as that of a connection pool.
+        """
         if sys.version_info >= (3, 11):
-            for task in asyncio.all_tasks() - {self._task}:
-                if task.cancelling() and _was_started_in(self._mark, task):
-                    task.cancel(self._message)
+            return {
+                task: task.cancelling()
+                for task in asyncio.all_tasks() - {self._task}
+                if task.cancelling() and _was_started_in(self._mark, task)
+            }
+        return {}
+
+    def _cancel_again(self, children: Iterable[asyncio.Task[object]]) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning("%s, but its work has not ended: cancelling it again", self._message)
+        for task in children:
+            task.cancel(self._message)
+
+    async def wait_for_children(self) -> None:
+        """Waits for the tasks that were cancelled with the block. Call this after `end`.
+
+        They can outlast the block, because `asyncio.gather` raises when its first child has ended.
+        """
+        before = self._children_before_loss
+        while self._cancellations:
+            counts = self._cancelled_children()
+            stopping = [task for task, count in counts.items() if count > before.get(task, 0)]
+            if not stopping:
+                return
+            if self._time_left() <= 0:
+                self._cancel_again(stopping)
+            await asyncio.wait(stopping, timeout=_INSIST_EVERY)
 
     def _other_cancellations(self) -> int:
         """Before Python 3.11, tasks do not count them."""

@@ -235,5 +235,9 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         was_stopped = self._block.end(error)
-        if (loss := await self._term().end()) and (error is None or was_stopped):
+        try:
+            await self._block.wait_for_children()
+        finally:
+            loss = await self._term().end()
+        if loss and (error is None or was_stopped):
             raise HoldLost(self.name, loss) from error
