@@ -201,6 +201,16 @@ fn spare_voters(cluster: &ClusterAnswer) -> Option<usize> {
     (voters.count().saturating_sub(1) / 2).checked_sub(silent)
 }
 
+/// Returns true if a member responds to `doctor` but not to the leader, and knows of no cause.
+fn hangs(facts: &Facts, member: &ClusterMemberView) -> bool {
+    let missed = facts.silent.iter().find(|silent| silent.name == member.name);
+    missed.zip(member.status.as_ref()).is_some_and(|(missed, status)| {
+        missed.silent_ms.min(status.uptime_ms) >= JUST_STARTED_MS
+            && status.health.is_empty()
+            && status.links.is_empty()
+    })
+}
+
 fn silent_members(facts: &Facts) -> Vec<Finding> {
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
     let silence = |member: &ClusterMemberView| {
@@ -208,9 +218,10 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         Some(format!("{} does not answer {}: {error}", member.name, cluster.node))
     };
 
+    let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
+
     // Seen from a minority, a healthy member looks like a dead one.
     let Some(spare) = spare_voters(cluster) else {
-        let voters = cluster.members.iter().filter(|member| member.role == MemberRole::Voter);
         let (hosts, silences): (Vec<_>, Vec<_>) =
             voters.filter_map(|voter| Some((voter.name.clone(), silence(voter)?))).unzip();
         let node = &cluster.node;
@@ -225,22 +236,18 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         }];
     };
 
+    // A voter that responds only to `doctor` is of no use to the leader either.
+    let spare = spare.saturating_sub(voters.filter(|voter| hangs(facts, voter)).count());
+
     let finding = |member: &ClusterMemberView| {
         let missed = facts.silent.iter().find(|silent| silent.name == member.name);
         if missed.is_some_and(|silent| silent.has_left) {
             return None;
         }
         let what = silence(member).or_else(|| {
-            // The member knows of nothing that would explain it.
-            let status = member.status.as_ref()?;
-            let hangs = missed?.silent_ms.min(status.uptime_ms) >= JUST_STARTED_MS
-                && status.health.is_empty()
-                && status.links.is_empty();
-            hangs.then(|| format!("{} does not respond to the leader", member.name))
+            hangs(facts, member).then(|| format!("{} does not respond to the leader", member.name))
         })?;
 
-        // A voter that answers only `doctor` is of no use to the leader either.
-        let spare = spare.saturating_sub(usize::from(member.status.is_some()));
         let mut why: String = match (member.role, spare) {
             (MemberRole::Learner, _) => {
                 "programs on that host may have no access to the cluster".into()
@@ -464,14 +471,23 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_is_silent_only_for_the_leader_counts_as_failed() {
-        let mut cluster = healthy();
-        status(&mut cluster.members[2]).uptime_ms = 60_000;
-        let silent = serde_json::from_value(serde_json::json!([{"name": "n3", "silent_ms": 11_000,
-            "blocks_format": false, "blocks_ca_rotation": false, "has_lost_data": false}]));
-        let (cluster, silent) = (Ok(cluster), silent.unwrap());
-        let found = findings(&Facts { cluster, check: None, services: Vec::new(), silent });
-        assert!(found[0].why.starts_with("if one more voter fails"), "{found:?}");
+    fn voters_that_are_silent_only_for_the_leader_count_as_failed() {
+        for (voters, hung) in [(3, &["n3"][..]), (5, &["n2", "n3"])] {
+            let mut cluster = healthy();
+            for name in (4..=voters).map(|number| format!("n{number}")) {
+                cluster.members.push(ClusterMemberView { name, ..cluster.members[1].clone() });
+            }
+            let silent = hung.iter().map(|name| {
+                serde_json::json!({"name": name, "silent_ms": 11_000, "blocks_format": false,
+                    "blocks_ca_rotation": false, "has_lost_data": false})
+            });
+            let silent = serde_json::from_value(silent.collect()).unwrap();
+            let facts = Facts { cluster: Ok(cluster), check: None, services: Vec::new(), silent };
+
+            let found = findings(&facts);
+            assert_eq!(found.len(), hung.len());
+            assert!(found.iter().all(|it| it.why.starts_with("if one more voter")), "{found:?}");
+        }
     }
 
     #[test]
