@@ -3,32 +3,20 @@
 use std::env;
 
 const LOGS: &str = "docker logs --tail 50 CONTAINER";
-
-/// How a remedy begins, and what replaces it in a container.
-const IN_CONTAINER: [(&str, &str); 8] = [
-    ("apt install", "docker load --input IMAGE_FILE"),
-    ("journalctl --vacuum", "docker system df"),
-    ("journalctl", LOGS),
-    ("systemctl disable", "docker stop CONTAINER"),
-    ("systemctl list-units", "quorumctl services"),
-    ("systemctl restart", "docker restart CONTAINER"),
-    ("systemctl start", "docker start CONTAINER"),
-    ("systemctl status", LOGS),
-];
-
 const POD_LOGS: &str = "kubectl logs --tail 50 POD";
 const POD_STATE: &str = "kubectl describe pod POD";
 
-/// The same for a pod. `rollout restart` would stop a healthy voter while another one is down.
-const IN_POD: [(&str, &str); 8] = [
-    ("apt install", "kubectl apply -k MANIFESTS"),
-    ("journalctl --vacuum", "kubectl get persistentvolumeclaims"),
-    ("journalctl", POD_LOGS),
-    ("systemctl disable", POD_STATE),
-    ("systemctl list-units", "quorumctl services"),
-    ("systemctl restart", "kubectl delete pod POD"),
-    ("systemctl start", POD_STATE),
-    ("systemctl status", POD_LOGS),
+/// How a remedy begins, and what replaces it in a container and in a pod.
+const REPLACEMENTS: [(&str, &str, &str); 8] = [
+    ("apt install", "docker load --input IMAGE_FILE", "kubectl apply -k MANIFESTS"),
+    ("journalctl --vacuum", "docker system df", "kubectl get persistentvolumeclaims"),
+    ("journalctl", LOGS, POD_LOGS),
+    ("systemctl disable", "docker stop CONTAINER", POD_STATE),
+    ("systemctl list-units", "quorumctl services", "quorumctl services"),
+    // `rollout restart` would stop a healthy voter while another one is down.
+    ("systemctl restart", "docker restart CONTAINER", "kubectl delete pod POD"),
+    ("systemctl start", "docker start CONTAINER", POD_STATE),
+    ("systemctl status", LOGS, POD_LOGS),
 ];
 
 /// What runs the daemons.
@@ -56,12 +44,12 @@ impl Platform {
 
     /// Returns the command that does the job of `remedy` on this platform.
     pub fn adapt(self, remedy: &str) -> String {
-        let table: &[(&str, &str)] = match self {
-            Self::Systemd => &[],
-            Self::Container => &IN_CONTAINER,
-            Self::Pod => &IN_POD,
-        };
-        let found = table.iter().find(|(start, _)| remedy.starts_with(start));
-        found.map_or(remedy, |(_, replacement)| replacement).to_owned()
+        let found = REPLACEMENTS.into_iter().find(|(start, ..)| remedy.starts_with(start));
+        match (self, found) {
+            (Self::Systemd, _) | (_, None) => remedy.to_owned(),
+            (Self::Container, Some((_, command, _))) | (Self::Pod, Some((_, _, command))) => {
+                command.to_owned()
+            }
+        }
     }
 }
