@@ -98,8 +98,9 @@ pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), 
     // Scripts may take any output for an error.
     let mut owes_reason = std::io::stderr().is_terminal();
     loop {
-        // A daemon that hangs must not prolong the wait.
-        let left = limit.saturating_sub(begun.elapsed()).max(Duration::from_secs(1));
+        // A daemon that hangs must delay neither the explanation nor the end of the wait.
+        let due = if owes_reason { limit.min(EXPLAIN_AFTER) } else { limit };
+        let left = due.saturating_sub(begun.elapsed()).max(Duration::from_secs(1));
         let reason = match timeout(left, client.ready()).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error.to_string(),

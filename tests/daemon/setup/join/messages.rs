@@ -1,15 +1,16 @@
-//! Tests what `quorumd join`, `quorumd check`, `quorumctl members` and `quorumctl doctor` say to an
+//! Tests what `quorumd join`, `quorumd check`, `quorumctl members`, `status` and `doctor` say to an
 //! operator, and what they ask on a terminal.
 
 use std::fs::{self, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::setup::join::hosts::{Hosts, configure, problem, said, until_problem};
 use crate::support::harness::{
-    Node, Port, Process, has, is_root, program, quorumctl, quorumd, wait_until,
+    Node, Port, Process, has, is_root, program, quorumctl, quorumd, test_directory, wait_until,
 };
 
 /// Runs one of our programs on a terminal, and types `keys` after it has shown `question`. Returns
@@ -56,6 +57,21 @@ fn join_takes_a_token_as_people_paste_it() {
     assert!(!joined && shown.contains("interrupted"), "{shown}");
     let (joined, shown) = typed(&format!("x\x7f{token}\r"));
     assert!(joined && !shown.contains("qd1."), "{shown}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_explains_its_wait_even_if_the_daemon_hangs() {
+    if !has(&["script"]) {
+        return;
+    }
+    let directory = test_directory();
+    let node = Node::new("web1", directory.path());
+    fs::create_dir_all(node.socket.parent().unwrap()).unwrap();
+    let _hung = UnixListener::bind(&node.socket).unwrap();
+
+    let (_, shown) = on_terminal(&node, "quorumctl status --wait=1h", "does not answer", "\x03");
+    assert!(shown.contains("still waiting, for up to 1h"), "{shown}");
 }
 
 #[test]
