@@ -95,9 +95,10 @@ impl From<&Ended> for Failure {
             // One voter claims a rollback, and may be wrong: exit so that the supervisor starts the
             // node again.
             Ended::Refused { refusal: HelloRefusal::RolledBack, .. } => ExitCode::Other,
-            Ended::Copy { .. } | Ended::Diverged(_) | Ended::Refused { .. } => {
-                ExitCode::DataDirectory
-            }
+            Ended::Copy { .. }
+            | Ended::Diverged(_)
+            | Ended::OutdatedCopy { .. }
+            | Ended::Refused { .. } => ExitCode::DataDirectory,
             Ended::Storage(_) | Ended::StoppedOnFullDisk => ExitCode::Storage,
             _ => ExitCode::Other,
         };

@@ -79,6 +79,20 @@ pub enum Ended {
     /// The state of this node is wrong, so that the node must be replaced.
     #[error(transparent)]
     Diverged(Divergence),
+    /// This member's address leads to a known original, with which TLS fails by now.
+    #[error(
+        "this data directory is a copy: the address {address} leads to the host of the original \
+         member {name}, and TLS with that host fails; to make this host a member too, delete its \
+         copies of the data and configuration directories, and run `quorumd join` with another \
+         name; but if the original cluster is gone for good, delete only the file `originals` in \
+         the data directory"
+    )]
+    OutdatedCopy {
+        /// The name of the member.
+        name: String,
+        /// The address of the member.
+        address: String,
+    },
     /// The replica cannot continue without breaking a guarantee.
     #[error("{0}")]
     Fatal(String),

@@ -4,7 +4,8 @@
 //! for a second daemon with the same incarnation, and only a response counts as evidence:
 //!
 //! - **At its member address**, after a peer has refused it (`peer/incumbent.rs`). If the original
-//!   is there, the copy shares its network and its names, and ends.
+//!   is there, the copy shares its network and its names, and ends. A copy whose certificates are
+//!   outdated gets no response any more, and relies on an earlier one from the same IP address.
 //! - **At its former IP address**, if it has started at a new one. If the original is there, the
 //!   copy may be part of a restore drill. It goes on, but leaves the real members alone
 //!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
@@ -23,7 +24,7 @@ use tokio::time::timeout;
 
 use super::error::Ended;
 use super::{Member, Node};
-use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, connect, identify, with_ip};
+use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};
 
 /// Recognizes the hellos that this daemon has sent to itself.
 pub(super) struct SelfProbe {
@@ -49,11 +50,19 @@ impl SelfProbe {
     }
 }
 
-/// The daemon that has responded with the wanted incarnation.
+/// Who was found at an address.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Daemon {
     This,
-    Other { boot: Boot, ip: IpAddr },
+    /// Another daemon has responded with the wanted incarnation.
+    Other {
+        boot: Boot,
+        ip: IpAddr,
+    },
+    /// The TLS handshake was refused, by either side.
+    Unauthenticated {
+        ip: IpAddr,
+    },
 }
 
 /// Looks for the daemons of one member.
@@ -85,14 +94,18 @@ impl Node {
             let Member { name, address } = member.clone();
             let mut probe =
                 Probe { node: self.clone(), incarnation, member: member.clone(), awaited: None };
-            match probe.daemon_at(&address, Origin::Stated).await {
+            let ended = match probe.daemon_at(&address, Origin::Stated).await {
                 Some(Daemon::This) => return,
-                Some(Daemon::Other { .. }) => {
-                    self.shared.ended.send_replace(Some(Arc::new(Ended::Copy { name, address })));
-                    return;
+                Some(Daemon::Other { .. }) => Ended::Copy { name, address },
+                Some(Daemon::Unauthenticated { ip })
+                    if self.originals().contains(&(name.clone(), ip)) =>
+                {
+                    Ended::OutdatedCopy { name, address }
                 }
-                None => {}
-            }
+                Some(Daemon::Unauthenticated { .. }) | None => continue,
+            };
+            self.shared.ended.send_replace(Some(Arc::new(ended)));
+            return;
         }
     }
 
@@ -194,6 +207,7 @@ impl Probe {
             Ok((HelloAnswer::Accepted { claim }, _)) => {
                 Some(Daemon::Other { boot: claim.boot, ip })
             }
+            Err(PeerError::Alert(_) | PeerError::Fault(_)) => Some(Daemon::Unauthenticated { ip }),
             _ => None,
         }
     }

@@ -61,11 +61,17 @@ impl<'a> ClonedHost<'a> {
             let message = log.lines().last().unwrap_or_default();
             Some(if message.contains("a copy") { Ok(()) } else { Err(message.to_owned()) })
         });
-        result.unwrap_or_else(|| Err("it still runs".to_owned()))
+        result.unwrap_or_else(|| Err(format!("it still runs, with the links {}", self.links())))
+    }
+
+    fn links(&self) -> Value {
+        let status = query_socket(&self.home.path().join("socket"), "/v1/status");
+        status.unwrap_or_default()["links"].take()
     }
 
     /// Returns true if the CA was rotated after the copy was made, and all peers have failed the
-    /// TLS handshake with the copy. It cannot authenticate the original then, so it must not exit.
+    /// TLS handshake with the copy. Unless it has met its original before, it cannot know
+    /// that it is a copy then, so it must not exit.
     fn is_locked_out(&self) -> bool {
         let is_outdated = ["etc/tls/ca.pem", "etc/tls/node.pem"].iter().any(|path| {
             let own = fs::read_to_string(self.home.path().join("disk").join(path)).unwrap();
@@ -75,14 +81,13 @@ impl<'a> ClonedHost<'a> {
             return false;
         }
 
-        let status = query_socket(&self.home.path().join("socket"), "/v1/status");
-        let status = status.unwrap_or_default();
         let is_refused = |link: &Value| {
             let error = link["last_error"].as_str().unwrap_or_default();
             link["connected"] == false && error.contains("certificate")
         };
-        let links = status["links"].as_array();
-        links.is_some_and(|links| !links.is_empty() && links.iter().all(is_refused))
+        self.links()
+            .as_array()
+            .is_some_and(|links| !links.is_empty() && links.iter().all(is_refused))
     }
 }
 

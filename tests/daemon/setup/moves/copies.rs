@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use super::{BY_NAME, LEARNER, Lan, sh};
 use crate::setup::join::hosts::until_problem;
-use crate::support::harness::{Node, wait_until};
+use crate::support::harness::{Node, expect_ctl, wait_until};
 
 /// The hosts with the copies of q1 to q3, at 10.77.0.5 to 7.
 const COPIES: [usize; 3] = [4, 5, 6];
@@ -114,6 +114,30 @@ fn a_copy_whose_original_is_down_finds_that_another_voter_runs_twice() {
 
     lan.run_voter(2, BY_NAME);
     lan.assert_color(&[0, 1, 2], "blue");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_known_copy_that_has_missed_a_ca_rotation_exits_unless_it_has_its_own_names() {
+    let Some(mut lan) = Lan::start(BY_NAME) else { return };
+    lan.copy_volumes();
+    lan.run_two_copies();
+    until_known_as_copy(&lan.hosts[COPIES[0]]);
+    lan.hosts[COPIES[0]].kill();
+
+    let voter = &lan.hosts[0];
+    expect_ctl(&voter.socket, 0, "ca rotate");
+    wait_until("the rotation ends", || voter.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    lan.run_voter(COPIES[0], BY_NAME);
+    lan.assert_color(&COPIES[..2], "blue");
+
+    COPIES[..2].iter().for_each(|copy| lan.hosts[*copy].kill());
+    fs::copy(lan.file("hosts"), lan.file("hosts-of-copies")).unwrap();
+    lan.run_voter(COPIES[0], BY_NAME);
+    let copy = &mut lan.hosts[COPIES[0]];
+    assert!(!copy.until_ended().success());
+    let log = copy.log();
+    assert!(log.lines().last().unwrap().contains("this data directory is a copy"), "{log}");
 }
 
 #[test]
