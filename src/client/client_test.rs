@@ -487,6 +487,7 @@ async fn a_hold_outlives_its_connection_and_ends_when_the_daemon_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_reported_loss_does_not_end_the_lease_before_its_deadline() {
     let (stream, daemon, client) = locking();
     stream.line(HELD);

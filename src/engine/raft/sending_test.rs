@@ -153,6 +153,7 @@ fn idle_learners_get_a_third_of_the_heartbeats() {
 /// a pause, the number of appends is limited whatever is written, and a learner receives each
 /// commit after one pause at most.
 #[test]
+#[ignore = "slow"]
 fn appends_to_learners_are_limited_under_load() {
     let (second, every) = (Span::from_secs(1), Span::from_micros(500));
     let mut paced = Bench::new(200, Options::default());

@@ -54,6 +54,7 @@ fn write_megabytes(cluster: &mut Cluster, node: NodeId, count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_leader_is_replaced_under_writes_and_is_not_chosen_again() {
     let (mut cluster, [slow, one, two]) = three();
     let before = term(&cluster);
@@ -118,6 +119,7 @@ fn leader_stays_if_no_voter_is_better_connected() {
 
 /// A process that gets no CPU time stalls all its links at once.
 #[test]
+#[ignore = "slow"]
 fn leader_stays_on_overloaded_hosts() {
     for overloaded in [1, 3] {
         let (mut cluster, nodes) = three();

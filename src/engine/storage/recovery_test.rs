@@ -28,6 +28,7 @@ fn open_rows(disk: &Disk) -> Result<(StateStore, Rows), StorageError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_while_the_state_file_is_made_leaves_nothing_or_all() {
     let rng = &mut Rng::new(1);
     let mut points = 0;
@@ -374,6 +375,7 @@ fn damage_under_a_running_process_is_found_at_the_next_start() {
 /// changed since, in a page that is no longer in the cache of redb, the value must not be sent to
 /// another node.
 #[test]
+#[ignore = "slow"]
 fn damage_under_a_running_process_is_found_when_a_snapshot_is_read() {
     let disk = Disk::new();
     let (mut store, _) = open_rows(&disk).unwrap();

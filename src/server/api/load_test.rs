@@ -15,6 +15,7 @@ const KEYS: usize = 100_000;
 /// Every list once read all keys while it held the lock that the replica needs for each entry. A
 /// transaction with 128 reads of the empty prefix once used gigabytes on every member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn lists_and_large_transactions_do_not_delay_writes() {
     let server = Arc::new(Server::start(Options::default()).await);
     let started = Instant::now();

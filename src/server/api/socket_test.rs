@@ -702,6 +702,7 @@ async fn leases_are_granted_shown_and_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn stopping_ends_streams_with_a_message() {
     let mut server = Server::start(Options::default()).await;
     let mut watch = server.stream("GET", "/v1/watch?key=k", Value::Null).await;

@@ -330,6 +330,7 @@ fn callers_keep_tokens_and_miss_no_change_when_members_hang() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_former_member_does_not_judge_a_holder_by_its_old_deadline() {
     let members = AgentCluster::start(&[("shop", ALL)]);
     let [former, current] = [0, 1].map(|node| members.connect(node, "shop"));

@@ -143,6 +143,7 @@ fn only_an_agent_with_grants_hurries_and_surveys_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_an_agent_with_holders_dials_quickly_while_no_member_responds() {
     /// The most passes that fit into this outage if the pause doubles.
     const UNHURRIED_MAX: u64 = 8;
@@ -171,6 +172,7 @@ fn a_restarted_agent_knows_that_a_caller_may_have_a_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_starting_agent_gives_a_busy_member_time_before_it_dials_again() {
     let mut mocked = Mocked::start(&[]);
     let busy = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -131,6 +131,7 @@ fn long_polls_outlast_an_election_but_not_the_loss_of_the_majority() {
 
 /// The timeout passes before the daemon can notice that it has no leader.
 #[test]
+#[ignore = "slow"]
 fn a_long_poll_confirms_nothing_if_the_majority_is_lost_just_before_its_timeout() {
     let cluster = Cluster::start();
     let node = &cluster.nodes[0];

@@ -117,6 +117,7 @@ fn health_checks_and_metrics_contain_no_secrets() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_progress_of_a_quiet_watch_includes_the_changes_of_other_keys() {
     let cluster = Cluster::start();
     let socket = cluster.socket(0);

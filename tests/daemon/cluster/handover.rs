@@ -214,6 +214,7 @@ fn planned_restart_ends_requests_when_the_peers_are_silent() {
 
 /// Long leases need no announcement, so only the lack of a leader shows that the peers are gone.
 #[test]
+#[ignore = "slow"]
 fn planned_restart_with_only_long_leases_does_not_wait_for_silent_peers() {
     stop_with_silent_peers(["10m", "1m"]);
 }

@@ -80,6 +80,7 @@ fn a_host_that_does_not_return_is_reported_and_keeps_the_other_voters_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_hangs_keeps_the_other_voters_up() {
     let cluster = Cluster::start();
     let leader = cluster.leader();

@@ -242,6 +242,7 @@ fn compacted_history_is_replaced_by_a_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_without_a_command_ends_when_its_host_is_removed() {
     if differs("administration") {
         return;

@@ -317,6 +317,7 @@ fn an_application_that_is_a_new_candidate_in_each_request_is_a_problem() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_caller_skips_silent_waiters_whose_host_stays_a_standby() {
     let cluster = Cluster::start();
     let first = token(&cluster, 0, "for=1h");

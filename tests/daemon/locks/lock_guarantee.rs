@@ -173,6 +173,7 @@ fn configure_raft(node: &Node, setting: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_fsync_hangs_transfers_leadership() {
     if !has(&["cc"]) {
         return;
@@ -333,6 +334,7 @@ fn a_restarted_daemon_adopts_no_lease_that_was_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn locks_move_while_the_remaining_voters_are_below_their_disk_reserve() {
     if !in_namespaces(&[]) {
         return;

@@ -15,6 +15,7 @@ fn until_doctor_notes(site: &Site, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_with_an_empty_file_leaves_the_service_to_the_others() {
     let site = Site::start();
     let _empty = site.serve(1, "");

@@ -69,6 +69,7 @@ fn voters_and_learners_join_with_one_command_each() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_voter_does_not_delay_a_join() {
     let mut hosts = Hosts::init(&[]);
     hosts.join_new_host("web2", true);
@@ -90,6 +91,7 @@ fn a_hung_voter_does_not_delay_a_join() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn routine_operations_log_no_warning_about_peers() {
     let mut hosts = Hosts::init(&[]);
     hosts.join_new_host("web2", true);

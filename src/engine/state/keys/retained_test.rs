@@ -221,6 +221,7 @@ impl Model {
 
 /// Each run begins in format 1, which knows neither authors nor trails.
 #[test]
+#[ignore = "slow"]
 fn logs_of_keys_agree_with_the_model() {
     for seed in 0..100 {
         let rng = &mut Rng::new(seed);

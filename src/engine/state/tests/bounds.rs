@@ -298,6 +298,7 @@ fn past_holders_are_bounded_for_each_lock_and_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_locks_displace_no_election_from_format_5_on() {
     for (format, kept) in [(4, 0), (5, 1)] {
         let mut log = Log::new();

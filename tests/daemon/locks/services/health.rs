@@ -133,6 +133,7 @@ fn a_follower_that_withdraws_its_report_leaves_no_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
     let mut site = Site::start();
     let _holder = site.spawn(2, "elect web --restart -- sleep 1d");

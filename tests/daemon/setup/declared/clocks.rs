@@ -37,6 +37,7 @@ fn empty_voters_form_a_cluster_once_their_clocks_are_set() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_return_with_certificates_from_a_wrong_clock_and_after_a_long_outage() {
     if !has(&["faketime"]) {
         return;

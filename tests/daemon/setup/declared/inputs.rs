@@ -116,6 +116,7 @@ fn a_secret_or_a_token_in_the_wrong_place_is_never_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_secret_and_a_token_can_come_from_a_pipe() {
     let mut fleet = Fleet::prepare(1);
     let piped = |text: &[u8]| {

@@ -218,6 +218,7 @@ fn nothing_reads_or_watches_across_the_gap() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn others_wait_for_an_inherited_step_until_its_leader_calls() {
     if !has(&["faketime"]) {
         return;

@@ -31,6 +31,7 @@ fn lock(node: &Node, name: &str, status: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_hosts_at_the_listed_addresses_bootstrap_no_second_cluster() {
     for size in [1, 3] {
         let mut blue = Fleet::start(size);

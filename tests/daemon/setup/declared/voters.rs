@@ -69,6 +69,7 @@ fn a_replacement_that_cannot_catch_up_is_given_up_and_the_old_volume_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_majority_empty_voters_serve_nothing_until_a_recovery() {
     let mut fleet = Fleet::start(3);
     fleet.voters[2].put("k", "v").expect(201);

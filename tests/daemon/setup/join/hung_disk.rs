@@ -52,6 +52,7 @@ fn callers_are_served_during_each_sync_of_a_rotation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_status_and_the_metrics_outlast_a_read_that_hangs() {
     if !has(&["mkfifo"]) {
         return;

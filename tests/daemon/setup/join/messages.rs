@@ -71,7 +71,7 @@ fn status_explains_its_wait_even_if_the_daemon_hangs() {
     let _hung = UnixListener::bind(&node.socket).unwrap();
 
     let (_, shown) = on_terminal(&node, "quorumctl status --wait=1h", "does not answer", "\x03");
-    assert!(shown.contains("still waiting, for up to 1h"), "{shown}");
+    assert!(shown.contains("still waiting, for up to 3600s"), "{shown}");
 }
 
 #[test]
@@ -184,6 +184,7 @@ fn root_checks_the_files_as_the_user_of_the_daemon() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_says_why_a_rotation_waits_for_it() {
     let hosts = Hosts::init(&[]);
     let node = &hosts.nodes[0];

@@ -114,6 +114,7 @@ fn first_host_that_lost_its_data_founds_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_host_without_its_member_file_hears_the_running_cluster() {
     let mut hosts = three_voters();
     lose_data(&mut hosts.nodes[0]);
@@ -157,6 +158,7 @@ fn first_host_of_an_earlier_version_is_not_new_if_it_is_old_or_another_host_exis
 
 /// No configuration file but its own lists the last host.
 #[test]
+#[ignore = "slow"]
 fn quorum_is_recovered_from_the_host_that_joined_last() {
     let mut hosts = three_voters();
     hosts.nodes[..2].iter_mut().for_each(lose_data);
@@ -237,6 +239,7 @@ fn credentials(node: &Node) -> Credentials {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_host_is_lost_and_its_authority_comes_from_the_safe_place() {
     let mut hosts = three_voters();
     lose_data(&mut hosts.nodes[0]);

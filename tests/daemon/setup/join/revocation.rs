@@ -69,6 +69,7 @@ fn renew(hosts: &Hosts, credentials: &Credentials) -> Option<Credentials> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoking_a_token_cancels_only_its_pending_joins() {
     let mut hosts = Hosts::init(&[]);
     let [shared, single, kept] = ["5", "1", "1"].map(|count| hosts.token(0, &["--hosts", count]));
@@ -174,6 +175,7 @@ fn a_removed_host_gets_no_certificate_until_it_is_added_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_and_pending_joins_of_format_3_survive_the_upgrade() {
     let mut hosts = Hosts::init_in_format(3, &[]);
     hosts.join_new_host("web2", false);

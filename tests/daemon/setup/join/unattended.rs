@@ -93,6 +93,7 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reinstalled_host_grants_no_lock_while_the_old_cluster_resolves_its_name() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;

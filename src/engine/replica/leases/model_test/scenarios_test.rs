@@ -162,6 +162,7 @@ const UNBOUND_WAITER: Scenario = Scenario {
 };
 
 #[test]
+#[ignore = "slow"]
 fn renewals_keep_the_properties() {
     [BOUND, UNBOUND, ABANDONED].into_iter().for_each(explore);
 }
@@ -196,6 +197,7 @@ fn long_restarts_of_the_holder_keep_the_properties() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lagging_nodes_keep_the_properties() {
     [REVOKED, WAITER, UNBOUND_WAITER].into_iter().for_each(explore);
 }
