@@ -276,27 +276,38 @@ class WithDaemon(Case):
         until(lambda: not self.leader())
 
     @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
-    def test_leaving_hands_over_only_after_the_children_of_gather(self) -> None:
-        leaders = []
-
-        async def flush_at_the_end() -> None:
-            try:
-                await asyncio.sleep(PATIENCE)
-            finally:
-                await asyncio.sleep(0.5)
-                leaders.append(self.leader())
-
-        async def main() -> None:
+    def test_a_shutdown_hands_over_only_after_the_children_of_gather(self) -> None:
+        async def main(signals: list[str]) -> None:
             candidate = quorumd.AsyncClient(self.client.socket).candidate(self.name)
-            with self.assertRaises(quorumd.HoldLost):
-                async with candidate.lead(grace=3600) as leadership:
-                    leaving = asyncio.create_task(candidate.leave())
-                    await asyncio.gather(flush_at_the_end(), asyncio.sleep(PATIENCE))
-            await leaving
-            self.assertEqual(leaders, [leadership.token])
+            task = some(asyncio.current_task())
+            leaders: list[int | None] = []
 
-        asyncio.run(main())
-        until(lambda: not self.leader())
+            async def flush_at_the_end() -> None:
+                try:
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    await asyncio.shield(shutdown)
+                    leaders.append(self.leader())
+
+            async def shut_down() -> None:
+                for name in signals:
+                    if name == "leave":
+                        await candidate.leave()
+                    else:
+                        task.cancel()
+                    await asyncio.sleep(0.2)  # Gives a premature resignation time to arrive.
+
+            raised = asyncio.CancelledError if "cancel" in signals else quorumd.HoldLost
+            with self.assertRaises(raised):
+                async with candidate, candidate.lead(grace=3600) as leadership:
+                    children = asyncio.gather(flush_at_the_end(), asyncio.sleep(PATIENCE))
+                    shutdown = asyncio.create_task(shut_down())
+                    await children
+            self.assertEqual(leaders, [leadership.token], signals)
+
+        for signals in ["leave"], ["cancel"], ["leave", "cancel"]:
+            asyncio.run(main(signals))
+            until(lambda: not self.leader())
 
     def test_a_second_block_a_standby_and_invalid_arguments_are_refused(self) -> None:
         with self.client.candidate(self.name) as one, self.other.candidate(self.name) as other:

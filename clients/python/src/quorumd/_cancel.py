@@ -48,7 +48,7 @@ class CancelOnLoss:
         self._has_ended = False
         self._cancellations = 0
         self._has_warned = False
-        self._grace_ends = NEVER
+        self._insist_at = NEVER
         self._children_before_loss: dict[asyncio.Task[object], int] = {}
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
         self._mark = object()
@@ -62,24 +62,21 @@ class CancelOnLoss:
         loss = self._standing.state().loss
         if loss and loss.kind != "released" and not (self._has_ended or self._cancellations):
             if self._insists:
-                self._grace_ends = now() + self._standing.grace
                 self._children_before_loss = self._cancelled_children()
-                self._task.get_loop().call_later(self._standing.grace, self._insist)
+                self._insist_at = self._time_to_insist()
+                self._task.get_loop().call_later(self._insist_at - now(), self._insist)
             self._cancel()
 
-    def _time_left(self) -> float:
-        # During a `leave`, the renewals keep moving this deadline.
-        margin = max(self._standing.grace, _TIME_TO_STOP_MIN)
-        return max(self._grace_ends, self._standing.latest_deadline - margin) - now()
+    def _time_to_insist(self) -> float:
+        """Work that is cancelled now gets its grace, and more if its last step lasts longer."""
+        grace = self._standing.grace
+        return max(now() + grace, self._standing.latest_deadline - max(grace, _TIME_TO_STOP_MIN))
 
     def _insist(self) -> None:
-        if self._has_ended or self._task.done():
-            return
-        left = self._time_left()
-        if left <= 0:
+        if not (self._has_ended or self._task.done()):
             self._cancel_again(self._cancelled_children())
             self._cancel()
-        self._task.get_loop().call_later(max(left, _INSIST_EVERY), self._insist)
+            self._task.get_loop().call_later(_INSIST_EVERY, self._insist)
 
     def _cancel(self) -> None:
         self._others_at_loss = self._other_cancellations()
@@ -105,20 +102,28 @@ class CancelOnLoss:
         for task in children:
             task.cancel(self._message)
 
-    async def wait_for_children(self) -> None:
+    async def wait_for_children(self, error: BaseException | None) -> None:
         """Waits for the tasks that were cancelled with the block. Call this after `end`.
 
         They can outlast the block, because `asyncio.gather` raises when its first child has ended.
         """
-        before = self._children_before_loss
-        while self._cancellations:
-            counts = self._cancelled_children()
-            stopping = [task for task, count in counts.items() if count > before.get(task, 0)]
-            if not stopping:
-                return
-            if self._time_left() <= 0:
+        if not (self._cancellations or isinstance(error, asyncio.CancelledError)):
+            return
+        insist_at = min(self._insist_at, self._time_to_insist())
+        interruption = None
+        while stopping := self._stopping_children():
+            if now() >= insist_at:
                 self._cancel_again(stopping)
-            await asyncio.wait(stopping, timeout=_INSIST_EVERY)
+            try:
+                await asyncio.wait(stopping, timeout=_INSIST_EVERY)
+            except asyncio.CancelledError as cancelled:
+                interruption = cancelled
+        if interruption:
+            raise interruption
+
+    def _stopping_children(self) -> list[asyncio.Task[object]]:
+        counts, before = self._cancelled_children(), self._children_before_loss
+        return [task for task, count in counts.items() if count > before.get(task, 0)]
 
     def _other_cancellations(self) -> int:
         """Before Python 3.11, tasks do not count them."""
