@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::error::Ended;
 use super::{Member, Node};
+use crate::peer::PeerFault::{CertificateExpired, CertificateIssuer};
 use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};
 
 /// Recognizes the hellos that this daemon has sent to itself.
@@ -59,7 +60,7 @@ enum Daemon {
         boot: Boot,
         ip: IpAddr,
     },
-    /// The TLS handshake was refused, by either side.
+    /// One side does not trust the certificate of the other.
     Unauthenticated {
         ip: IpAddr,
     },
@@ -207,7 +208,9 @@ impl Probe {
             Ok((HelloAnswer::Accepted { claim }, _)) => {
                 Some(Daemon::Other { boot: claim.boot, ip })
             }
-            Err(PeerError::Alert(_) | PeerError::Fault(_)) => Some(Daemon::Unauthenticated { ip }),
+            Err(PeerError::Alert(_) | PeerError::Fault(CertificateExpired | CertificateIssuer)) => {
+                Some(Daemon::Unauthenticated { ip })
+            }
             _ => None,
         }
     }
