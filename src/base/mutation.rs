@@ -111,6 +111,8 @@ mutations! {
     DedupeOffByOne,
     /// A waiter's disconnect releases its lock, although it has retried through another node.
     DisconnectReleasesLock,
+    /// A lease never expires after a diverged leader has named a wrong generation for it.
+    DisplacedLeaseStays,
     /// A request that is in the log twice is executed twice (Jepsen on Redis-Raft, 2020).
     DuplicateApplied,
     /// A renewal of the host lease also extends a lease whose grant is applied afterwards.

@@ -31,6 +31,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DaemonEndsForeignLease, Lean::Nothing),
     (Mutation::DedupeOffByOne, Lean::Elections),
     (Mutation::DisconnectReleasesLock, Lean::Leases),
+    (Mutation::DisplacedLeaseStays, Lean::Steps),
     (Mutation::EarlierHostRenewalCounts, Lean::Leases),
     (Mutation::ExpiryIgnoresTerm, Lean::Leases),
     (Mutation::ExtensionShortensLock, Lean::Steps),

@@ -37,7 +37,7 @@ impl Replica {
                     view.machine.skip(entry.index, entry.term);
                     // Leases that the following entries grant must not count as inherited.
                     if self.leadership.leads && entry.term == self.raft.term() {
-                        self.open_expiry(now);
+                        self.open_expiry(&view.machine, now);
                         began_to_lead = true;
                     }
                 }

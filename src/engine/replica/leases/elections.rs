@@ -11,6 +11,7 @@ use super::expiry::ExpiryTable;
 use super::renewal_times::ReportedTimes;
 use crate::raft::{Body, Campaign, Message, Role};
 use crate::replica::Replica;
+use crate::state::StateMachine;
 use crate::wire::{KeepaliveRequest, PeerMessage};
 
 /// A voter's response to this node's campaign or first append.
@@ -25,12 +26,13 @@ pub(crate) struct Vote {
 impl Replica {
     /// Begins to count the time of all leases, because this node has applied the first entry of its
     /// own term.
-    pub(crate) fn open_expiry(&mut self, now: Instant) {
+    pub(crate) fn open_expiry(&mut self, machine: &StateMachine, now: Instant) {
         let term = self.raft.term();
         let last_led = self.raft.last_led();
         mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
         // This node has applied every grant, so the leases that it has only heard of have ended.
         self.leases.times.follow_unapplied(&[], now);
+        self.leases.times.add_missing(machine.leases(), now);
         let own = self.leases.times.report();
 
         // The latest time among the granted votes is always safe. The last step lowers it if

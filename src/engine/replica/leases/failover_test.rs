@@ -9,7 +9,7 @@ use crate::raft::{Body, Message};
 use crate::replica::tests::cluster::{Cluster, blank_log, put};
 use crate::replica::{Event, Options, Recovery, Replica};
 use crate::state::{Bind, Operation};
-use crate::wire::{MembersAction, PeerMessage};
+use crate::wire::{KeepaliveAnswer, LeaseAge, MembersAction, PeerMessage};
 
 const TTL: Span = Span::from_secs(3);
 const MOMENT: Span = Span::from_millis(110);
@@ -55,6 +55,23 @@ fn lease_ends_in_time_if_the_leader_dies_with_its_holder() {
     cluster.isolate(leader);
     assert_ends_after(&mut cluster, lease, TTL);
 }
+
+#[test]
+fn lease_ends_although_a_diverged_leader_has_named_a_later_generation() {
+    let (mut cluster, leader) = elected(3);
+    let lease = cluster.grant(leader, TTL, Bind::None);
+
+    let ages = vec![LeaseAge { lease, generation: 2, age: Span::ZERO, parent: None }];
+    let wrong = KeepaliveAnswer { context: 0, gone: Vec::new(), unapplied: Vec::new(), ages };
+    cluster.replicas.get_mut(&third(leader)).unwrap().receive_leader_ages(&wrong, cluster.now);
+    cluster.isolate(leader);
+    assert_ends_after(&mut cluster, lease, TTL);
+}
+
+caught_by!(
+    DisplacedLeaseStays,
+    lease_ends_although_a_diverged_leader_has_named_a_later_generation()
+);
 
 #[test]
 fn leader_that_hears_nobody_is_replaced_as_fast_as_a_dead_one() {

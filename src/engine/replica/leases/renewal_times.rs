@@ -161,6 +161,21 @@ impl RenewalTimes {
         }
     }
 
+    /// Starts the time of the applied leases that have none. A diverged leader can displace a lease
+    /// from this table, by naming a generation that never follows in the log.
+    pub(crate) fn add_missing<'a>(
+        &mut self,
+        leases: impl Iterator<Item = &'a Lease>,
+        now: Instant,
+    ) {
+        mutant!(DisplacedLeaseStays, return);
+        for lease in leases {
+            if self.get(lease.id).is_none() {
+                self.begin(lease, now);
+            }
+        }
+    }
+
     /// Removes a lease that has ended.
     pub(crate) fn end(&mut self, lease: LeaseId) {
         if let Some(Timed { parent: Some(parent), .. }) = self.leases.remove(&lease) {
