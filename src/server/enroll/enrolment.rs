@@ -253,7 +253,7 @@ impl Enrolment {
 
     /// Returns the voters that have the CA key.
     fn signers(&self) -> Vec<(String, Stored<SignerRecord>)> {
-        let mut signers = list(&self.node, SIGNERS);
+        let mut signers = rotation::current_signers(&self.node);
         let status = self.node.status();
         // A node stays announced until it deletes its own record, but only voters sign.
         let members = &status.replica.members;

@@ -17,7 +17,7 @@ use quorumd_support::os::{create_directories, sync_name};
 
 use super::clock_steps::ClockSteps;
 use super::enrolment::{AuthorityOptions, LiveOptions};
-use super::rotation::pin_in_force;
+use super::rotation::is_former_ca;
 use crate::node::{Node, NodeStatus};
 use crate::pki::{Authority, CheckedRequest, Credentials, Pin, PkiError, Validity, replace_file};
 
@@ -43,12 +43,9 @@ impl Signer {
         self.authority.pin()
     }
 
-    /// Returns true if this is the key of a former CA. One that was added to the trusted roots
-    /// after the current CA stands in for its lost key (`quorumd new-authority`).
+    /// Returns true if this is the key of a former CA.
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
-        let own = self.pin();
-        let in_force = pin_in_force(node).and_then(|pin| Pin::parse(&pin));
-        in_force.is_some_and(|pin| pin != own && !node.tls().credentials().trusts_after(own, pin))
+        is_former_ca(node, self.pin())
     }
 }
 

@@ -85,6 +85,21 @@ pub(super) fn pin_in_force(node: &Node) -> Option<String> {
     }
 }
 
+/// Returns true if this CA was replaced. One that was added to the trusted roots after the current
+/// CA stands in for its lost key (`quorumd new-authority`).
+pub(super) fn is_former_ca(node: &Node, ca: Pin) -> bool {
+    let in_force = pin_in_force(node).and_then(|pin| Pin::parse(&pin));
+    in_force.is_some_and(|pin| pin != ca && !node.tls().credentials().trusts_after(ca, pin))
+}
+
+/// Returns the members that have announced a current key. The record of a former key stays until
+/// its member deletes it, which can be after the end of the rotation.
+pub(super) fn current_signers(node: &Node) -> Vec<(String, Stored<SignerRecord>)> {
+    let mut signers = list::<SignerRecord>(node, SIGNERS);
+    signers.retain(|(_, it)| Pin::parse(&it.record.pin).is_some_and(|ca| !is_former_ca(node, ca)));
+    signers
+}
+
 /// Updates the trusted CAs for the current phase, and gets a certificate of the current
 /// CA.
 async fn update_certificates(

@@ -10,11 +10,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorumd_base::{Revision, Span, limits, log};
 use tokio::time::sleep;
 
-use super::records::{
-    Phase, ROTATION, Role, RotationRecord, SIGNERS, SignerRecord, TOKENS, TokenRecord, TokenState,
-};
+use super::records::{Phase, ROTATION, Role, RotationRecord, TOKENS, TokenRecord, TokenState};
 use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
-use super::{EnrollError, joins};
+use super::{EnrollError, joins, rotation};
 use crate::node::{Node, NodeStatus};
 use crate::pki::{JoinToken, Pin, is_token_id};
 
@@ -162,7 +160,7 @@ fn signers(
     status: &NodeStatus,
     order: &NewToken,
 ) -> Result<(Pin, Vec<String>), EnrollError> {
-    let found = list::<SignerRecord>(node, SIGNERS);
+    let found = rotation::current_signers(node);
     let members = &status.replica.members;
     let voter = |name: &str| members.iter().find(|member| member.voter && member.name == *name);
     let mut able = found

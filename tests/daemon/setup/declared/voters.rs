@@ -137,7 +137,11 @@ fn after_a_rotation_the_printed_secret_reaches_all_voters() {
 
     ctl(&fleet.voters[0], "ca rotate");
     let ca = |fleet: &Fleet| fleet.voters[0].get("/v1/ca").json();
-    wait_until("the rotation ends", || ca(&fleet)["phase"].is_null().then_some(()));
+    wait_until("the rotation ends", || {
+        let ca = ca(&fleet);
+        assert!(ca["phase"] == "trust" || ca["signers"].get(1).is_none(), "{ca}");
+        ca["phase"].is_null().then_some(())
+    });
     until_problem(&fleet.voters[0], "secret_outdated", "quorumd secret --current");
     assert!(expect(1, &mut print(&fleet.voters[1])).contains("does not have the current secret"));
 
