@@ -290,7 +290,10 @@ fn consequences(silent: &SilentMember) -> String {
     let command = format!("`quorumctl members remove {}`", silent.name);
     let removal = match silent.removed_after_ms.map(time) {
         Some(limit) => format!("it is removed after {limit} of silence, or at once by {command}"),
-        None => format!("if it is gone for good, run {command}"),
+        None => format!(
+            "to rebuild it, see docs/operations/recovery.md; if no host takes its place, run \
+             {command}"
+        ),
     };
     format!("it has been silent for at least {silence}, and {blocks}; {removal}")
 }
