@@ -298,14 +298,20 @@ class WithDaemon(Case):
                     await asyncio.sleep(0.2)  # Gives a premature resignation time to arrive.
 
             raised = asyncio.CancelledError if "cancel" in signals else quorumd.HoldLost
-            with self.assertRaises(raised):
+            with self.assertRaises(TimeoutError if signals == ["timeout"] else raised):
                 async with candidate, candidate.lead(grace=3600) as leadership:
                     children = asyncio.gather(flush_at_the_end(), asyncio.sleep(PATIENCE))
                     shutdown = asyncio.create_task(shut_down())
-                    await children
+                    try:
+                        await children
+                    finally:
+                        if signals == ["cancel", "leave"]:
+                            await asyncio.sleep(PATIENCE)
+                        if signals == ["timeout"]:
+                            raise TimeoutError  # As `asyncio.timeout` does.
             self.assertEqual(leaders, [leadership.token], signals)
 
-        for signals in ["leave"], ["cancel"], ["leave", "cancel"]:
+        for signals in ["leave"], ["cancel"], ["leave", "cancel"], ["cancel", "leave"], ["timeout"]:
             asyncio.run(main(signals))
             until(lambda: not self.leader())
 

@@ -49,7 +49,6 @@ class CancelOnLoss:
         self._cancellations = 0
         self._has_warned = False
         self._insist_at = NEVER
-        self._children_before_loss: dict[asyncio.Task[object], int] = {}
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
         self._mark = object()
         _BLOCKS.set(_BLOCKS.get(frozenset()) | {self._mark})
@@ -62,7 +61,6 @@ class CancelOnLoss:
         loss = self._standing.state().loss
         if loss and loss.kind != "released" and not (self._has_ended or self._cancellations):
             if self._insists:
-                self._children_before_loss = self._cancelled_children()
                 self._insist_at = self._time_to_insist()
                 self._task.get_loop().call_later(self._insist_at - now(), self._insist)
             self._cancel()
@@ -82,18 +80,18 @@ class CancelOnLoss:
         self._others_at_loss = self._other_cancellations()
         self._cancellations += self._task.cancel(self._message)
 
-    def _cancelled_children(self) -> dict[asyncio.Task[object], int]:
-        """Returns the block's running tasks that were cancelled, and how often.
+    def _cancelled_children(self) -> list[asyncio.Task[object]]:
+        """Returns the block's running tasks that were cancelled.
 
         This spares a task that nobody has cancelled, such as that of a connection pool.
         """
         if sys.version_info >= (3, 11):
-            return {
-                task: task.cancelling()
+            return [
+                task
                 for task in asyncio.all_tasks() - {self._task}
                 if task.cancelling() and _was_started_in(self._mark, task)
-            }
-        return {}
+            ]
+        return []
 
     def _cancel_again(self, children: Iterable[asyncio.Task[object]]) -> None:
         if not self._has_warned:
@@ -103,15 +101,15 @@ class CancelOnLoss:
             task.cancel(self._message)
 
     async def wait_for_children(self, error: BaseException | None) -> None:
-        """Waits for the tasks that were cancelled with the block. Call this after `end`.
+        """Waits for the cancelled tasks of a block that was cut short. Call this after `end`.
 
         They can outlast the block, because `asyncio.gather` raises when its first child has ended.
         """
-        if not (self._cancellations or isinstance(error, asyncio.CancelledError)):
+        if error is None and not self._cancellations:
             return
         insist_at = min(self._insist_at, self._time_to_insist())
         interruption = None
-        while stopping := self._stopping_children():
+        while stopping := self._cancelled_children():
             if now() >= insist_at:
                 self._cancel_again(stopping)
             try:
@@ -120,10 +118,6 @@ class CancelOnLoss:
                 interruption = cancelled
         if interruption:
             raise interruption
-
-    def _stopping_children(self) -> list[asyncio.Task[object]]:
-        counts, before = self._cancelled_children(), self._children_before_loss
-        return [task for task, count in counts.items() if count > before.get(task, 0)]
 
     def _other_cancellations(self) -> int:
         """Before Python 3.11, tasks do not count them."""
