@@ -30,9 +30,7 @@ impl Replica {
         let term = self.raft.term();
         let last_led = self.raft.last_led();
         mutant!(NewLeaderShortensLeases, let last_led = Instant::ZERO);
-        // This node has applied every grant, so the leases that it has only heard of have ended.
-        self.leases.times.follow_unapplied(&[], now);
-        self.leases.times.add_missing(machine.leases(), now);
+        self.leases.times.match_applied(machine.leases(), now);
         let own = self.leases.times.report();
 
         // The latest time among the granted votes is always safe. The last step lowers it if

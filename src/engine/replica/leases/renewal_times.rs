@@ -161,13 +161,15 @@ impl RenewalTimes {
         }
     }
 
-    /// Starts the time of the applied leases that have none. A diverged leader can displace a lease
-    /// from this table, by naming a generation that never follows in the log.
-    pub(crate) fn add_missing<'a>(
+    /// Makes the table hold exactly `leases`, on a node that has applied every grant. A lease that
+    /// it has only heard of has ended. A missing one counts from `now`: a diverged leader can
+    /// displace a lease from this table, by naming a generation that never follows in the log.
+    pub(crate) fn match_applied<'a>(
         &mut self,
         leases: impl Iterator<Item = &'a Lease>,
         now: Instant,
     ) {
+        self.follow_unapplied(&[], now);
         mutant!(DisplacedLeaseStays, return);
         for lease in leases {
             if self.get(lease.id).is_none() {
