@@ -356,6 +356,8 @@ mutations! {
     VoteForgottenInTerm,
     /// A node grants its vote to a candidate with a shorter log (Raft paper, 5.4.1).
     VoteToShorterLog,
+    /// A voter's election timeout counts from its decision, although its vote waits for the disk.
+    VoterCampaignsAfterSlowWrite,
     /// A watcher whose next events were compacted continues without an error.
     WatchLosesAtCompaction,
     /// A resumed watch starts with the last revision that was already delivered.

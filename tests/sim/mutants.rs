@@ -81,6 +81,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::TxnReadsUnbounded, Lean::Sizes),
     (Mutation::UnappliedLeasesIgnored, Lean::Damage),
     (Mutation::UnusableRenewalCounts, Lean::Damage),
+    (Mutation::VoterCampaignsAfterSlowWrite, Lean::Failover),
     (Mutation::WatchStartQueued, Lean::Snapshots),
 ];
 

@@ -28,6 +28,14 @@ impl Raft {
         self.turn_between(timeout, timeout + timeout.divided_by(2))
     }
 
+    /// Lets a follower wait for a whole election timeout from now.
+    pub(super) fn restart_follower_timer(&mut self) {
+        let deadline = self.random_deadline();
+        if let State::Follower(follower) = &mut self.state {
+            follower.deadline = deadline;
+        }
+    }
+
     /// Returns a random time in a range from now, or on a witness shortly after its end.
     pub(super) fn turn_between(&mut self, mut first: Span, mut last: Span) -> Instant {
         if self.options.is_witness {
@@ -41,9 +49,9 @@ impl Raft {
     /// Tries to become leader, starting with a pre-vote (dissertation, 9.6): a node that cannot win
     /// then neither raises the term nor disturbs the others.
     pub(super) fn campaign(&mut self) {
-        // A node whose term still waits for the disk would end an election that is about to be won.
+        // A node whose vote still waits for the disk would end an election that is about to be won.
         // The last possible term is only reached after a faulty member sent a wrong one.
-        if self.writes.durable_term() < self.term || self.term.get() >= POSITION_MAX {
+        if !self.is_vote_durable() || self.term.get() >= POSITION_MAX {
             let deadline = self.now + self.options.heartbeat_interval;
             match &mut self.state {
                 State::Follower(follower) => follower.deadline = deadline,
@@ -140,9 +148,8 @@ impl Raft {
                     self.vote
                 );
                 self.vote = Some(from);
-                let deadline = self.random_deadline();
+                self.restart_follower_timer();
                 if let State::Follower(follower) = &mut self.state {
-                    follower.deadline = deadline;
                     follower.has_voted = true;
                 }
 
@@ -198,12 +205,22 @@ impl Raft {
         self.count_votes();
     }
 
-    /// Counts this node's vote for itself, which is now durable.
-    pub(super) fn count_own_vote(&mut self) {
-        let node = self.node;
-        if let State::Candidate(own) = &mut self.state {
-            own.votes.insert(node, true);
-            self.count_votes();
+    /// Acts on this node's vote, which has just become durable. A candidate counts it. A follower
+    /// sends it only now, and leaves the winner at least an election timeout. After a slow write,
+    /// it would otherwise campaign at once, and could depose the leader that it has just elected.
+    pub(super) fn vote_persisted(&mut self) {
+        match &mut self.state {
+            State::Candidate(own) => {
+                own.votes.insert(self.node, true);
+                self.count_votes();
+            }
+            State::Follower(follower) if follower.has_voted && follower.leader.is_none() => {
+                mutant!(VoterCampaignsAfterSlowWrite, return);
+                if follower.deadline < self.now + self.options.election_timeout {
+                    self.restart_follower_timer();
+                }
+            }
+            _ => {}
         }
     }
 

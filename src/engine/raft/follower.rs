@@ -27,10 +27,7 @@ impl Raft {
                 follower.last_contact = Some(self.now);
             }
         }
-        let deadline = self.random_deadline();
-        if let State::Follower(follower) = &mut self.state {
-            follower.deadline = deadline;
-        }
+        self.restart_follower_timer();
         true
     }
 

@@ -109,6 +109,8 @@ pub(super) struct Writes {
     hard_state: HardState,
     /// The durable term.
     durable_term: Term,
+    /// The durable vote of that term.
+    durable_vote: Option<NodeId>,
     /// The last entry that was handed out to be applied.
     applying: Index,
     under_way: VecDeque<Write>,
@@ -131,9 +133,9 @@ impl Writes {
     /// the state machine contains all entries up to `applied`.
     pub(super) fn restored(hard_state: HardState, applied: Index) -> Self {
         let last_token = PersistToken::default();
-        let durable_term = hard_state.term;
+        let HardState { term: durable_term, vote: durable_vote, .. } = hard_state;
         let under_way = VecDeque::new();
-        Self { last_token, hard_state, durable_term, applying: applied, under_way }
+        Self { last_token, hard_state, durable_term, durable_vote, applying: applied, under_way }
     }
 
     /// Returns the durable term.
@@ -260,11 +262,18 @@ impl Raft {
         }
         let Some(write) = newest else { return };
         self.log.set_durable(write.last_index);
+        let was_durable = self.is_vote_durable();
         self.writes.durable_term = write.term;
-        if (write.term, write.vote) == (self.term, Some(self.node)) {
-            self.count_own_vote();
+        self.writes.durable_vote = write.vote;
+        if !was_durable && self.is_vote_durable() {
+            self.vote_persisted();
         }
         self.advance_commit();
+    }
+
+    /// Returns true if the disk holds the current term, and this node's vote in it, if any.
+    pub(super) fn is_vote_durable(&self) -> bool {
+        (self.writes.durable_term, self.writes.durable_vote) == (self.term, self.vote)
     }
 
     /// Reports that all entries up to `index` are applied. Panics if they were not all handed out.

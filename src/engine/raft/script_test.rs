@@ -841,3 +841,7 @@ caught_by!(
 );
 caught_by!(SnapshotTakesNewestConfig, script("snapshot/uncommitted_configuration_is_not_sent"));
 caught_by!(TieLoserWaits, script("election/tie_of_three_ends_before_the_timeout"));
+caught_by!(
+    VoterCampaignsAfterSlowWrite,
+    script("election/voter_waits_a_timeout_after_its_vote_is_durable")
+);
