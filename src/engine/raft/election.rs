@@ -147,6 +147,10 @@ impl Raft {
                     self.term,
                     self.vote
                 );
+                // A pre-vote that succeeded later would depose the winner of this election.
+                if matches!(self.state, State::PreCandidate(_)) {
+                    self.become_follower(term, None);
+                }
                 self.vote = Some(from);
                 self.restart_follower_timer();
                 if let State::Follower(follower) = &mut self.state {
