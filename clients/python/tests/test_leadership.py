@@ -315,6 +315,29 @@ class WithDaemon(Case):
             asyncio.run(main(signals))
             until(lambda: not self.leader())
 
+    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
+    def test_a_block_that_catches_its_timeout_leads_until_its_children_have_ended(self) -> None:
+        leaders: list[int | None] = []
+
+        async def stubborn() -> None:
+            for _ in range(2):
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(PATIENCE)
+            leaders.append(self.leader())
+
+        async def main() -> None:
+            candidate = quorumd.AsyncClient(self.client.socket).candidate(self.name)
+            async with candidate, candidate.lead(grace=0.1) as leadership:
+                child = asyncio.create_task(stubborn(), name="flusher")
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(asyncio.gather(child, asyncio.sleep(PATIENCE)), 0.01)
+            self.assertEqual(leaders, [leadership.token])
+
+        with self.assertLogs("quorumd", "WARNING") as logs:
+            asyncio.run(main())
+        self.assertIn("flusher", logs.output[0])
+        self.assertNotIn("lost", logs.output[0])
+
     def test_a_second_block_a_standby_and_invalid_arguments_are_refused(self) -> None:
         with self.client.candidate(self.name) as one, self.other.candidate(self.name) as other:
             self.assertRaises(quorumd.Invalid, one.lead, grace=-1)

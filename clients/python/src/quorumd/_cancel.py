@@ -7,7 +7,6 @@ import contextlib
 import contextvars
 import logging
 import sys
-from collections.abc import Iterable
 
 from ._follower import Validity
 from ._wait import NEVER, in_this_loop, now
@@ -41,6 +40,7 @@ class CancelOnLoss:
     def __init__(self, name: str, standing: Validity, *, insists: bool) -> None:
         task = asyncio.current_task()
         assert task
+        self._name = name
         self._task = task
         self._standing = standing
         self._insists = insists
@@ -93,20 +93,19 @@ class CancelOnLoss:
             ]
         return []
 
-    def _cancel_again(self, children: Iterable[asyncio.Task[object]]) -> None:
+    def _cancel_again(self, children: list[asyncio.Task[object]]) -> None:
         if not self._has_warned:
             self._has_warned = True
-            _log.warning("%s, but its work has not ended: cancelling it again", self._message)
+            tasks = ", ".join(sorted(task.get_name() for task in children or [self._task]))
+            _log.warning("the work of %r has not ended: cancelling %s again", self._name, tasks)
         for task in children:
             task.cancel(self._message)
 
-    async def wait_for_children(self, error: BaseException | None) -> None:
-        """Waits for the cancelled tasks of a block that was cut short. Call this after `end`.
+    async def wait_for_children(self) -> None:
+        """Waits for the block's cancelled tasks. Call this after `end`.
 
         They can outlast the block, because `asyncio.gather` raises when its first child has ended.
         """
-        if error is None and not self._cancellations:
-            return
         insist_at = min(self._insist_at, self._time_to_insist())
         interruption = None
         while stopping := self._cancelled_children():
