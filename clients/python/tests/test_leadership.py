@@ -338,6 +338,22 @@ class WithDaemon(Case):
         self.assertIn("flusher", logs.output[0])
         self.assertNotIn("lost", logs.output[0])
 
+    def test_a_block_spares_an_older_task_that_has_survived_a_cancellation(self) -> None:
+        async def survivor() -> None:
+            with contextlib.suppress(asyncio.CancelledError):
+                some(asyncio.current_task()).cancel()
+                await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(2 * PATIENCE)
+
+        async def main() -> None:
+            older = asyncio.create_task(survivor())
+            candidate = quorumd.AsyncClient(self.client.socket).candidate(self.name)
+            async with candidate, candidate.lead(grace=0.1):
+                older.add_done_callback(lambda _: None)
+            self.assertFalse(older.done())
+
+        asyncio.run(main())
+
     def test_a_second_block_a_standby_and_invalid_arguments_are_refused(self) -> None:
         with self.client.candidate(self.name) as one, self.other.candidate(self.name) as other:
             self.assertRaises(quorumd.Invalid, one.lead, grace=-1)

@@ -7,6 +7,7 @@ import contextlib
 import contextvars
 import logging
 import sys
+import weakref
 
 from ._follower import Validity
 from ._wait import NEVER, in_this_loop, now
@@ -50,6 +51,9 @@ class CancelOnLoss:
         self._has_warned = False
         self._insist_at = NEVER
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
+        # On Python 3.11, a callback that the block adds to an older task carries the mark too.
+        # Only a block that insists looks for its children.
+        self._older_tasks = weakref.WeakSet(asyncio.all_tasks() if insists else {task})
         self._mark = object()
         _BLOCKS.set(_BLOCKS.get(frozenset()) | {self._mark})
         look = in_this_loop(self._look)
@@ -88,7 +92,7 @@ class CancelOnLoss:
         if sys.version_info >= (3, 11):
             return [
                 task
-                for task in asyncio.all_tasks() - {self._task}
+                for task in asyncio.all_tasks().difference(self._older_tasks)
                 if task.cancelling() and _was_started_in(self._mark, task)
             ]
         return []
