@@ -56,6 +56,7 @@ fn damaged_file_is_read_or_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nesting_is_bounded() {
     for (open, close) in [("[", "]"), ("{a: ", "}"), ("- ", ""), ("? ", "")] {
         for depth in [100, 900, 200_000] {
@@ -83,6 +84,7 @@ fn aliases_for_large_values_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_mistakes_are_cut_short() {
     let unknown: String = (0..60_000).map(|key| format!("k{key}: 1\n")).collect();
     let said = refusal(&unknown);

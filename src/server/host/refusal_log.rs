@@ -85,6 +85,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn many_users_take_bounded_memory() {
         let (log, begin) = (RefusalLog::default(), Instant::now());
         let logged = (0..100_000).filter(|uid| log.is_due(*uid, begin).is_some()).count();

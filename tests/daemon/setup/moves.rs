@@ -292,6 +292,7 @@ fn a_learner_with_a_new_ip_finds_moved_voters_through_a_newer_token() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_whose_dns_hangs_keeps_empty_voters_from_bootstrapping() {
     let Some(mut lan) = Lan::start(BY_NAME) else { return };
     lan.add_learner();

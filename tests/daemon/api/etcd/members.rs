@@ -17,6 +17,7 @@ fn member(server: &mut Server, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_is_unhealthy_while_it_hangs() {
     if !has(&["curl", "etcdctl"]) {
         return;

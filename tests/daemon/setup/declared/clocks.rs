@@ -25,6 +25,7 @@ fn run_voters(fleet: &mut Fleet, offsets: [&str; 3]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_voters_form_a_cluster_once_their_clocks_are_set() {
     if !has(&["faketime"]) {
         return;

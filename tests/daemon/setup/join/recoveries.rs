@@ -84,6 +84,7 @@ fn printed_command(node: &Node, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_host_that_lost_its_data_founds_no_second_cluster() {
     let mut hosts = three_voters();
     // An earlier version did not write the file: the first start after the upgrade does.

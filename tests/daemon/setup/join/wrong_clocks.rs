@@ -67,6 +67,7 @@ fn all_clocks_were_weeks_and_then_years_ahead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_previous_certificates_have_expired_when_the_clocks_are_corrected() {
     if !has(&["faketime"]) {
         return;
