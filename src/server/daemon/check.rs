@@ -48,7 +48,9 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
 
     let user = daemon_user::assume(&config, path, user)?;
     if config.declared.is_some() && !has_data(&config.data_dir) {
-        return check_before_first_start(path);
+        // Reading again shows whether the new user can read the secret or the join token.
+        let (config, warnings) = if user.is_some() { read(path)? } else { (config, warnings) };
+        return check_before_first_start(path, &config, &warnings);
     }
 
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
@@ -93,13 +95,15 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks a node that has yet to set itself up. Reading the file again shows whether this user can
-/// read the secret or the join token.
-fn check_before_first_start(path: &Path) -> Result<(), Failure> {
+/// Checks a node that has yet to set itself up.
+fn check_before_first_start(
+    path: &Path,
+    config: &Config,
+    warnings: &[Finding],
+) -> Result<(), Failure> {
     let usage = |error| Failure::new(ExitCode::Usage, error);
-    let (config, warnings) = read(path)?;
     config.token_file().map(sockets::read_token).transpose().map_err(usage)?;
-    if let Some(error) = config::empty_access(&warnings) {
+    if let Some(error) = config::empty_access(warnings) {
         return Err(usage(anyhow!(error)));
     }
 
@@ -107,7 +111,7 @@ fn check_before_first_start(path: &Path) -> Result<(), Failure> {
     for warning in warnings.iter().map(Finding::to_string).chain(exposure) {
         print_line(&format!("{warning} (warning)"));
     }
-    print_success(path, &config);
+    print_success(path, config);
     Ok(())
 }
 

@@ -115,15 +115,28 @@ fn a_secret_or_a_token_in_the_wrong_place_is_never_repeated() {
     expect(0, quorumctl(&fleet.voters[0].socket).args(["put", "k", token]));
 }
 
+fn piped(text: &[u8]) -> io::PipeReader {
+    let (reader, mut writer) = io::pipe().unwrap();
+    writer.write_all(text).unwrap();
+    reader
+}
+
+/// The Kubernetes guide checks its file through `kubectl exec`, perhaps on a replaced voter.
+#[test]
+fn a_piped_configuration_is_checked_before_the_first_start() {
+    let fleet = Fleet::prepare(1);
+    let (secret, data) = (fleet.file("secret"), fleet.file("empty"));
+    let config = format!("name: a\nvoters: [a]\nsecret_file: {secret:?}\ndata_dir: {data:?}\n");
+
+    let mut check = quorumd();
+    check.args(["check", "--config", "/dev/stdin"]).stdin(piped(config.as_bytes()));
+    assert!(expect(0, &mut check).contains("node a of cluster main can start"));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_secret_and_a_token_can_come_from_a_pipe() {
     let mut fleet = Fleet::prepare(1);
-    let piped = |text: &[u8]| {
-        let (reader, mut writer) = io::pipe().unwrap();
-        writer.write_all(text).unwrap();
-        reader
-    };
 
     // The second start has data.
     for _ in 0..2 {
