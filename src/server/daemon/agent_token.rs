@@ -119,11 +119,15 @@ fn find_or_create(options: &AgentTokenOptions) -> Result<AgentToken, Failure> {
         }
         return Ok(token);
     }
-    if members.is_empty() && file.exists() {
+    if members.is_empty() {
+        if let Err(error) = file.metadata() {
+            let file = file.display();
+            return usage(anyhow!("cannot read {file}: {error}; a new token needs --members"));
+        }
         return Ok(AgentToken::load(file)?);
     }
     let most = limits::VOTERS_MAX;
-    if !(1..=most).contains(&members.len()) {
+    if members.len() > most {
         return usage(anyhow!("a new token needs --members, with 1 to {most} addresses"));
     }
 

@@ -107,6 +107,12 @@ fn a_replaced_token_passes_on_its_locks_and_doctor_finds_who_still_lists_it() {
 }
 
 #[test]
+fn the_error_for_a_missing_token_names_its_file() {
+    let said = run(test_directory().path(), 2, "agent-token lost.token");
+    assert!(said.contains("lost.token: No such file") && said.contains("--members"), "{said}");
+}
+
+#[test]
 fn the_rule_on_a_terminal_admits_the_names_of_the_guide() {
     if !has(&["script"]) {
         return;
