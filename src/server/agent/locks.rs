@@ -203,7 +203,10 @@ impl OpenRequest<'_> {
             extension.set_param("token", Some(answer.token.to_string()));
             match self.send(&extension).await {
                 Ok((_, Verdict::Granted(longer))) => {
-                    answer.until_ms = answer.until_ms.max(longer.until_ms)
+                    // The extension also covers the margins of the first grant. If the caller got
+                    // those too, the lease could expire before this agent ends the lock.
+                    let wanted = Clock.moment().since(self.arrived) + length;
+                    answer.until_ms = answer.until_ms.max(longer.until_ms.min(wanted.as_millis()));
                 }
                 Ok((refusal, _)) if refusal.status() == StatusCode::NOT_FOUND => {
                     self.locks.released(Token(answer.token));

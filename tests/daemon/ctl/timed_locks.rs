@@ -1,5 +1,7 @@
 //! Tests that the API and the commands of every host show when a timed lock ends.
 
+use std::time::{Duration, Instant};
+
 use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, ctl, wait_until};
@@ -75,4 +77,16 @@ fn the_history_says_that_a_timed_lock_has_ended_on_time() {
         post(cluster.socket(0), &format!("{LOCK}?for=1s&wait=5s"), "");
         ctl(cluster.socket(1), &["lock", "nightly", "--history"]).1.find("  ended on time")
     });
+}
+
+/// With more time, a short lock would last until its lease expires, as if its sidecar had failed.
+#[test]
+fn a_waiter_is_granted_no_more_time_than_it_has_requested() {
+    let cluster = Cluster::start();
+    post(cluster.socket(0), &format!("{LOCK}?for=1s"), "").expect(200);
+
+    let sent = Instant::now();
+    let lock = post(cluster.socket(0), &format!("{LOCK}?for=5s&wait=20s"), "").expect(200).json();
+    let until = Duration::from_millis(lock["until_ms"].as_u64().unwrap());
+    assert!(until <= sent.elapsed() + Duration::from_secs(5), "{lock} after {:?}", sent.elapsed());
 }
