@@ -220,7 +220,8 @@ impl Raft {
             }
             State::Follower(follower) if follower.has_voted && follower.leader.is_none() => {
                 mutant!(VoterCampaignsAfterSlowWrite, return);
-                if follower.deadline < self.now + self.options.election_timeout {
+                let earliest_campaign = self.now + self.options.election_timeout;
+                if follower.deadline < earliest_campaign {
                     self.restart_follower_timer();
                 }
             }
