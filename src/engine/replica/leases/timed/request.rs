@@ -2,7 +2,7 @@
 
 use quorumd_base::{Instant, LeaseId, NodeId, Span, Token, WallMillis, limits, mutant};
 
-use super::Moment;
+use super::{GRACE, Moment};
 use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
 use crate::replica::{View, Worker};
 use crate::state::{
@@ -217,8 +217,10 @@ impl TimedRequest {
             view.claims.granted_ttl(lease, now.instant)
         };
         mutant!(ExtensionShortensLock, let granted = Span::ZERO);
-        self.kept = now.since(self.arrived) + covered_by(granted);
         let ttl = ttl_for(self.length + self.extra_allowance).max(granted).min(limits::TTL_MAX);
+        // The earlier grants are estimated from the lease, which must still outlast the grace.
+        let earlier = covered_by(granted).min(on_slowest_clock(ttl).less(GRACE));
+        self.kept = now.since(self.arrived) + earlier;
         let owner = self.claimant(ttl, machine, now);
         let claim = Claim { queue, token, generation: lease.generation, ttl, owner };
         TimedAction::Submit(Operation::Claim(claim), None)

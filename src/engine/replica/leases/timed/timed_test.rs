@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quorumd_base::{Instant, NodeId, Span, Token};
 use quorumd_testkit::caught_by;
 
+use super::GRACE;
 use super::claims::OpenClaims;
 use crate::replica::tests::cluster::{Cluster, timed_lock};
 use crate::replica::{Moment, TimedAction, TimedGrants, TimedRequest, Worker};
@@ -226,6 +227,27 @@ caught_by!(
 );
 
 #[test]
+fn a_short_lock_that_is_extended_at_once_keeps_its_grace() {
+    for (rate, node) in [(10, HERE), (10, THERE), (9, HERE)] {
+        for (length, way) in (1..=4).flat_map(|length| [0, 1, 2].map(|way| (length, way))) {
+            let mut scene = Scene { rate, key: key(), ..Scene::new() };
+            let (token, first) = scene.granted(scene.request(HERE, length, 0));
+            let (_, deadline) = scene.granted(match way {
+                0 => scene.extension(node, 1, token),
+                1 => scene.request(node, length, 0),
+                _ => (node, TimedRequest::keepalive(timed_lock("l").queue, token, scene.now(node))),
+            });
+            assert!(deadline.instant >= first.instant);
+
+            while scene.now(node).until(deadline.after(GRACE)) > TICK {
+                assert_eq!(scene.tick(), 1, "{length} s, way {way}, node {node}, rate {rate}");
+            }
+            scene.granted(scene.extension(node, length, token));
+        }
+    }
+}
+
+#[test]
 fn an_extension_elsewhere_keeps_the_grant_of_a_host_whose_clock_is_slow() {
     let mut scene = Scene { rate: 9, ..Scene::new() };
     let (token, deadline) = scene.granted(scene.request(HERE, 60, 0));
@@ -269,7 +291,7 @@ fn a_keepalive_extends_the_lock_by_the_same_time_again() {
         scene.after(8);
         let keepalive = TimedRequest::keepalive(timed_lock("l").queue, token, scene.now(node));
         deadline = scene.granted((node, keepalive)).1;
-        assert_eq!(deadline.since(scene.now(node)).as_millis(), 10_833);
+        assert_eq!(deadline.since(scene.now(node)).as_millis(), 10_805);
     }
     scene.ends_after(HERE, deadline);
 }
