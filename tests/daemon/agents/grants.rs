@@ -55,6 +55,23 @@ fn an_exit_ends_only_the_grants_of_that_process() {
 }
 
 #[test]
+fn two_agents_of_one_member_end_the_lock_that_both_have_used() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let site = AgentCluster::start(&[("shop", ALL)]);
+    let members = ["--members", &site.members(&[0])];
+    let [one, other] = ["a", "b"].map(|name| site.agent_with("shop", name, &members));
+    let lock = "/v1/locks/x?for=1h";
+
+    let (first, token) = caller(&one.socket, lock);
+    drop(caller(&other.socket, &format!("{lock}&token={token}")));
+    post(&other.socket, &format!("{lock}&wait=1s"), "").expect(409);
+    drop(first);
+    until_granted(&other.socket, lock);
+}
+
+#[test]
 fn an_exit_ends_a_lock_whose_member_has_failed() {
     if !has(&["curl"]) {
         return;

@@ -51,6 +51,11 @@ impl<T: End> GrantEnds<T> {
         *own = both(*own, Some(end));
     }
 
+    /// Removes the grants that an exit would end, and returns their end.
+    pub(super) fn take_latest(&mut self) -> Option<T> {
+        self.latest.as_mut().filter(|_| !self.has_exited)?.1.take()
+    }
+
     /// Ends the grants of a process that has exited.
     pub(super) fn exited(&mut self, worker: Worker) {
         if self.worker() == Some(worker) {

@@ -10,7 +10,7 @@ use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token};
 use super::claims::Daemon;
 use super::request::{TimedAction, TimedRequest};
 use super::{GRACE, LOOK_EVERY, Moment};
-use crate::replica::leases::ends::GrantEnds;
+use crate::replica::leases::ends::{End, GrantEnds};
 use crate::replica::{View, Worker};
 use crate::state::{Lease, Operation, QueueName, StateMachine};
 
@@ -21,11 +21,15 @@ const RETRY_EVERY: Span = Span::from_millis(500);
 const RETRY_BEHIND_EVERY: Span = Span::from_secs(30);
 /// Maximum number of locks that one round looks at, so that it delays no request.
 const ROUND_MAX: usize = 512;
+/// Maximum number of agents that can still end their grants of one lock after others have extended
+/// it. The grants of further agents last as long as their leases.
+const EARLIER_AGENTS_MAX: usize = 8;
 
 /// The timed locks for which one boot of a daemon has served requests.
 ///
 /// - A record stays as long as its lease exists.
-/// - `timers` and `by_worker` have exactly the records that have a timer or a running worker.
+/// - `timers` and `by_worker` have exactly the records that have a timer, or a worker that can
+///   still end grants.
 #[derive(Debug)]
 pub struct TimedGrants {
     /// True while this node applies no entries that the others apply.
@@ -45,6 +49,10 @@ struct LockRecord {
     open_requests: usize,
     /// When the grants and their grace are over.
     ends: GrantEnds<Moment>,
+    /// True if the last grant went to an agent.
+    is_for_agent: bool,
+    /// The grants of agents that others have followed. Each agent reports when its own are over.
+    earlier_agents: BTreeMap<Worker, Moment>,
     /// What the history will say. An agent also reports the ends of grants whose time is over.
     has_exited: bool,
     /// The generation up to which the entry may be removed, as long as there was no grant.
@@ -65,12 +73,35 @@ enum Duty {
 }
 
 impl LockRecord {
+    /// Adds a grant. Returns the worker that can no longer end any.
+    fn grant(&mut self, request: &TimedRequest, end: Moment) -> Option<Worker> {
+        let replaced = self.ends.worker().filter(|&last| Some(last) != request.worker);
+        if let Some(last) = replaced.filter(|_| self.is_for_agent)
+            && (self.earlier_agents.len() < EARLIER_AGENTS_MAX
+                || self.earlier_agents.contains_key(&last))
+            && let Some(last_end) = self.ends.take_latest()
+        {
+            let known = self.earlier_agents.entry(last).or_insert(last_end);
+            *known = known.or_later(last_end);
+        }
+
+        self.ends.grant(request.worker, end);
+        self.is_for_agent = request.agent.is_some();
+        self.has_exited = false;
+        replaced.filter(|last| !self.earlier_agents.contains_key(last))
+    }
+
+    /// Returns when all grants are over. `None` if there is none, or if all were ended early.
+    fn end(&self) -> Option<Moment> {
+        self.earlier_agents.values().copied().chain(self.ends.end()).reduce(End::or_later)
+    }
+
     fn duty(&mut self, daemon: Daemon, lease: &Lease, view: &View, now: Moment) -> Duty {
         if self.open_requests > 0 {
             return Duty::None;
         }
 
-        if let Some(pause) = self.ends.end().and_then(|end| now.pause_before(end)) {
+        if let Some(pause) = self.end().and_then(|end| now.pause_before(end)) {
             return Duty::LookAgain(pause);
         }
 
@@ -129,12 +160,10 @@ impl TimedGrants {
                 }
                 _ => request.arrived.after(until + GRACE),
             };
-            if let Some(earlier) = record.ends.worker() {
-                self.by_worker.remove(&(earlier, lease));
+            if let Some(replaced) = record.grant(request, end) {
+                self.by_worker.remove(&(replaced, lease));
             }
             self.by_worker.extend(request.worker.map(|worker| (worker, lease)));
-            record.ends.grant(request.worker, end);
-            record.has_exited = false;
         }
         action
     }
@@ -162,8 +191,11 @@ impl TimedGrants {
         for lease in Vec::from_iter(self.leases_of(worker)) {
             self.by_worker.remove(&(worker, lease));
             let record = self.records.get_mut(&lease).expect("the index has only records");
-            record.ends.exited(worker);
-            record.has_exited = has_exited;
+            record.earlier_agents.remove(&worker);
+            if record.ends.worker() == Some(worker) {
+                record.ends.exited(worker);
+                record.has_exited = has_exited;
+            }
             self.set_timer(lease, Some(now.instant));
         }
     }
@@ -175,8 +207,8 @@ impl TimedGrants {
 
     /// Returns for how long this daemon's grants keep a lock, if it has made any.
     pub fn time_left(&self, lease: LeaseId, now: Moment) -> Option<Span> {
-        let ends = self.records.get(&lease)?.ends;
-        ends.end_without_exit().map(|_| ends.end().unwrap_or(now).since(now))
+        let record = self.records.get(&lease)?;
+        record.ends.end_without_exit().map(|_| record.end().unwrap_or(now).since(now))
     }
 
     /// Returns the releases to submit.
@@ -205,6 +237,8 @@ impl TimedGrants {
             token,
             open_requests: 0,
             ends: GrantEnds::default(),
+            is_for_agent: false,
+            earlier_agents: BTreeMap::new(),
             has_exited: false,
             dispensable: None,
             claimed: None,
@@ -262,7 +296,8 @@ impl TimedGrants {
 
     fn remove(&mut self, lease: LeaseId) {
         self.set_timer(lease, None);
-        if let Some(worker) = self.records.remove(&lease).and_then(|record| record.ends.worker()) {
+        let Some(record) = self.records.remove(&lease) else { return };
+        for worker in record.earlier_agents.into_keys().chain(record.ends.worker()) {
             self.by_worker.remove(&(worker, lease));
         }
     }

@@ -155,6 +155,12 @@ impl Scene {
         let now = self.now(HERE);
         self.daemons.get_mut(&HERE).unwrap().worker_exited(worker, now);
     }
+
+    /// Lets an agent report that the time of its grants under this number is over.
+    fn report(&mut self, number: Worker) {
+        let now = self.now(HERE);
+        self.daemons.get_mut(&HERE).unwrap().end_grants(number, false, now);
+    }
 }
 
 fn by(worker: Option<Worker>, (node, mut request): Request) -> Request {
@@ -468,4 +474,42 @@ fn an_agent_that_releases_its_generation_ends_no_other_grant() {
     let lapse = Operation::Lapse { queue, token, generation: Claim::FIRST, has_exited: true };
     scene.submit(THERE, lapse, None);
     assert_eq!(scene.after(1), 1);
+}
+
+#[test]
+fn an_agent_ends_its_grants_although_others_have_extended_the_lock_on_its_member() {
+    let other_agent = |request| by(Some(Worker(2)), remote(request));
+    for is_other_remote in [false, true] {
+        let mut scene = Scene::new();
+        let (token, _) = scene.granted(remote(scene.request(HERE, 60, 0)));
+        let mut deadline = scene.now(HERE);
+        for _ in 0..20 {
+            scene.granted(remote(scene.extension(HERE, 60, token)));
+            let other = scene.extension(HERE, 60, token);
+            deadline = scene.granted(if is_other_remote { other_agent(other) } else { other }).1;
+        }
+
+        assert_eq!(scene.after(60), 1);
+        scene.report(Worker(1));
+        if is_other_remote {
+            assert_eq!(scene.after(1), 1);
+            scene.report(Worker(2));
+            assert_eq!(scene.tick(), 0);
+        } else {
+            scene.ends_after(HERE, deadline);
+        }
+    }
+}
+
+#[test]
+fn the_grants_of_an_agent_outlast_the_later_ones_until_it_reports() {
+    for agents in [1, 20] {
+        let mut scene = Scene::new();
+        let (token, _) = scene.granted(remote(scene.request(HERE, 60, 0)));
+        for number in 2..=agents + 1 {
+            scene.granted(by(Some(Worker(number)), remote(scene.extension(HERE, 1, token))));
+        }
+        (2..=agents + 1).for_each(|number| scene.report(Worker(number)));
+        assert_eq!([scene.after(72), scene.after(2)], [1, 0]);
+    }
 }
