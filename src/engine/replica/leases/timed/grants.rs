@@ -73,10 +73,9 @@ enum Duty {
 }
 
 impl LockRecord {
-    /// Adds a grant. Returns the worker that can no longer end any.
-    fn grant(&mut self, request: &TimedRequest, end: Moment) -> Option<Worker> {
-        let replaced = self.ends.worker().filter(|&last| Some(last) != request.worker);
-        if let Some(last) = replaced.filter(|_| self.is_for_agent)
+    fn grant(&mut self, request: &TimedRequest, end: Moment, now: Moment) {
+        self.earlier_agents.retain(|_, end| now.until(*end) > Span::ZERO);
+        if let Some(last) = self.last_agent().filter(|&last| Some(last) != request.worker)
             && (self.earlier_agents.len() < EARLIER_AGENTS_MAX
                 || self.earlier_agents.contains_key(&last))
             && let Some(last_end) = self.ends.take_latest()
@@ -88,7 +87,14 @@ impl LockRecord {
         self.ends.grant(request.worker, end);
         self.is_for_agent = request.agent.is_some();
         self.has_exited = false;
-        replaced.filter(|last| !self.earlier_agents.contains_key(last))
+    }
+
+    fn last_agent(&self) -> Option<Worker> {
+        self.ends.worker().filter(|_| self.is_for_agent)
+    }
+
+    fn workers(&self) -> impl Iterator<Item = Worker> {
+        self.earlier_agents.keys().copied().chain(self.ends.worker())
     }
 
     /// Returns when all grants are over. `None` if there is none, or if all were ended early.
@@ -160,10 +166,11 @@ impl TimedGrants {
                 }
                 _ => request.arrived.after(until + GRACE),
             };
-            if let Some(replaced) = record.grant(request, end) {
-                self.by_worker.remove(&(replaced, lease));
+            for worker in record.workers() {
+                self.by_worker.remove(&(worker, lease));
             }
-            self.by_worker.extend(request.worker.map(|worker| (worker, lease)));
+            record.grant(request, end, now);
+            self.by_worker.extend(record.workers().map(|worker| (worker, lease)));
         }
         action
     }
@@ -205,10 +212,11 @@ impl TimedGrants {
         self.leases_of(worker).any(|lease| machine.lease(lease).is_some())
     }
 
-    /// Returns for how long this daemon's grants keep a lock, if it has made any.
+    /// Returns for how long this daemon's grants keep a lock, if it has made any. An agent can
+    /// end its own at any time, so they promise nothing.
     pub fn time_left(&self, lease: LeaseId, now: Moment) -> Option<Span> {
-        let record = self.records.get(&lease)?;
-        record.ends.end_without_exit().map(|_| record.end().unwrap_or(now).since(now))
+        let ends = self.records.get(&lease).filter(|record| record.last_agent().is_none())?.ends;
+        ends.end_without_exit().map(|_| ends.end().unwrap_or(now).since(now))
     }
 
     /// Returns the releases to submit.
@@ -297,7 +305,7 @@ impl TimedGrants {
     fn remove(&mut self, lease: LeaseId) {
         self.set_timer(lease, None);
         let Some(record) = self.records.remove(&lease) else { return };
-        for worker in record.earlier_agents.into_keys().chain(record.ends.worker()) {
+        for worker in record.workers() {
             self.by_worker.remove(&(worker, lease));
         }
     }

@@ -503,13 +503,49 @@ fn an_agent_ends_its_grants_although_others_have_extended_the_lock_on_its_member
 
 #[test]
 fn the_grants_of_an_agent_outlast_the_later_ones_until_it_reports() {
-    for agents in [1, 20] {
+    // These are more agents than a member keeps apart.
+    for long in 1..=11 {
         let mut scene = Scene::new();
-        let (token, _) = scene.granted(remote(scene.request(HERE, 60, 0)));
-        for number in 2..=agents + 1 {
-            scene.granted(by(Some(Worker(number)), remote(scene.extension(HERE, 1, token))));
+        let (token, _) = scene.granted(remote(scene.request(HERE, 1, 0)));
+        for number in 1..=12 {
+            let extension = scene.extension(HERE, if number == long { 10 } else { 1 }, token);
+            scene.granted(by(Some(Worker(number)), remote(extension)));
         }
-        (2..=agents + 1).for_each(|number| scene.report(Worker(number)));
-        assert_eq!([scene.after(72), scene.after(2)], [1, 0]);
+        (1..=12).filter(|&number| number != long).for_each(|number| scene.report(Worker(number)));
+        assert_eq!([scene.after(12), scene.after(2)], [1, 0]);
+
+        scene.after(2);
+        scene.report(Worker(long));
     }
+}
+
+#[test]
+fn agents_that_never_report_leave_room_for_others() {
+    let mut scene = Scene::new();
+    let (token, _) = scene.granted(remote(scene.request(HERE, 2, 0)));
+    for number in 2..=20 {
+        scene.after(1);
+        scene.granted(by(Some(Worker(number)), remote(scene.extension(HERE, 2, token))));
+    }
+    for number in 21..=22 {
+        scene.granted(by(Some(Worker(number)), remote(scene.extension(HERE, 60, token))));
+    }
+    scene.after(5);
+    (21..=22).for_each(|number| scene.report(Worker(number)));
+    assert_eq!(scene.tick(), 0);
+}
+
+#[test]
+fn a_member_promises_no_time_that_an_agent_can_end() {
+    let mut scene = Scene::new();
+    let time_left = |scene: &Scene, token| {
+        let machine = &scene.cluster.replicas[&HERE].view().machine;
+        let lease = machine.entry_lease(&timed_lock("l").queue, token).unwrap();
+        scene.daemons[&HERE].time_left(lease.id, scene.now(HERE))
+    };
+    let (token, _) = scene.granted(remote(scene.request(HERE, 60, 0)));
+    assert_eq!(time_left(&scene, token), None);
+
+    let (_, deadline) = scene.granted(scene.extension(HERE, 1, token));
+    assert_eq!(time_left(&scene, token), Some(scene.now(HERE).until(deadline) + GRACE));
 }
