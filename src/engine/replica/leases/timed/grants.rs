@@ -212,11 +212,13 @@ impl TimedGrants {
         self.leases_of(worker).any(|lease| machine.lease(lease).is_some())
     }
 
-    /// Returns for how long this daemon's grants keep a lock, if it has made any. An agent can
-    /// end its own at any time, so they promise nothing.
+    /// Returns for how long this daemon's grants keep a lock. `None` if it has made none, or if the
+    /// end depends on an agent, which can report it at any time.
     pub fn time_left(&self, lease: LeaseId, now: Moment) -> Option<Span> {
-        let ends = self.records.get(&lease).filter(|record| record.last_agent().is_none())?.ends;
-        ends.end_without_exit().map(|_| ends.end().unwrap_or(now).since(now))
+        let record = self.records.get(&lease).filter(|record| record.last_agent().is_none())?;
+        let ends = record.ends;
+        let left = ends.end_without_exit().map(|_| ends.end().unwrap_or(now).since(now))?;
+        (left > GRACE || record.earlier_agents.is_empty()).then_some(left)
     }
 
     /// Returns the releases to submit.

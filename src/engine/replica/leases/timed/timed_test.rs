@@ -546,6 +546,10 @@ fn a_member_promises_no_time_that_an_agent_can_end() {
     let (token, _) = scene.granted(remote(scene.request(HERE, 60, 0)));
     assert_eq!(time_left(&scene, token), None);
 
-    let (_, deadline) = scene.granted(scene.extension(HERE, 1, token));
+    let (_, deadline) = scene.granted(by(Some(Worker(2)), scene.extension(HERE, 1, token)));
     assert_eq!(time_left(&scene, token), Some(scene.now(HERE).until(deadline) + GRACE));
+
+    // No time left would mean that the lock is lost.
+    scene.exit(Worker(2));
+    assert_eq!(time_left(&scene, token), None);
 }
