@@ -209,7 +209,7 @@ impl Reloader {
             Err(reasons) if before.as_ref() == Some(&reasons) => {
                 log::debug!(reasons, "the files are still invalid");
             }
-            result => self.log_result(&result, before.is_some()),
+            result => self.report(&result, before.is_some()),
         }
     }
 
@@ -223,7 +223,7 @@ impl Reloader {
         self.checked_contents = blocking(move || contents(&paths)).await;
         let before = self.refused.borrow().is_some();
         let result = self.check_and_apply(host, Intent::Requested).await;
-        self.log_result(&result, before);
+        self.report(&result, before);
         if result.as_ref().is_ok_and(Vec::is_empty) && !before {
             log::info!("reloaded: nothing has changed");
         }
@@ -231,7 +231,8 @@ impl Reloader {
         result
     }
 
-    fn log_result(&self, result: &Result<Vec<String>, String>, refused_before: bool) {
+    /// Logs a result before the status shows it, so that the log explains every status.
+    fn report(&self, result: &Result<Vec<String>, String>, refused_before: bool) {
         match result {
             Err(reasons) => {
                 log::warn!(reasons, "configuration not reloaded, still using the previous one");
@@ -242,9 +243,10 @@ impl Reloader {
             Ok(_) if refused_before => log::info!("all configuration files are valid again"),
             Ok(_) => {}
         }
+        self.refused.send_replace(result.as_ref().err().cloned());
     }
 
-    /// Checks the files and applies them, or remembers why it could not.
+    /// Checks the files and applies them.
     async fn check_and_apply(
         &mut self,
         host: &Host,
@@ -255,13 +257,11 @@ impl Reloader {
         if !matches!(checked_files, Some(Ok(_))) {
             host.set_awaiting_restart(Vec::new());
         }
-        let result = match checked_files {
+        match checked_files {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
             Some(Ok(checked_files)) => self.apply(host, checked_files, intent),
-        };
-        self.refused.send_replace(result.as_ref().err().cloned());
-        result
+        }
     }
 
     /// Applies the new files. Changes nothing if it returns an error.

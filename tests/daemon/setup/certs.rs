@@ -188,14 +188,13 @@ fn unusable_certificate_files_are_refused_until_they_are_corrected() {
     assert!(code != Some(0) && said.contains("does not belong"), "{code:?}: {said}");
     replace(&at("node.key"), &issued.key_pem);
     until_files_are_accepted(node);
+    assert!(node.log().contains(r#"changed="certificates""#), "{}", node.log());
 
     // The certificate of another node.
     let other = authority.issue("n2", Validity::from_now(DAY)).unwrap();
     replace(&at("node.crt"), &other.certificate_pem);
     replace(&at("node.key"), &other.key_pem);
     until_files_are_refused(node, "spiffe://blue/node/n2");
-    // A reload is logged after the status shows it, but before the next reload begins.
-    assert!(node.log().contains(r#"changed="certificates""#), "{}", node.log());
     // An expired certificate.
     let yesterday = std::time::SystemTime::now() - DAY;
     let over = Validity { not_before: yesterday - DAY, not_after: yesterday };
