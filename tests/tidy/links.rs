@@ -21,17 +21,19 @@ const RELEASED_IN_DOCS: &str = "api.md applications.md#connect configuration.md 
     files.md guarantees.md#fencing-tokens openapi.yaml operations.md \
     recovery.md#quorum-lost-for-good security.md troubleshooting.md";
 /// The same for the releases since the manual has folders.
-const RELEASED_IN_FOLDERS: &str = "guides/fencing.md guides/files.md operations/cluster.md \
-    operations/recovery.md operations/security.md reference/api.md reference/configuration.md \
-    reference/etcd.md reference/guarantees.md#fencing-tokens";
+const RELEASED_IN_FOLDERS: &str = "guides/agents.md guides/applications.md#connect \
+    guides/fencing.md guides/files.md guides/kubernetes.md#memory-and-volumes \
+    operations/cluster.md operations/failover.md operations/install.md operations/recovery.md \
+    operations/security.md reference/api.md reference/configuration.md reference/etcd.md \
+    reference/guarantees.md#fencing-tokens troubleshooting.md#a-host-has-started-a-second-cluster";
 /// The further pages that released units name in `Documentation=`.
-const RELEASED_IN_PACKAGE: &str = "address.md backup.md cluster.md cron-jobs.md locks.md once.md \
-    one-host.md reboots.md services.md virtual-ip.md";
+const RELEASED_IN_PACKAGE: &str = "address.md agents.md backup.md cluster.md cron-jobs.md \
+    locks.md once.md one-host.md reboots.md services.md virtual-ip.md";
 /// The released alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
-const RELEASED_ALERTS: &str = "addressconflict certificateexpires clusterdown diskfull diskslow \
-    down jobinterrupted joboverdue leaderchanges limitnearlyreached memberlags noleader notready \
-    problem rebootoverdue requestsfail servicedown servicefailed serviceflapping servicenostandby \
-    splitbrain storenearlyfull";
+const RELEASED_ALERTS: &str = "addressconflict agentcaoutdated agentlimit agentrulesdiffer \
+    certificateexpires clusterdown diskfull diskslow down jobinterrupted joboverdue leaderchanges \
+    limitnearlyreached memberlags noleader notready problem rebootoverdue requestsfail servicedown \
+    servicefailed serviceflapping servicenostandby splitbrain storenearlyfull";
 
 /// The text of each file by its path relative to the root. The text of a binary file is empty.
 pub type Files = BTreeMap<String, String>;

@@ -73,6 +73,12 @@ fn rolling_upgrade_from_format_6_fails_no_write_and_loses_no_lease() {
     upgrade_from(6);
 }
 
+#[test]
+#[ignore = "slow"]
+fn rolling_upgrade_from_format_7_fails_no_write_and_loses_no_lease() {
+    upgrade_from(7);
+}
+
 fn upgrade_from(old: u32) {
     let mut cluster = Cluster::prepare(&Options::default());
     for node in 0..3 {
@@ -177,6 +183,44 @@ fn a_cluster_of_format_5_opens_whole() {
 #[ignore = "slow"]
 fn a_cluster_of_format_6_opens_whole() {
     open_released_cluster(include_bytes!("format_6_cluster.tar.gz"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_of_format_7_opens_whole() {
+    open_released_cluster(include_bytes!("format_7_cluster.tar.gz"));
+}
+
+/// The archive has the volumes of three voters that have jumped after an outage of eight hours, and
+/// their secret, which protects nothing. Only `third` was written after the jump.
+#[test]
+#[ignore = "slow"]
+fn a_cluster_of_format_7_keeps_the_history_from_both_sides_of_a_jump() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    let directory = test_directory();
+    unpack(include_bytes!("format_7_jumped.tar.gz"), directory.path());
+
+    let mut voters = [1, 2, 3].map(|number| {
+        let name = format!("n{number}");
+        let mut node = Node::new(&name, &directory.path().join(&name));
+        let mut command = quorumd();
+        command.args(["run", "--name", &name, "--listen", &format!("127.79.0.{number}:7400")]);
+        command.arg("--voters=n1=127.79.0.1:7400,n2=127.79.0.2:7400,n3=127.79.0.3:7400");
+        command.args(["--secret-file", "secret"]).current_dir(&directory);
+        command.arg("--data-dir").arg(node.home.join("lib")).arg("--socket").arg(&node.socket);
+        node.spawn(command);
+        node
+    });
+    voters.iter_mut().for_each(Node::until_ready);
+
+    let log = voters[0].get("/v1/log/shop/a").expect(200).json();
+    let values = Vec::from_iter(log["changes"].as_array().unwrap().iter().map(|it| &it["value"]));
+    assert_eq!(values, ["third", "second", "first"]);
+    assert!(quorumctl(&voters[0].socket).args(["undo", "shop/b"]).status().unwrap().success());
+    assert_eq!(voters[1].get("/v1/kv/shop/b").expect(200).text(), "deleted");
 }
 
 /// The archive has the volumes of three voters and an ephemeral learner, their secret and join
