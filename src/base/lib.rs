@@ -20,6 +20,7 @@ mod duration;
 mod feature;
 mod ids;
 pub mod limits;
+mod locking;
 #[cfg(feature = "log")]
 pub mod log;
 mod maintenance;
@@ -34,6 +35,7 @@ pub use ids::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Sequence,
     Term, Token,
 };
+pub use locking::{lock, read_lock, write_lock};
 pub use maintenance::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL, UNMANAGED_PREFIX};
 pub use names::{
     ACTIVITY_RECORDS, AGENT_PREFIX, CERTIFICATE_PREFIX, DRAINED_KEY, EPHEMERAL_PREFIX,

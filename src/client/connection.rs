@@ -17,6 +17,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use quorumd_base::lock;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -196,7 +197,7 @@ impl Connections {
     }
 
     fn pop_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut idle = lock(&self.idle);
         idle.retain(|(since, connection)| {
             since.elapsed() < IDLE_FOR_MAX && !connection.sender.is_closed()
         });
@@ -204,7 +205,7 @@ impl Connections {
     }
 
     fn keep_idle(&self, connection: Connection) {
-        let mut idle = self.idle.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut idle = lock(&self.idle);
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((Instant::now(), connection));
         }

@@ -6,9 +6,10 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorumd_base::lock;
 use quorumd_support::os::Backoff;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
@@ -88,7 +89,7 @@ impl Connector {
     /// time limit, because giving up would end the lease.
     async fn request(&mut self, query: &str) -> io::Result<Vec<u8>> {
         let stream = Arc::new(UnixStream::connect(&self.socket).await?);
-        *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(stream.clone());
+        *lock(&self.connection) = Some(stream.clone());
 
         let request = format!(
             "POST /v1/leases/{}/tether{query} HTTP/1.1\r\nhost: quorumd\r\n\

@@ -32,6 +32,10 @@ pub fn check_code(source: &Source) -> Vec<Violation> {
         ("should_panic", "`should_panic` accepts any panic: assert on the error"),
     ];
     find(source, &source.code, &tests, &mut violations);
+    if source.path != "src/base/locking.rs" {
+        let poison = [("PoisonError", "use `quorumd_base::lock`, `read_lock` or `write_lock`")];
+        find(source, &source.production_code, &poison, &mut violations);
+    }
     violations.extend(check_crate_folders(source));
     violations.extend(check_format_comparisons(source));
     if layers::is_pure(&source.path) {

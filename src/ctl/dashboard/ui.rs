@@ -15,7 +15,7 @@
 //!   page whose name resolves to the loopback address gets nothing (DNS rebinding).
 
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use clap::Args;
@@ -24,6 +24,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::channel::Channel;
 use hyper::body::{Frame, Incoming};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use quorumd_base::lock;
 use quorumd_client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
 use quorumd_supervisor::exit::Failure;
 use quorumd_support::os::random_bytes;
@@ -157,7 +158,7 @@ impl Server {
 
     /// Returns the key for the code of the link, once.
     fn exchange_code(&self, headers: &HeaderMap) -> Response<Channel<Bytes>> {
-        let mut code = self.code.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut code = lock(&self.code);
         if code.is_none() || bearer(headers) != *code {
             return refusal(
                 StatusCode::FORBIDDEN,

@@ -1,9 +1,9 @@
 //! The state of all entries, for `systemctl status`, `quorumctl services` and the log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use quorumd_base::log;
+use quorumd_base::{lock, log};
 use quorumd_client::CandidateState;
 use quorumd_supervisor::listing::Listing;
 use quorumd_support::systemd::{NotifyState, notify};
@@ -19,7 +19,7 @@ pub(super) struct Status {
 impl Status {
     /// Notes the result of a turn. Logs the result if it is new.
     pub(super) fn set(&self, entry: &str, failure: Option<String>) {
-        let before = self.lock().insert(entry.to_owned(), failure.clone());
+        let before = lock(&self.entries).insert(entry.to_owned(), failure.clone());
         if before.as_ref() == Some(&failure) {
             return;
         }
@@ -33,7 +33,7 @@ impl Status {
 
     /// Forgets an entry that is no longer in the configuration.
     pub(super) fn remove(&self, entry: &str) {
-        self.lock().remove(entry);
+        lock(&self.entries).remove(entry);
         self.show();
     }
 
@@ -48,12 +48,12 @@ impl Status {
 
     /// Returns true if the last turn of an entry has failed.
     pub(super) fn has_failures(&self) -> bool {
-        self.lock().values().any(Option::is_some)
+        lock(&self.entries).values().any(Option::is_some)
     }
 
     /// Returns a line such as `12 up to date; 1 failed: files.nginx: the check command failed`.
     pub(super) fn line(&self) -> String {
-        let entries = self.lock();
+        let entries = lock(&self.entries);
         let failed = entries.iter().filter_map(|(name, failure)| Some((name, failure.as_ref()?)));
         let failed: Vec<String> =
             failed.map(|(name, failure)| format!("{name}: {failure}")).collect();
@@ -62,9 +62,5 @@ impl Status {
             0 => current,
             count => format!("{current}; {count} failed: {}", failed.join("; ")),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<String>>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

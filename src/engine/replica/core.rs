@@ -5,9 +5,12 @@
 //! heartbeats. Requests are routed in `requests/routing.rs`, the output of the core is carried out
 //! in `output.rs`, and entries are applied in `apply.rs`.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use quorumd_base::{Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term};
+use quorumd_base::{
+    Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term, lock, read_lock,
+    write_lock,
+};
 
 use super::disk::{Disk, needs_no_outcome};
 use super::divergence::Digests;
@@ -394,11 +397,11 @@ impl Replica {
 
     pub(super) fn view(&self) -> RwLockReadGuard<'_, View> {
         // A reader that panicked has changed nothing, and a panic of the writer ends the process.
-        self.view.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.view)
     }
 
     pub(super) fn view_mut(view: &RwLock<View>) -> RwLockWriteGuard<'_, View> {
-        view.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(view)
     }
 
     /// Responds to a caller, unless it has left.
@@ -589,7 +592,7 @@ impl Replica {
     }
 
     pub(super) fn known_peers(&self) -> std::sync::MutexGuard<'_, KnownPeers> {
-        self.known_peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known_peers)
     }
 }
 

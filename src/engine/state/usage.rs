@@ -3,10 +3,10 @@
 //! The counts are derived from the state. They are not saved, and `apply` never reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
-use quorumd_base::{is_reserved, limits};
+use quorumd_base::{is_reserved, limits, lock};
 
 use super::idempotency::total_at_refusal;
 use super::keys::Version;
@@ -109,7 +109,7 @@ impl KeyUsage {
         if is_reserved(key) {
             return;
         }
-        let by_prefix = self.by_prefix.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let mut by_prefix = lock(&self.by_prefix);
         for (length, totals) in by_prefix.range_mut(..=key.len()) {
             if let Some(total) = totals.get_mut(&key[..*length]) {
                 *total = change(*total);
@@ -227,7 +227,7 @@ impl StateMachine {
     /// must come from the configuration, not from a request.
     pub fn bytes_under(&self, prefix: &Bytes) -> u64 {
         let by_prefix = &self.keys.usage.by_prefix;
-        let mut by_prefix = by_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_prefix = lock(by_prefix);
         *by_prefix.entry(prefix.len()).or_default().entry(prefix.clone()).or_insert_with(|| {
             let selection = Selection::Prefix(prefix.clone());
             self.keys

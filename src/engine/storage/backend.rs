@@ -7,8 +7,9 @@
 use std::io::{self, Read as _};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use quorumd_base::lock;
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{BackendError, Builder, Database, StorageBackend};
 use rustix::fs::{Advice, fadvise};
@@ -97,7 +98,7 @@ impl FileMonitor {
     /// Converts an error of redb, using the operation that failed.
     pub(super) fn error(&self, error: impl Into<redb::Error>) -> StorageError {
         let file = self.file;
-        let failure = *self.notes.failure();
+        let failure = *lock(&self.notes.failure);
         match error.into() {
             redb::Error::DatabaseAlreadyOpen => StorageError::InUse { file },
             // redb writes when a transaction is dropped, and can report that error only later.
@@ -258,12 +259,6 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-impl FileNotes {
-    fn failure(&self) -> MutexGuard<'_, Option<Operation>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl MonitoredBackend {
     fn note<T>(&self, operation: Operation, result: Result<T, io::Error>) -> Result<T, io::Error> {
         if let Err(error) = &result {
@@ -272,7 +267,7 @@ impl MonitoredBackend {
 
             // redb ignores the failure of an optional write. A full disk must then not hide a later
             // failure, such as that of a sync, after which the file cannot be trusted.
-            let mut failure = self.notes.failure();
+            let mut failure = lock(&self.notes.failure);
             if matches!(*failure, None | Some(Operation::WriteToFullDisk)) {
                 *failure = Some(failed);
             }

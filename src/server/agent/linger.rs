@@ -5,9 +5,10 @@
 //! how urgently it dials.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorumd_base::lock;
 use quorumd_client::messages::HexId;
 use serde::Deserialize;
 use tokio::sync::{RwLock, watch};
@@ -134,6 +135,6 @@ impl Linger {
     }
 
     fn leases(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.leases)
     }
 }

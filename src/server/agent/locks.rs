@@ -3,12 +3,12 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::Either;
-use quorumd_base::{Instant, Span, Token, limits};
+use quorumd_base::{Instant, Span, Token, limits, lock};
 use quorumd_client::messages::TimedLockAnswer;
 use quorumd_engine::replica::{AgentLock, GivenUp, LockDuty, Moment, Worker};
 use quorumd_support::os::{random_bytes, random_u64};
@@ -352,7 +352,7 @@ impl Locks {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 }
 

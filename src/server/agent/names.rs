@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorumd_base::lock;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -38,6 +39,6 @@ impl MemberNames {
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use http::{Method, StatusCode};
-use quorumd_base::{Span, log};
+use quorumd_base::{Span, lock, log};
 use quorumd_client::messages::LeadAnswer;
 use quorumd_engine::replica::{
     AgentCandidate, AgentDeparture, AgentDuty, Kept, Survey, Worker, ttl_for_step,
@@ -417,7 +417,7 @@ impl Candidates {
     }
 
     fn table(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 }
 

@@ -7,10 +7,10 @@
 use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorumd_base::log;
+use quorumd_base::{lock, log};
 use quorumd_support::systemd::{NotifyState, notify};
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
@@ -85,7 +85,7 @@ impl Uplink {
 
     /// Returns the error of a request that no member has received.
     pub(super) fn unavailable(&self) -> ApiError {
-        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let faults = lock(&self.faults);
         let mut seen = HashSet::new();
         let latest = faults.iter().filter(|(address, _)| seen.insert(address));
         let reasons: String =
@@ -103,7 +103,7 @@ impl Uplink {
             let status =
                 format!("connected to {} as {name} with key {}", link.address, token.key());
             notify(&[NotifyState::Status(&status)]);
-            self.faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            lock(&self.faults).clear();
             self.current.send_replace(Some((link.clone(), Health::Ready)));
             session = self.follow(session, &mut dialer).await;
         }
@@ -164,7 +164,7 @@ impl Uplink {
 
     fn report(&self, address: &str, fault: &Fault) {
         let entry = (address.to_owned(), fault.to_string());
-        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut faults = lock(&self.faults);
         if !faults.contains(&entry) {
             log::warn!(reason = %format_args!("{address}: {fault}"), "cannot use a member");
         }

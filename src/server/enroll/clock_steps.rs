@@ -1,7 +1,9 @@
 //! Notices when the wall clock is stepped, which expires certificates just as an outage does.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
+
+use quorumd_base::lock;
 
 /// Certificates are backdated by this much, so a smaller correction does not matter.
 const STEP_MIN: Duration = Duration::from_hours(1);
@@ -17,7 +19,7 @@ impl ClockSteps {
     /// Returns the time since the start or the last step. A step counts from the first call after
     /// it, so this must be called regularly.
     pub(super) fn observe(&self, now: Instant, wall: SystemTime) -> Duration {
-        let mut base = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut base = lock(&self.0);
         let expected = base.1 + now.duration_since(base.0);
         let error = wall.duration_since(expected).unwrap_or_else(|behind| behind.duration());
         if error > STEP_MIN {

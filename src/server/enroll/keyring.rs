@@ -10,9 +10,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use quorumd_base::lock;
 use quorumd_support::os::{create_directories, sync_name};
 
 use super::clock_steps::ClockSteps;
@@ -70,7 +71,7 @@ impl Keyring {
 
         // The other tasks of this thread must renew leases even while the disk stalls.
         tokio::task::block_in_place(|| {
-            let _reading = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+            let _reading = lock(&self.files);
             let is_active = next.join("active").exists();
             signer(&options, if is_active { &next } else { &options.directory }).map(Some)
         })
@@ -83,7 +84,7 @@ impl Keyring {
             return Ok(());
         };
         tokio::task::block_in_place(|| {
-            let _writing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = lock(&self.files);
             super::secret::adopt(file, &authority.directory, &options.roots, own)
         })
     }
@@ -152,7 +153,7 @@ impl Keyring {
         }
         let active = next.join("active");
         fs::remove_file(&active).and_then(|()| sync_name(&active)).map_err(failed)?;
-        let _removing = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let _removing = lock(&self.files);
         fs::remove_dir_all(&next).map_err(failed)
     }
 

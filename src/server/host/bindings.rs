@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, Weak};
 use std::time::Duration;
 
-use quorumd_base::{LeaseId, Priority, limits, log};
+use quorumd_base::{LeaseId, Priority, limits, lock, log};
 use quorumd_support::os::watch_readable;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
@@ -163,7 +163,7 @@ impl Bindings {
 
     pub(super) fn unrecognized(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<LeaseId>>> {
         // Each change is a single step.
-        self.shared.unrecognized.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.unrecognized)
     }
 
     /// Returns true if the lease is bound to a process that is watched here.
@@ -189,7 +189,7 @@ impl Bindings {
 impl BindingsInner {
     fn table(&self) -> MutexGuard<'_, Table> {
         // No change can panic half-way, so the table is valid even after a panic elsewhere.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 
     /// Ends the leases of all processes that have exited. One entry of the log can end many leases.

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quorumd_base::{KeyRange, NamePattern, NodeId, Priority, limits};
+use quorumd_base::{KeyRange, NamePattern, NodeId, Priority, limits, lock};
 use quorumd_engine::state::{
     Holder, LeaseUse, Mode, Operation, QueueKind, QueueName, Selection, StateMachine, Txn,
     TxnOperation, UserTotals, is_coordination, queue_key, stored_bytes,
@@ -101,7 +101,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut accounts = self.quota.pending();
+        let mut accounts = lock(&self.quota.pending);
         let pending = accounts.entry(self.account).or_default();
         pending.claimed -= self.amount;
         if !self.has_outcome {
@@ -197,7 +197,7 @@ impl Quota {
         let account = self.account(uid);
         let used = self.used(machine, account);
         let free = (self.max + self.reserve(priority, operation)).saturating_sub(used);
-        let mut accounts = self.pending();
+        let mut accounts = lock(&self.pending);
         let pending = accounts.entry(account).or_default();
         let undecided = pending.claimed + pending.abandoned - pending.settled;
         if undecided + amount > free {
@@ -217,14 +217,16 @@ impl Quota {
 
     /// Returns a mark for [`settle`](Self::settle) if claims without an outcome count for a user.
     pub(crate) fn unsettled(&self, uid: u32) -> Option<u64> {
-        let accounts = self.pending();
+        let accounts = lock(&self.pending);
         let pending = accounts.get(&self.account(uid))?;
         (pending.abandoned > pending.settled).then_some(pending.abandoned)
     }
 
     /// Stops counting the claims up to `mark`, because this node has applied a later write.
     pub(crate) fn settle(&self, uid: u32, mark: u64) {
-        self.pending().entry(self.account(uid)).and_modify(|it| it.settled = it.settled.max(mark));
+        lock(&self.pending)
+            .entry(self.account(uid))
+            .and_modify(|it| it.settled = it.settled.max(mark));
     }
 
     fn account(&self, uid: u32) -> Account {
@@ -266,7 +268,7 @@ impl Quota {
         let Some(totals) = self.counted.by_user(machine) else {
             return (self.used(machine, None), None);
         };
-        let seen = self.pending();
+        let seen = lock(&self.pending);
         let is_limited = |uid: u32| {
             let is_in_ranges =
                 self.uids.iter().all(|(first, last)| (*first..=*last).contains(&uid));
@@ -289,10 +291,6 @@ impl Quota {
             }
             Counted::Leases => account.map_or(0, |uid| machine.leases_by_user().of(uid)),
         }
-    }
-
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<Account, Pending>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,10 +4,10 @@
 //! Names of keys and locks are only logged at level `debug`, and values never.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorumd_base::log;
+use quorumd_base::{lock, log};
 
 use super::Denied;
 
@@ -42,7 +42,7 @@ impl RefusalLog {
     /// Returns the number of refusals that were only counted, if this one must be logged.
     fn is_due(&self, uid: u32, now: Instant) -> Option<u64> {
         // No change can panic half-way, so the table is valid even after a panic elsewhere.
-        let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = lock(&self.users);
         if !users.contains_key(&uid) && users.len() >= USERS_MAX {
             users.retain(|_, (since, _)| now.saturating_duration_since(*since) < LOG_INTERVAL);
         }

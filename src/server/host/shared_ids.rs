@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorumd_base::Token;
+use quorumd_base::{Token, lock};
 
 use super::{Process, ProcessIdentity};
 
@@ -34,7 +34,7 @@ struct Callers {
 impl SharedIds {
     /// Notes that this process was granted a step with this token.
     pub fn granted(&self, token: Token, process: &Process) {
-        let mut leaders = self.leaders();
+        let mut leaders = lock(&self.0);
         if leaders.len() >= LEADERS_MAX && !leaders.contains_key(&token) {
             leaders.pop_first();
         }
@@ -54,11 +54,7 @@ impl SharedIds {
     /// Returns the tokens that several programs have recently used in turns.
     pub fn tokens(&self) -> Vec<Token> {
         let is_shared = |it: &Callers| it.shared_at.is_some_and(|at| at.elapsed() < REMEMBER_FOR);
-        self.leaders().iter().filter(|(_, it)| is_shared(it)).map(|(token, _)| *token).collect()
-    }
-
-    fn leaders(&self) -> MutexGuard<'_, BTreeMap<Token, Callers>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).iter().filter(|(_, it)| is_shared(it)).map(|(token, _)| *token).collect()
     }
 }
 

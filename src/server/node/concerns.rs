@@ -1,9 +1,9 @@
 //! Carries the faults of members between `api/health/relay.rs` and the links.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
-use quorumd_base::{Feature, NodeId, Priority, Term};
+use quorumd_base::{Feature, NodeId, Priority, Term, lock};
 use quorumd_engine::wire::{Concern, PeerMessage};
 
 use super::Node;
@@ -18,13 +18,9 @@ type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 pub(super) struct ReceivedConcerns(Mutex<Reports>);
 
 impl ReceivedConcerns {
-    fn lock(&self) -> MutexGuard<'_, Reports> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
     pub(super) fn forget(&self, peer: NodeId) {
-        self.lock().remove(&peer);
+        lock(&self.0).remove(&peer);
     }
 }
 
@@ -37,7 +33,7 @@ impl Node {
 
     /// Returns what each member has lately reported in this term.
     pub(crate) fn received_concerns(&self, term: Term) -> BTreeMap<NodeId, Vec<Concern>> {
-        let mut reports = self.shared.concerns.lock();
+        let mut reports = lock(&self.shared.concerns.0);
         reports.retain(|_, report| report.get().is_some());
         let current = reports.iter().filter_map(|(sender, report)| {
             let (sent_in, concerns) = report.get()?;
@@ -60,7 +56,7 @@ impl Runner {
 
     pub(super) fn receive_concerns(&self, from: NodeId, term: Term, concerns: Vec<Concern>) {
         if self.contacts.contains_key(&from) {
-            self.shared.concerns.lock().entry(from).or_default().set((term, concerns));
+            lock(&self.shared.concerns.0).entry(from).or_default().set((term, concerns));
         }
     }
 }

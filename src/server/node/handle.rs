@@ -2,9 +2,11 @@
 //! be dropped at any await.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use quorumd_base::{Index, Instant, LeaseId, NodeId, Priority, Revision, Span, Token, limits};
+use quorumd_base::{
+    Index, Instant, LeaseId, NodeId, Priority, Revision, Span, Token, limits, lock, read_lock,
+};
 use quorumd_engine::replica::{
     Event, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
 };
@@ -187,20 +189,19 @@ impl Node {
     /// Locks and returns the applied state, the history and the promises. Never hold the lock over
     /// an await: the replica waits for it.
     pub fn view(&self) -> RwLockReadGuard<'_, View> {
-        self.shared.view.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.shared.view)
     }
 
     /// Returns the latest status. It is refreshed with every change of role, leader, members or
     /// readiness, and otherwise within a tenth of a second while anything happens.
     pub fn status(&self) -> Arc<NodeStatus> {
-        Arc::clone(&self.shared.status.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&read_lock(&self.shared.status))
     }
 
     /// Returns true if the state still waits for a backup. The caller must not hold the view.
     pub(crate) fn awaits_restore(&self) -> bool {
         // The wait never returns, so requests contend for the view only while it lasts.
-        let did_wait =
-            self.shared.status.read().unwrap_or_else(PoisonError::into_inner).awaits_restore;
+        let did_wait = read_lock(&self.shared.status).awaits_restore;
         did_wait && self.view().machine.awaits_restore()
     }
 
@@ -271,7 +272,7 @@ impl Node {
     }
 
     pub(super) fn polls(&self) -> MutexGuard<'_, Polls> {
-        self.shared.polls.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.polls)
     }
 
     /// Sends a membership request to the leader, and returns the reply. For a leadership
@@ -355,7 +356,7 @@ impl Node {
 
     /// Returns the cache of encoded watch messages that several watchers share.
     pub fn renders(&self) -> std::sync::MutexGuard<'_, MessageCache> {
-        self.shared.renders.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.renders)
     }
 
     /// Reports from now on that this node is stopping. It still accepts requests.

@@ -14,9 +14,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use quorumd_base::{Boot, NodeId, log};
+use quorumd_base::{Boot, NodeId, lock, log};
 use quorumd_engine::wire::{Hello, HelloAnswer};
 use quorumd_support::os::random_u64;
 use tokio::sync::{Notify, mpsc};
@@ -43,11 +43,7 @@ impl SelfProbe {
 
     /// Must see each hello before this daemon responds to it.
     pub(super) fn observe(&self, hello: &Hello) {
-        self.under_way().remove(&hello.claim.boot);
-    }
-
-    fn under_way(&self) -> MutexGuard<'_, BTreeSet<Boot>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.under_way).remove(&hello.claim.boot);
     }
 }
 
@@ -199,9 +195,9 @@ impl Probe {
         hello.to_node = Some(self.incarnation);
         hello.claim.boot = Boot(random_u64() >> 1);
 
-        self_probe.under_way().insert(hello.claim.boot);
+        lock(&self_probe.under_way).insert(hello.claim.boot);
         let response = identify(&introducer.tls.current(), socket, origin, &hello).await;
-        if !self_probe.under_way().remove(&hello.claim.boot) {
+        if !lock(&self_probe.under_way).remove(&hello.claim.boot) {
             return Some(Daemon::This);
         }
         match response {

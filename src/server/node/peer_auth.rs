@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
-use quorumd_base::{Epoch, JOIN_PREFIX, NodeId, limits};
+use quorumd_base::{Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
@@ -343,14 +343,9 @@ impl PeerAuth for NodePeerAuth {
 
     fn is_joining(&self, name: &str) -> bool {
         let Some(view) = self.view.get() else { return false };
-        let view = view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&view);
         matches!(view.machine.get(format!("{JOIN_PREFIX}{name}").as_bytes(), None), Ok(Some(_)))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No critical section leaves a value half changed, even after a panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

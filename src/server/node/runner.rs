@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, PoisonError};
 
-use quorumd_base::{Instant, NodeId, Span, log};
+use quorumd_base::{Instant, NodeId, Span, log, read_lock, write_lock};
 use quorumd_engine::raft::{Member, PersistToken};
 use quorumd_engine::replica::{
     Action, AuditRecord, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
@@ -185,7 +185,7 @@ impl Runner {
 
     /// Returns true if requests are pending that the cluster can still complete.
     fn expects_responses(&self) -> bool {
-        let status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner);
+        let status = read_lock(&self.shared.status);
         self.replica.status().pending > 0 && !status.is_isolated()
     }
 
@@ -289,7 +289,7 @@ impl Runner {
                 if let Some(newest) = published.events.last() {
                     self.shared.timings.published(newest.revision, Clock.instant());
                 }
-                let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+                let view = read_lock(&self.shared.view);
                 self.shared.wakeups.publish(&published, &view.machine);
                 self.defragmenter.store_changed(view.machine.history_bytes());
             }
@@ -316,8 +316,8 @@ impl Runner {
 
     /// Must precede the refresh of the status, which still names the members that have just left.
     fn audit(&self, record: &AuditRecord) {
-        let status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        let status = read_lock(&self.shared.status).clone();
+        let view = read_lock(&self.shared.view);
         let membership = self.replica.raft().membership();
         let name_of = |node: NodeId| match membership.members().get(&node) {
             Some(member) => member.name.clone(),
@@ -342,7 +342,7 @@ impl Runner {
 
     /// If the store has shrunk, defragments it after the saver's current work.
     fn plan_defragmentation(&mut self) {
-        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.shared.view);
         if self.defragmenter.plan_pass(view.machine.history_bytes()) {
             self.send_to_saver(Work::Defragment);
         }
@@ -350,7 +350,7 @@ impl Runner {
 
     fn defragment(&mut self, now: Instant) {
         if self.defragmenter.next_deadline().is_some_and(|due| due <= now) {
-            let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
+            let mut view = write_lock(&self.shared.view);
             self.defragmenter.step(&mut view, Clock.instant());
         }
     }
@@ -363,7 +363,7 @@ impl Runner {
         let replica = self.replica.status();
         let age = STATUS_AGE_PER_MEMBER.times(replica.members.len() as u64).max(STATUS_AGE_MAX);
         let status = Arc::new(self.status(replica));
-        *self.shared.status.write().unwrap_or_else(PoisonError::into_inner) = status;
+        *write_lock(&self.shared.status) = status;
         self.status_due = Clock.instant() + age;
     }
 
@@ -386,7 +386,7 @@ impl Runner {
     }
 
     fn status(&mut self, replica: ReplicaStatus) -> NodeStatus {
-        let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.shared.view);
         let links = self.links.status().peers;
         let draining = self.shared.draining.load(Ordering::Relaxed);
         let mut status = collect(&self.facts, &self.gauges, replica, &view, links, draining);

@@ -1,11 +1,11 @@
 //! Measures how long things take on this node. `telemetry/` shows the results as metrics.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
-use quorumd_base::{Instant, NodeId, Revision, Span};
+use quorumd_base::{Instant, NodeId, Revision, Span, lock};
 use quorumd_engine::raft::{Body, Member};
 use quorumd_engine::wire::PeerMessage;
 
@@ -85,7 +85,7 @@ impl Timings {
 
     fn published_revisions(&self) -> MutexGuard<'_, VecDeque<(Revision, Instant)>> {
         // Each change is a single step, so the queue stays consistent if another thread panics.
-        self.published.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.published)
     }
 }
 

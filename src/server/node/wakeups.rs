@@ -4,9 +4,9 @@
 //! its task waits, so none is lost between reading and waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorumd_base::{LeaseId, Token, limits};
+use quorumd_base::{LeaseId, Token, limits, lock};
 use quorumd_engine::replica::Published;
 use quorumd_engine::state::{LeaseChange, QueueName, StateMachine};
 use quorumd_engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
@@ -76,7 +76,7 @@ impl Waiting {
 impl Wakeups {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
         // A panic leaves nothing half changed here, because the entries are independent.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 
     /// Wakes all tasks that these changes affect.

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use quorumd_base::{NodeId, limits};
+use quorumd_base::{NodeId, limits, lock};
 
 use super::ips::PeerIps;
-use super::links::{PEERS_MAX, lock};
+use super::links::PEERS_MAX;
 use super::originals::Originals;
 
 /// The addresses that this node knows besides those in the membership.

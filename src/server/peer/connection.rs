@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use quorumd_base::NodeId;
+use quorumd_base::{NodeId, lock};
 use quorumd_engine::wire::{LinkDecoder, LinkFrame};
 use quorumd_support::when_woken::when_woken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsStream;
 
 use super::framer::Framer;
-use super::links::{LinkContext, lock};
+use super::links::LinkContext;
 use super::outbox::Outbox;
 use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use quorumd_base::{Feature, NodeId, limits};
+use quorumd_base::{Feature, NodeId, limits, lock};
 use quorumd_engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
@@ -28,7 +28,7 @@ use super::dialer::{Origin, Route};
 use super::handshakes::Slot;
 use super::incumbent::{Conflict, Remote};
 use super::ips::with_ip;
-use super::links::{LinkContext, Peer, lock};
+use super::links::{LinkContext, Peer};
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join, socket};
 use crate::pki::{
     ALPN, ALPN_JOIN, Identity, Pin, TlsConfigs, TlsFollower, first_key, peer_identity,

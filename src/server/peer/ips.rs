@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
+use quorumd_base::lock;
 use tokio::sync::watch;
 
-use super::links::{PEERS_MAX, lock};
+use super::links::PEERS_MAX;
 
 /// The IP addresses of up to `PEERS_MAX` names.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorumd_base::{NodeId, limits};
+use quorumd_base::{NodeId, limits, lock};
 use quorumd_engine::wire::{ForwardRefusal, PeerMessage};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -504,9 +504,4 @@ impl Peer {
             dropped,
         }
     }
-}
-
-/// Locks a mutex. A panic elsewhere cannot damage the value, so a poisoned lock is used as it is.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

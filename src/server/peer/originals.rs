@@ -12,10 +12,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use quorumd_base::lock;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
-use super::links::lock;
 use super::{PeerError, PeerFault, socket};
 
 /// All dials within this time after a search rely on its result.

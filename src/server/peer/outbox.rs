@@ -4,8 +4,9 @@
 //! `framer.rs` decides when the messages are written. Consensus sends lost messages again.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use quorumd_base::lock;
 use quorumd_engine::wire::PeerMessage;
 use tokio::sync::Notify;
 
@@ -117,9 +118,8 @@ impl Outbox {
         (state.len(), state.dropped)
     }
 
-    /// Locks the state. A panic elsewhere cannot damage it, so a poisoned lock is used as it is.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -5,10 +5,11 @@
 //! memory.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorumd_base::limits::PEER_REFUSALS_MAX;
+use quorumd_base::lock;
 
 use super::PeerError;
 
@@ -67,7 +68,7 @@ impl RefusalLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Refusal)>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.entries)
     }
 }
 

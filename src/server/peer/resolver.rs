@@ -10,11 +10,11 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
+use quorumd_base::lock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::PeerError;
-use super::links::lock;
 
 /// Timeout for resolving a name. The resolver waits five seconds for a name server before it
 /// queries the next of up to three (resolv.conf(5)).

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use quorumd_base::lock;
 
 /// A pipe belongs to the whole process. Only paths of the configuration get here.
 static CONTENTS: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
@@ -21,7 +23,7 @@ pub(super) fn read_once(
     path: &Path,
     read: impl FnOnce() -> io::Result<Vec<u8>>,
 ) -> io::Result<Vec<u8>> {
-    let contents = || CONTENTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let contents = || lock(&CONTENTS);
     if let Some(content) = contents().get(path) {
         return Ok(content.clone());
     }

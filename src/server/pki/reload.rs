@@ -3,8 +3,9 @@
 //! `daemon/` decides when the files are read again. `peer/` decides what happens to connections
 //! that were made with the former settings.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use quorumd_base::lock;
 use tokio::sync::watch;
 
 use super::{Credentials, Expiry, ExpiryKind, Identity, PkiError, Renewal, TlsConfigs};
@@ -59,7 +60,7 @@ impl LiveTls {
     /// Returns when the certificate and the trusted roots in use expire.
     pub fn expiries(&self) -> Vec<Expiry> {
         let mut expiries = self.current.borrow().expiries.clone();
-        let renewal = self.renewal.lock().unwrap_or_else(PoisonError::into_inner);
+        let renewal = lock(&self.renewal);
         for expiry in expiries.iter_mut().filter(|expiry| expiry.kind == ExpiryKind::Own) {
             expiry.renewal.clone_from(&renewal);
         }
@@ -68,7 +69,7 @@ impl LiveTls {
 
     /// Sets how this node gets its next certificate, as shown by [`expiries`](Self::expiries).
     pub fn set_renewal(&self, renewal: Renewal) {
-        *self.renewal.lock().unwrap_or_else(PoisonError::into_inner) = renewal;
+        *lock(&self.renewal) = renewal;
     }
 
     /// Returns true if these credentials differ from those in use.

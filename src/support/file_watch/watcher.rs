@@ -11,12 +11,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use notify::event::{AccessKind, AccessMode};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
-use quorumd_base::log;
+use quorumd_base::{lock, log};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -313,9 +313,4 @@ fn into_io(error: notify::Error) -> io::Error {
         ),
         _ => io::Error::other(error),
     }
-}
-
-/// A panic cannot leave the value half-changed, because each change is a single step.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,11 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use quorumd_base::lock;
 
 /// Time between two updates of the line on a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,7 +35,7 @@ impl Progress {
     }
 
     pub(super) fn set(&self, text: impl Into<String>) {
-        *self.text.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
+        *lock(&self.text) = text.into();
     }
 }
 
@@ -54,7 +56,7 @@ fn print(text: &Mutex<String>, ended: &mpsc::Receiver<()>) -> io::Result<()> {
         false => (LOG_INTERVAL, "quorumctl: ", "\n", ""),
     };
     while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-        let text = text.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let text = lock(text).clone();
         let seconds = begun.elapsed().as_secs();
         out.write_all(format!("{before}{text} ({seconds} s){after}").as_bytes())?;
     }

@@ -44,10 +44,9 @@ pub(super) mod timed;
 pub(super) mod waiter;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use quorumd_base::{
-    Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant,
+    Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant, read_lock,
 };
 
 use crate::raft::Role;
@@ -199,7 +198,7 @@ impl Replica {
             return self.keepalives.hold_back(now);
         }
 
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let applied = view.machine.applied_index();
         // A new leader first needs the ages of all other voters.
         let is_settled = now.since(self.leases.role_since) >= self.options.raft.heartbeat_interval;
@@ -295,7 +294,7 @@ impl Replica {
     /// Handles the leader's response to a keepalive.
     pub(super) fn receive_keepalive_response(&mut self, now: Instant, response: &KeepaliveAnswer) {
         let shared = self.shared_view();
-        let view = shared.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&shared);
         let is_known = |lease| view.machine.lease(lease).is_some();
         let Some(result) = self.keepalives.handle_response(response, is_known) else { return };
         self.revoke_run_out(&view, result.fell_behind.into_iter());
@@ -424,7 +423,7 @@ impl Replica {
     /// Removes the waiters whose connections ended with an earlier boot of this node. The lock
     /// holders among those callers stay until their leases expire, because they may still work.
     fn cancel_former_waiters(&mut self) {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let former = view.machine.leases().filter(|it| it.node == self.node && it.boot < self.boot);
         for lease in former.filter(|it| it.owned_by_place && it.process.is_none()) {
             if lease.keys.len() == 1

@@ -21,9 +21,8 @@
 //!   (`expiry.rs`). No holder relies on a deadline of the host lease.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
-use quorumd_base::{Index, Instant, NodeId, Term};
+use quorumd_base::{Index, Instant, NodeId, Term, read_lock};
 
 use crate::raft::{Member, Membership};
 use crate::replica::core::NEVER;
@@ -136,7 +135,7 @@ impl Replica {
     pub(crate) fn expire_removed_hosts(&mut self, now: Instant) {
         let Some(expiry) = &mut self.expiry else { return };
         let members = self.raft.membership();
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let leases = view.machine.leases();
         let left = leases.filter(|lease| lease.bind == Bind::Node && !members.contains(lease.node));
         expiry.set_departed(left.map(|lease| lease.id).collect(), now);

@@ -1,10 +1,9 @@
 //! Sends requests and reads to the leader. If this node leads, it appends the requests
 //! to its own log. Without a leader they wait.
 
-use std::sync::PoisonError;
-
 use quorumd_base::{
     Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits, mutant,
+    read_lock,
 };
 
 use super::admission::{Accepted, Pressure};
@@ -121,7 +120,7 @@ impl Replica {
     /// history, and a newer format.
     pub(crate) fn propose_leader_commands(&mut self, now: Now) {
         let Some(expiry) = &mut self.expiry else { return };
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let overdue = expiry.take_overdue(&self.leases.times, &view.machine, now.instant);
 
         // All leases of a host may expire at once, but one entry can end only a limited number.
@@ -230,7 +229,7 @@ impl Replica {
         // The refusals are sent after the block, because the view's lock borrows `self`.
         let mut refused = Vec::new();
         {
-            let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+            let view = read_lock(&self.view);
             let origin = origin(&self.raft, self.node, from);
             for command in commands {
                 if let Err(reason) = self.admission.offer(origin, command, &view.machine, pressure)
@@ -246,13 +245,13 @@ impl Replica {
 
     /// Returns true if the node may administer the cluster.
     pub(crate) fn may_administer(&mut self, node: NodeId) -> bool {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let origin = origin(&self.raft, self.node, node);
         self.admission.reservations(&view.machine).allow_administration(origin)
     }
 
     fn has_reservations(&mut self) -> bool {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = read_lock(&self.view);
         !self.admission.reservations(&view.machine).is_empty()
     }
 
@@ -288,7 +287,7 @@ impl Replica {
 
         // The time is part of the entry, so that all replicas apply the entry with the same time.
         let log_time = {
-            let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+            let view = read_lock(&self.view);
             self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
         };
         let stamp = stamp(log_time, now.wall, self.format.current);

@@ -4,10 +4,10 @@
 //! `snapshots/mod.rs` requests them and handles their results.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
-use quorumd_base::limits;
+use quorumd_base::{limits, read_lock};
 
 use crate::replica::View;
 use crate::state::{Meta, Row, RowKey, StateMachine};
@@ -118,7 +118,7 @@ impl OpenSnapshots {
 
     fn share_memory(&self, key: &RowKey, row: &mut Row) {
         if let Some(view) = &self.view {
-            view.read().unwrap_or_else(PoisonError::into_inner).machine.share_memory(key, row);
+            read_lock(view).machine.share_memory(key, row);
         }
     }
 

@@ -20,7 +20,7 @@ mod snapshot_test;
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Index, Instant, LeaseId, NodeId, RequestId, limits, log, mutant};
+use quorumd_base::{Index, Instant, LeaseId, NodeId, RequestId, limits, log, mutant, read_lock};
 
 use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
@@ -263,7 +263,7 @@ impl Replica {
         self.complete_skipped_requests(former.applied_index());
         self.members_applied(now, index, &membership);
 
-        let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let view = read_lock(&self.view);
         let queues = former.queue_names().chain(view.machine.queue_names());
         self.published.queues.extend(queues.cloned());
         self.published.installed = Some(view.machine.revision());
@@ -335,7 +335,7 @@ impl Replica {
         let node = self.node;
         let boot = self.boot;
         let responses: Vec<_> = {
-            let view = self.view.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let view = read_lock(&self.view);
             // A skipped entry may have removed this node. Then the state no longer knows which of
             // the requests were applied, and none of them may be sent again.
             let is_forgotten = view.machine.remembers_requests_since(node) > applied;

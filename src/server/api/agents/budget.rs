@@ -5,12 +5,13 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use quorumd_base::lock;
 
 use crate::api::http::stream::Body;
 use crate::host::AgentRuleOptions;
@@ -82,7 +83,7 @@ impl Budget {
 
     /// Adds `cost` to the debt. Returns the debt before, or `None` if that has reached `credit`.
     fn spend(&self, cost: Duration, credit: Duration, now: Instant) -> Option<Duration> {
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid_at = lock(&self.paid_at);
         let debt = paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         if debt < credit {
             *paid_at = Some(now + (debt + cost).min(DEBT_MAX));

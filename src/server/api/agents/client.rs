@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
-use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name};
+use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name, lock};
 
 use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
@@ -72,7 +72,7 @@ impl Client {
         roster.note_key_use(&handshake.key);
         let rule = rules.agent_rule(&subject).expect("these rules have the key");
         let of_rule = {
-            let mut uses = shared.rules.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut uses = lock(&shared.rules);
             uses.entry(subject.uid()).or_default().clone()
         };
         let slot = of_rule.connections.take(rule.max_connections);
@@ -209,7 +209,7 @@ impl Client {
         rule: &AgentRuleOptions,
         request: &ApiRequest,
     ) -> Result<Arc<Context>, ApiError> {
-        let mut last = self.context.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.context);
         if let Some(context) = last.as_ref().filter(|it| it.options == member.options) {
             return Ok(context.clone());
         }

@@ -11,9 +11,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorumd_base::lock;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::{Mutex as Turn, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -101,10 +102,6 @@ impl Handshakes {
         let _ = holders.wait_for(|counts| counts.gone >= last.min(counts.came)).await;
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Admits a connection. In a full table, it replaces the oldest one of the largest source.
     pub(super) fn enter(self: &Arc<Self>, ip: IpAddr, activity: Arc<Activity>) -> Option<Stranger> {
         let source = match ip.to_canonical() {
@@ -112,7 +109,7 @@ impl Handshakes {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
             ip => ip,
         };
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if table.count >= self.max {
             let sizes = table.sources.iter().filter_map(|(ip, Source { connections, .. })| {
                 Some((connections.len(), Reverse(*connections.keys().next()?), *ip))
@@ -183,7 +180,7 @@ impl Stranger {
 
 impl Drop for Stranger {
     fn drop(&mut self) {
-        self.handshakes.table().remove(self.source, self.number);
+        lock(&self.handshakes.table).remove(self.source, self.number);
     }
 }
 
@@ -212,7 +209,7 @@ mod tests {
         tokio::task::yield_now().await;
         drop(pause);
         assert_eq!(turns.join_all().await[..4], [Some(0), Some(50), None, Some(2)]);
-        assert!(handshakes.table().sources.is_empty());
+        assert!(lock(&handshakes.table).sources.is_empty());
     }
 
     #[tokio::test]

@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
+use quorumd_base::lock;
 
 use super::budget::Budgets;
 use super::protocol::{CA_HEADER, VERSION_HEADER};
@@ -97,13 +98,9 @@ impl Connection {
 }
 
 impl Roster {
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a connection, which stays until [`leave`](Self::leave).
     pub(super) fn enter(&self, rule: &str, handshake: Handshake) -> Arc<Connection> {
-        let mut tables = self.tables();
+        let mut tables = lock(&self.0);
         let connection = Arc::new(Connection {
             number: tables.next_number,
             rule: rule.to_owned(),
@@ -119,60 +116,60 @@ impl Roster {
     }
 
     pub(super) fn leave(&self, connection: &Connection) {
-        let mut tables = self.tables();
+        let mut tables = lock(&self.0);
         tables.connections.remove(&connection.number);
         tables.key_uses.insert(connection.handshake.key.clone(), Instant::now());
     }
 
     /// Returns the connections from the number `first` on.
     pub(super) fn connections(&self, first: u64) -> Vec<Arc<Connection>> {
-        self.tables().connections.range(first..).map(|(_, it)| it.clone()).collect()
+        lock(&self.0).connections.range(first..).map(|(_, it)| it.clone()).collect()
     }
 
     /// Notes that an agent has proved a listed key, even if a limit then refuses it.
     pub(super) fn note_key_use(&self, key: &str) {
-        self.tables().key_uses.insert(key.to_owned(), Instant::now());
+        lock(&self.0).key_uses.insert(key.to_owned(), Instant::now());
     }
 
     /// Returns when a connection with this key has last begun or ended.
     pub(super) fn last_key_use(&self, key: &str) -> Option<Instant> {
-        self.tables().key_uses.get(key).copied()
+        lock(&self.0).key_uses.get(key).copied()
     }
 
     /// Forgets the keys that no rule lists any more, so that the configuration bounds their number.
     pub(super) fn forget_revoked_keys(&self, rules: &AccessRules) {
         let listed = BTreeSet::from_iter(rules.agent_rules().flat_map(|rule| &rule.keys));
-        self.tables().key_uses.retain(|key, _| listed.contains(key));
+        lock(&self.0).key_uses.retain(|key, _| listed.contains(key));
     }
 
     pub(in crate::api) fn note_reached_limit(&self, rule: &str, limit: &'static str) {
-        self.tables().reached_limits.insert((rule.to_owned(), limit), Instant::now());
+        lock(&self.0).reached_limits.insert((rule.to_owned(), limit), Instant::now());
     }
 
     /// Returns the rules and limits that have refused something in the minute before `now`.
     pub(super) fn reached_limits(&self, now: Instant) -> Vec<(String, &'static str)> {
-        let limits = &mut self.tables().reached_limits;
+        let limits = &mut lock(&self.0).reached_limits;
         limits.retain(|_, at| now < *at + REFUSALS_KEPT_FOR);
         limits.keys().cloned().collect()
     }
 
     pub(super) fn note_rejection(&self, rejection: Rejection, ip: IpAddr) {
-        self.tables().rejections.insert(rejection, (ip.to_canonical(), Instant::now()));
+        lock(&self.0).rejections.insert(rejection, (ip.to_canonical(), Instant::now()));
     }
 
     /// Returns the last rejection of each kind in the minute before `now`.
     pub(super) fn rejections(&self, now: Instant) -> Vec<(Rejection, IpAddr)> {
-        let rejections = &mut self.tables().rejections;
+        let rejections = &mut lock(&self.0).rejections;
         rejections.retain(|_, (_, at)| now < *at + REFUSALS_KEPT_FOR);
         rejections.iter().map(|(rejection, (ip, _))| (*rejection, *ip)).collect()
     }
 
     pub(super) fn differing_members(&self) -> BTreeSet<String> {
-        self.tables().differing_members.clone()
+        lock(&self.0).differing_members.clone()
     }
 
     pub(super) fn set_differing_members(&self, names: BTreeSet<String>) {
-        self.tables().differing_members = names;
+        lock(&self.0).differing_members = names;
     }
 }
 

@@ -7,10 +7,10 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use prometheus_client::metrics::gauge::Gauge;
-use quorumd_base::{Priority, limits};
+use quorumd_base::{Priority, limits, lock};
 use tokio::sync::Notify;
 
 use super::connection::{Activity, CloseCommand, Phase};
@@ -116,7 +116,7 @@ impl Connections {
 
     fn table(&self) -> MutexGuard<'_, Table> {
         // No change can panic half-way, so the table stays consistent if another thread panics.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 
     /// Admits a connection within the limits of applications.

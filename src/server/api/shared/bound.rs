@@ -13,10 +13,10 @@
 //! that, `host/` ends the lease when the process exits.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
-use quorumd_base::Span;
+use quorumd_base::{Span, lock};
 use quorumd_engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError};
 use quorumd_engine::state::{IdempotencyKey, Operation, Outcome};
 use tokio::runtime::Handle;
@@ -104,7 +104,7 @@ impl BoundInner {
     fn guards(&self) -> MutexGuard<'_, Guards> {
         // Each count is changed in a single step, so the counts stay consistent if another thread
         // panics.
-        self.guards.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.guards)
     }
 }
 

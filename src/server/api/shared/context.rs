@@ -2,12 +2,12 @@
 //! signal to stop.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use quorumd_base::{Feature, Priority, Span, is_reserved, limits};
+use quorumd_base::{Feature, Priority, Span, is_reserved, limits, lock};
 use quorumd_engine::replica::{RequestError, View};
 use quorumd_engine::state::{Outcome, QueueKind};
 use serde::Serialize;
@@ -197,14 +197,14 @@ impl Context {
         self.services.host.report_usage_with(Box::new(move || {
             let options = options.borrow().clone();
             let of_connections = usage::of_connections(&connections.ordinary(), &options);
-            let streams = streams.lock().unwrap_or_else(PoisonError::into_inner);
+            let streams = lock(&streams);
             vec![of_connections, usage::of_streams(&streams, &options)]
         }));
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
         // Each change is a single step, so the counts stay consistent if another thread panics.
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.streams)
     }
 
     /// Returns the number of open streams.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
+use std::sync::RwLock;
 
 use http::StatusCode;
 use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
@@ -11,6 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
+use quorumd_base::{read_lock, write_lock};
 use quorumd_engine::state::QueueKind;
 use tokio::time::Duration;
 
@@ -87,7 +88,7 @@ impl RequestMetrics {
             requests.inc();
         };
 
-        let used = self.used.read().unwrap_or_else(PoisonError::into_inner);
+        let used = read_lock(&self.used);
         if let Some(series) = used.get(&(status, labels)) {
             return count(series);
         }
@@ -95,7 +96,7 @@ impl RequestMetrics {
 
         let durations = self.durations.get_or_create_owned(&labels);
         let requests = self.requests.get_or_create_owned(&(labels, [("code", status.as_u16())]));
-        let mut used = self.used.write().unwrap_or_else(PoisonError::into_inner);
+        let mut used = write_lock(&self.used);
         count(used.entry((status, labels)).or_insert((durations, requests)));
     }
 

@@ -2,9 +2,9 @@
 //! tasks, and submits the releases of timed locks. `replica/leases/` makes the decisions.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use quorumd_base::{Priority, Span, limits};
+use quorumd_base::{Priority, Span, limits, lock};
 use quorumd_engine::replica::{Inheritance, Moment, Steps, Survey, TimedGrants, View, Worker};
 use quorumd_engine::state::Operation;
 use tokio::sync::Notify;
@@ -50,13 +50,13 @@ impl Grants {
     /// Runs `decide` with the steps and the current state. It must not block, because it holds the
     /// lock of the view.
     pub fn with_steps<T>(&self, decide: impl FnOnce(&mut Steps, &View) -> T) -> T {
-        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = lock(&self.steps);
         decide(&mut steps, &self.node.view())
     }
 
     /// Like [`with_steps`](Self::with_steps), for the timed locks.
     pub fn with_locks<T>(&self, decide: impl FnOnce(&mut TimedGrants, &View, Moment) -> T) -> T {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = lock(&self.locks);
         let before = locks.next_deadline();
         let result = decide(&mut locks, &self.node.view(), Clock.moment());
 

@@ -1,7 +1,8 @@
 //! Keeps what the leader has last said about the services of this host, while it is behind.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use quorumd_base::lock;
 use quorumd_client::messages::ServiceId;
 use serde::{Deserialize, Serialize};
 
@@ -21,16 +22,16 @@ pub struct Handovers(Mutex<Vec<Handover>>);
 
 impl Handovers {
     pub fn replace(&self, handovers: Vec<Handover>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = handovers;
+        *lock(&self.0) = handovers;
     }
 
     pub fn all(&self) -> Vec<Handover> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     /// Returns the pause, drain or move that stops a service on this host.
     pub fn order_for(&self, id: &ServiceId) -> Option<String> {
-        let handovers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let handovers = lock(&self.0);
         handovers.iter().find(|handover| handover.service == id.to_string())?.order.clone()
     }
 }

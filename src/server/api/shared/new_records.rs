@@ -2,10 +2,11 @@
 //! repeat a write nor pass a limit together.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorumd_base::lock;
 use quorumd_engine::state::Selection;
 
 use crate::node::Node;
@@ -31,19 +32,15 @@ pub struct PendingRecord<'a> {
 }
 
 impl NewRecords {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns false if another request writes this key, or a similar write has just been refused.
     pub fn is_worth_trying(&self, prefix: &Bytes, key: &Bytes) -> bool {
-        let state = self.state();
+        let state = lock(&self.0);
         !state.pending.contains(key)
             && state.refused_at.get(prefix).is_none_or(|at| at.elapsed() >= RETRY_AFTER)
     }
 
     pub fn note_refusal(&self, prefix: Bytes) {
-        self.state().refused_at.insert(prefix, Instant::now());
+        lock(&self.0).refused_at.insert(prefix, Instant::now());
     }
 
     /// Returns `None` if `max` keys below `prefix` are stored or being written.
@@ -54,7 +51,7 @@ impl NewRecords {
         key: Bytes,
         max: usize,
     ) -> Option<PendingRecord<'_>> {
-        let mut state = self.state();
+        let mut state = lock(&self.0);
         let selection = Selection::Prefix(prefix.clone());
         let machine = &node.view().machine;
         let stored = machine.records(&selection, None, machine.revision()).into_iter().flatten();
@@ -71,6 +68,6 @@ impl NewRecords {
 
 impl Drop for PendingRecord<'_> {
     fn drop(&mut self) {
-        self.all.state().pending.remove(&self.key);
+        lock(&self.all.0).pending.remove(&self.key);
     }
 }

@@ -4,9 +4,9 @@
 //! takeover, but not after a `DELETE`.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
-use quorumd_base::Instant;
+use quorumd_base::{Instant, lock};
 
 /// The candidates that have open requests, by their identities.
 #[derive(Default)]
@@ -28,32 +28,28 @@ pub struct OpenStep<'a> {
 
 impl OpenSteps {
     pub fn open(&self, identity: String, arrived: Instant) -> OpenStep<'_> {
-        self.table().entry(identity.clone()).or_default().count += 1;
+        lock(&self.0).entry(identity.clone()).or_default().count += 1;
         OpenStep { steps: self, identity, arrived }
     }
 
     /// Notes a `DELETE` that has arrived at this time.
     pub fn leave(&self, identity: &str, arrived: Instant) {
-        if let Some(requests) = self.table().get_mut(identity) {
+        if let Some(requests) = lock(&self.0).get_mut(identity) {
             requests.left_at = requests.left_at.max(Some(arrived));
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, HashMap<String, Requests>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl OpenStep<'_> {
     /// Returns when the candidate's `DELETE` arrived, if that was after this request.
     pub fn left_at(&self) -> Option<Instant> {
-        self.steps.table().get(&self.identity)?.left_at.filter(|&left_at| left_at > self.arrived)
+        lock(&self.steps.0).get(&self.identity)?.left_at.filter(|&left_at| left_at > self.arrived)
     }
 }
 
 impl Drop for OpenStep<'_> {
     fn drop(&mut self) {
-        let mut table = self.steps.table();
+        let mut table = lock(&self.steps.0);
         match table.get_mut(&self.identity) {
             Some(requests) if requests.count > 1 => requests.count -= 1,
             _ => _ = table.remove(&self.identity),

@@ -2,10 +2,10 @@
 //! not once for each poll that it wakes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
-use quorumd_base::limits;
+use quorumd_base::{limits, lock};
 
 use crate::api::http::response::StoreVersion;
 
@@ -39,7 +39,7 @@ struct Stored {
 impl PollCache {
     /// Returns a response that shows `oldest` or a later revision of the same epoch.
     pub fn get(&self, polled: &Polled, oldest: StoreVersion) -> Option<Encoded> {
-        let stored = self.stored();
+        let stored = lock(&self.0);
         let response = stored.responses.get(polled)?;
         let StoreVersion { epoch, revision } = response.version;
         (epoch == oldest.epoch && revision >= oldest.revision).then(|| response.clone())
@@ -49,7 +49,7 @@ impl PollCache {
     /// so a full cache simply starts again.
     pub fn keep(&self, polled: &Polled, response: &Encoded) {
         let size = |response: &Encoded| polled.prefix.len() + response.body.len() + OVERHEAD_BYTES;
-        let mut stored = self.stored();
+        let mut stored = lock(&self.0);
         if let Some(replaced) = stored.responses.remove(polled) {
             stored.bytes -= size(&replaced);
         }
@@ -64,10 +64,6 @@ impl PollCache {
         let polled = Polled { prefix: Bytes::copy_from_slice(&polled.prefix), ..*polled };
         stored.bytes += size(response);
         stored.responses.insert(polled, response.clone());
-    }
-
-    fn stored(&self) -> MutexGuard<'_, Stored> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

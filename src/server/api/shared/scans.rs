@@ -7,9 +7,9 @@
 //! the holders of a rule have a second budget.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use quorumd_base::{Span, limits};
+use quorumd_base::{Span, limits, lock};
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, RangeQuery, StateMachine};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
@@ -100,7 +100,7 @@ fn paid_after(paid_at: Instant, began: Instant, ended: Instant) -> Instant {
 impl Scans {
     async fn turn(&self, payer: &Payer) -> ScanTurn {
         let budget = {
-            let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut budgets = lock(&self.0);
             let unused = || Arc::new(FairMutex::new(Instant::now()));
             budgets.entry(payer.clone()).or_insert_with(unused).clone()
         };

@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorumd_base::lock;
 use quorumd_engine::replica::Worker;
 use quorumd_engine::state::Owner;
 use quorumd_support::os::watch_readable;
@@ -119,13 +120,13 @@ impl Workers {
 
     fn watch(self: &Arc<Self>, caller: &Caller, pid: u32) -> Result<Arc<Watch>, &'static str> {
         // A caller that names itself again needs no look into /proc.
-        let own = caller.process.as_ref().and_then(|own| find(&self.watches(), own));
+        let own = caller.process.as_ref().and_then(|own| find(&lock(&self.watches), own));
         if let Some(watch) = own.filter(|watch| watch.own_pid == pid) {
             return Ok(watch);
         }
 
         let process = caller.self_or_ancestor(pid)?;
-        let mut watches = self.watches();
+        let mut watches = lock(&self.watches);
         if let Some(watch) = find(&watches, &process) {
             return Ok(watch);
         }
@@ -145,13 +146,13 @@ impl Workers {
                 Ok(Ok(_)) => {
                     watch.has_exited.store(true, Ordering::SeqCst);
                     self.grants.worker_exited(watch.worker);
-                    break self.watches();
+                    break lock(&self.watches);
                 }
                 // The runtime stops.
                 Ok(Err(_)) => return,
                 Err(_) => {
                     // The table and this task have one reference each, and so has each request.
-                    let watches = self.watches();
+                    let watches = lock(&self.watches);
                     if Arc::strong_count(&watch) <= 2 && !self.grants.depends_on(watch.worker) {
                         break watches;
                     }
@@ -164,10 +165,6 @@ impl Workers {
         if watches.get(&pid).is_some_and(|listed| listed.worker == watch.worker) {
             watches.remove(&pid);
         }
-    }
-
-    fn watches(&self) -> MutexGuard<'_, HashMap<u32, Arc<Watch>>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
-use quorumd_base::log;
+use quorumd_base::{lock, log};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant, timeout};
 
@@ -86,7 +86,7 @@ impl Room {
         };
 
         let _of_share = if pid.is_none() {
-            let mut of_users = content.of_users.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut of_users = lock(&content.of_users);
             of_users.entry(uid).or_insert(of_share);
             None
         } else {
@@ -162,7 +162,7 @@ impl Lane {
 
     /// Finds the content with these bytes, or creates it with this permit.
     fn content(&self, bytes: Bytes, _of_lane: SemaphorePermit<'static>) -> Arc<Content> {
-        let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = lock(&self.contents);
         contents.retain(|content| content.strong_count() > 0);
         let is_equal = |other: &[u8]| std::ptr::eq(other, &*bytes) || *other == *bytes;
         let equal = contents.iter().rev().filter_map(Weak::upgrade).find(|it| is_equal(&it.bytes));
@@ -176,7 +176,7 @@ impl Lane {
     /// Records a message of a stream, until the result is dropped.
     pub(super) fn track(&self, consumer: Consumer, connection: Arc<Activity>) -> Arc<Unsent> {
         let message = Arc::new(Unsent { consumer, connection, since: Instant::now() });
-        let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsent = lock(&self.unsent);
         unsent.retain(|message| message.strong_count() > 0);
         unsent.push(Arc::downgrade(&message));
         message
@@ -196,7 +196,7 @@ impl Lane {
     }
 
     fn stalled(&self, among: Option<Consumer>, now: Instant) -> Vec<Arc<Unsent>> {
-        let unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let unsent = lock(&self.unsent);
         let messages = unsent.iter().filter_map(Weak::upgrade);
         messages
             .filter(|message| among.is_none_or(|consumer| consumer == message.consumer))
@@ -230,7 +230,7 @@ impl Lane {
     }
 
     fn share(&self, consumer: Consumer) -> Arc<Semaphore> {
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = lock(&self.shares);
         if let Some(share) = shares.get(&consumer).and_then(Weak::upgrade) {
             return share;
         }

@@ -7,14 +7,14 @@
 
 mod lane;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::lane::Room;
-use quorumd_base::{Priority, Span, limits};
+use quorumd_base::{Priority, Span, limits, lock};
 use quorumd_engine::state::Record;
 
 use self::lane::{Consumer, Lane};
@@ -169,12 +169,12 @@ impl Account {
 
     /// Waits for room for a body of this size, unless the body has room already.
     pub async fn reserve_body(&self, bytes: usize) -> Result<(), NoRoom> {
-        if self.is_small(bytes) || self.held().body_bytes > 0 {
+        if self.is_small(bytes) || lock(&self.held).body_bytes > 0 {
             return Ok(());
         }
 
         let room = self.take_until(self.deadline(), &self.pool.bodies, bytes).await?;
-        let mut held = self.held();
+        let mut held = lock(&self.held);
         held.body.push(room);
         held.body_bytes = bytes;
         Ok(())
@@ -182,7 +182,7 @@ impl Account {
 
     /// Extends the room of the body to this size, without waiting.
     pub fn grow_body(&self, bytes: usize) -> Result<(), NoRoom> {
-        let mut held = self.held();
+        let mut held = lock(&self.held);
         let missing = bytes.saturating_sub(held.body_bytes);
         if !self.is_small(missing) {
             held.body.push(self.try_take(&self.pool.bodies, missing).ok_or(NoRoom)?);
@@ -193,12 +193,12 @@ impl Account {
 
     /// Returns the room of the body early, because the request may now wait without a limit.
     pub fn release_body(&self) {
-        self.held().body.clear();
+        lock(&self.held).body.clear();
     }
 
     /// Returns true if the request has room for its records.
     pub fn has_records(&self) -> bool {
-        self.held().records.is_some()
+        lock(&self.held).records.is_some()
     }
 
     /// Waits for room for the records that the request will collect. A request reserves them only
@@ -208,7 +208,7 @@ impl Account {
             // Two programs that wait for room for their responses must not fill this lane.
             let bytes = count.saturating_mul(RECORD_BYTES).min(self.pool.records.share_bytes());
             let room = self.take_until(self.deadline(), &self.pool.records, bytes).await?;
-            self.held().records = Some(room);
+            lock(&self.held).records = Some(room);
         }
         Ok(())
     }
@@ -346,10 +346,6 @@ impl Account {
             lane.report_timeout(self.consumer);
             NoRoom
         })
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
