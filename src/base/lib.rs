@@ -16,6 +16,7 @@ compile_error!(
      examples/compose/README.md"
 );
 
+mod agent_name;
 mod duration;
 mod feature;
 mod ids;
@@ -30,6 +31,7 @@ mod priority;
 mod rng;
 mod time;
 
+pub use agent_name::AgentName;
 pub use feature::Feature;
 pub use ids::{
     Boot, ClusterId, Epoch, Index, LeaseId, NodeId, ReadContext, RequestId, Revision, Sequence,

@@ -1,6 +1,7 @@
 //! Requests about the list of everything that should run.
 
 use hyper::Method;
+use quorumd_base::AgentName;
 
 use super::call::{Call, Client, ReadOptions};
 use super::error::Error;
@@ -32,7 +33,7 @@ impl Client {
     /// Forgets those of them that no agent of the rule runs or waits for. For administrators.
     #[doc(hidden)]
     pub async fn remove_services_of_rule(&self, rule: &str) -> Result<ReportAnswer, Error> {
-        let name = format!("@{rule}");
+        let name = AgentName::of_rule(rule).to_string();
         self.json(&Call::new(Method::DELETE, "/v1/services/").name(name.as_bytes())).await
     }
 

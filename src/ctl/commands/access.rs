@@ -6,10 +6,10 @@ use std::ffi::CString;
 
 use clap::{Args, Subcommand, ValueEnum};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use quorumd_base::AgentName;
 use quorumd_client::{
     AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
-use quorumd_supervisor::candidate::queue::rule_of_agent;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 
 use crate::output::table;
@@ -95,7 +95,7 @@ pub(super) fn no_such_rule(name: &str) -> Failure {
 
 impl Check {
     async fn run(mut self, session: &Session) -> Result<u8, Failure> {
-        if let Some(rule) = self.user.take_if(|name| name.starts_with('@')) {
+        if let Some(rule) = self.user.take_if(|name| AgentName::parse_rule(name).is_some()) {
             self.uid = Some(uid_of_rule(session, &rule).await?.ok_or_else(|| no_such_rule(&rule))?);
         }
         let question = self.question();
@@ -183,7 +183,7 @@ fn verdict(question: &str, request: &AccessCheckRequest, response: &AccessCheckA
         |list: Vec<String>| if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let groups = listed(gids.iter().map(u32::to_string).collect());
     let place = unit.as_ref().or(cgroup.as_ref()).map(|place| format!("; in {place}"));
-    let who = if response.applies.iter().any(|rule| rule_of_agent(rule).is_some()) {
+    let who = if response.applies.iter().any(|rule| AgentName::parse(rule).is_some()) {
         "an agent".to_owned()
     } else {
         format!("user {uid} (groups: {groups}{})", place.unwrap_or_default())

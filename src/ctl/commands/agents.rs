@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
+use quorumd_base::AgentName;
 use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer, Code};
 use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::terminal::escaped;
@@ -55,12 +56,12 @@ impl Agents {
 
 /// Keeps the agents and keys of a rule, or those of a host.
 fn select(all: &mut AgentsAnswer, name: &str) {
-    let (host, rule) = name.split_once('@').map_or((name, None), |(host, rule)| (host, Some(rule)));
-    if let Some(rule) = rule {
+    let agent = AgentName::parse(name);
+    if let Some(AgentName { rule, .. }) = agent {
         all.agents.retain(|agent| agent.rule == rule);
         all.keys.retain(|key| key.rule == rule);
     }
-    if !name.starts_with('@') {
+    if let Some(host) = agent.map_or(Some(name), |agent| agent.host) {
         all.agents.retain(|agent| agent.host.as_deref() == Some(host));
         let used = BTreeSet::from_iter(all.agents.iter().map(|agent| &agent.key));
         all.keys.retain(|key| used.contains(&key.key));
@@ -117,7 +118,7 @@ fn escaped_table<const N: usize>(
 
 fn agent_row(agent: &AgentView) -> [String; 9] {
     [
-        format!("{}@{}", agent.host.as_deref().unwrap_or("?"), agent.rule),
+        AgentName { host: agent.host.as_deref().or(Some("?")), rule: &agent.rule }.to_string(),
         agent.address.clone(),
         agent.key.chars().take(KEY_CHARS).collect(),
         agent.version.as_deref().unwrap_or("?").to_owned(),
@@ -145,5 +146,6 @@ fn key_row(key: &AgentKeyView, all: &AgentsAnswer) -> [String; 5] {
     let responding = all.members.iter().filter(|member| member.error.is_none()).count();
     let only = if key.members.len() < responding { "only " } else { "" };
     let members = format!("{only}{}", key.members.join(", "));
-    [format!("@{}", key.rule), key.key.clone(), key.agents.to_string(), last_use, members]
+    let rule = AgentName::of_rule(&key.rule).to_string();
+    [rule, key.key.clone(), key.agents.to_string(), last_use, members]
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use quorumd_base::AgentName;
 use quorumd_client::messages::{MaybeTimed, Timed};
 use quorumd_client::{EndReason, PastHolder, Place};
-use quorumd_supervisor::candidate::queue::{holder, rule_of_agent};
+use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::escaped;
 
@@ -15,7 +16,7 @@ const REMOVED: &str = "a removed node";
 
 /// Returns `@RULE` for the host of an agent. Lists show that in place of the rule's user id.
 pub(crate) fn agent_rule(host: Option<&str>) -> Option<String> {
-    rule_of_agent(host?).map(|rule| format!("@{rule}"))
+    Some(AgentName::parse(host?)?.without_host().to_string())
 }
 
 /// Returns a table of the current and previous holders, newest first.

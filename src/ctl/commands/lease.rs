@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use nix::unistd::User;
+use quorumd_base::AgentName;
 use quorumd_client::messages::MaybeTimed;
 use quorumd_client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, RevokeScope,
@@ -192,7 +193,7 @@ enum Owner {
 
 impl Owner {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        if text.starts_with('@') {
+        if AgentName::parse_rule(text).is_some() {
             return Ok(Self::Rule(text.to_owned()));
         }
         let by_name = || Some(User::from_name(text).ok()??.uid.as_raw());

@@ -5,9 +5,9 @@
 
 use percent_encoding::percent_decode;
 use quorumd_base::{
-    CERTIFICATE_PREFIX, DRAINED_KEY, JOB_KEY_PREFIX, JOIN_PREFIX, MOVE_PREFIX, Maintenance,
-    PAUSE_PREFIX, REBOOT_KEY, RESET_KEY, Revision, SERVICE_REPORT_PREFIX, SIGNER_PREFIX,
-    TOKEN_PREFIX, UNMANAGED_PREFIX, is_reserved,
+    AgentName, CERTIFICATE_PREFIX, DRAINED_KEY, JOB_KEY_PREFIX, JOIN_PREFIX, MOVE_PREFIX,
+    Maintenance, PAUSE_PREFIX, REBOOT_KEY, RESET_KEY, Revision, SERVICE_REPORT_PREFIX,
+    SIGNER_PREFIX, TOKEN_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
 use quorumd_client::messages::{Drained, Move, Reboot, Reboots};
 use serde_json::Value;
@@ -149,7 +149,7 @@ fn last_run(job: &str, value: &[u8]) -> Option<Sentence> {
 /// `path` is `NODE/KIND/NAME`, `@RULE/KIND/NAME`, or `NODE/behind`.
 fn service_report(path: &str, value: &[u8]) -> Option<Sentence> {
     let (node, service) = path.split_once('/')?;
-    if node.starts_with('@') {
+    if AgentName::parse_rule(node).is_some() {
         return Some(match service.split_once('/') {
             Some((kind, name)) => {
                 Sentence::new(&format!("{kind} {name}"), &format!("is expected behind {node}"))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::KeyRange;
+use quorumd_base::{AgentName, KeyRange};
 use quorumd_client::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
@@ -34,7 +34,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 
 /// The `@` distinguishes it from a local rule of the same name.
 fn agent_rule_view(rule: &AgentRuleOptions) -> AccessRuleView {
-    let name = format!("@{}", rule.rights.name);
+    let name = AgentName::of_rule(&rule.rights.name).to_string();
     AccessRuleView { name, uids: vec![(rule.uid(), rule.uid())], ..rule_view(&rule.rights) }
 }
 
@@ -70,15 +70,15 @@ pub(super) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
     let rules = context.services.host.access();
     let of_uid = rules.agent_rules().find(|rule| payload.uid.is_some_and(|uid| uid == rule.uid()));
     let described = of_uid.and_then(|rule| rules.agent(rule.keys.first()?)).or(described);
-    let as_agent =
-        of_uid.map(|it| context.for_agent(Arc::new(AgentHost::new(&it.rights.name, ""))));
+    let host = of_uid.map(|rule| AgentHost::new(AgentName::of_rule(&rule.rights.name)));
+    let as_agent = host.map(|host| context.for_agent(Arc::new(host)));
     let context = as_agent.as_deref().unwrap_or(context);
 
     let subject = described.as_ref().unwrap_or(&request.subject);
     let mut decision = rules.decide(subject, &wanted);
     if context.agent.is_some() {
         for name in decision.allowed_by.iter_mut().chain(&mut decision.applies) {
-            name.insert(0, '@');
+            *name = AgentName::of_rule(name).to_string();
         }
     }
     let facts = subject.facts();

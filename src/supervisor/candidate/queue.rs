@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use quorumd_base::DRAINED_KEY;
+use quorumd_base::{AgentName, DRAINED_KEY};
 use quorumd_client::{
     Client, Code, Error, Mode, Place, Target, WatchMessage, WatchOptions, WatchStep,
 };
@@ -139,16 +139,10 @@ pub fn entry_line(place: &Place) -> String {
     line
 }
 
-/// Returns the rule if this is the name of an agent, `HOST@RULE`, or of all its agents, `@RULE`.
-/// No node and no access rule can have such a name.
-pub fn rule_of_agent(name: &str) -> Option<&str> {
-    name.split_once('@').map(|(_, rule)| rule)
-}
-
 /// Formats the host, process and user of a holder, as far as they are known.
 pub fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
     // The name of an agent's host already has the rule for which its user id stands.
-    let uid = uid.filter(|_| rule_of_agent(node).is_none());
+    let uid = uid.filter(|_| AgentName::parse(node).is_none());
     let mut text = node.to_owned();
     for (name, id) in [("pid", pid), ("uid", uid)] {
         if let Some(id) = id {

@@ -16,9 +16,9 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use nix::unistd::{Uid, User};
+use quorumd_base::AgentName;
 use quorumd_client::messages::Reboots;
 use quorumd_client::{AccessCheckRequest, AccessRight, Client};
-use quorumd_supervisor::candidate::queue::rule_of_agent;
 use quorumd_supervisor::exit::{FAILED, Failure};
 use quorumd_support::socket_owner::loopback_user;
 use serde::Deserialize;
@@ -136,7 +136,7 @@ impl Server {
         let response = self.client.check_access(&question).await.map_err(Failure::from)?;
 
         // A local user gains nothing from having the id of a rule for agents.
-        let is_of_agents = response.rule.is_some_and(|rule| rule_of_agent(&rule).is_some());
+        let is_of_agents = response.rule.is_some_and(|rule| AgentName::parse(&rule).is_some());
         match response.allowed && !is_of_agents {
             true => Ok(()),
             false => {

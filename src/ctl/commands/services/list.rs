@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorumd_base::is_node_name;
+use quorumd_base::{AgentName, is_node_name};
 use quorumd_client::messages::ReportAnswer;
 use quorumd_client::{CandidateState, Client, ReadOptions, ServiceId, ServiceView, ServicesAnswer};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
@@ -149,9 +149,10 @@ impl Services {
 /// Returns the rule of `@RULE`, unless a service of members has that name. An agent must not take
 /// the name of a rule by calling its election so.
 fn rule_named<'a>(all: &ServicesAnswer, name: &'a str) -> Option<&'a str> {
-    let rule = name.strip_prefix('@').filter(|rule| is_node_name(rule))?;
+    let rule = AgentName::parse_rule(name).filter(|rule| is_node_name(rule))?;
     let namesakes = all.services.iter().filter(|view| view.name == name);
-    namesakes.flat_map(|view| &view.candidates).all(|it| it.host.contains('@')).then_some(rule)
+    let mut candidates = namesakes.flat_map(|view| &view.candidates);
+    candidates.all(|it| AgentName::parse(&it.host).is_some()).then_some(rule)
 }
 
 fn unlisted_rule(rule: &str) -> Failure {

@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
-use quorumd_base::{NODE_NAME_RULE, Priority, is_node_name, lock};
+use quorumd_base::{AgentName, NODE_NAME_RULE, Priority, is_node_name, lock};
 
 use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
@@ -218,7 +218,7 @@ impl Client {
             let headers = &request.parts.headers;
             let name = headers.get(HOST_HEADER)?.to_str().ok().filter(|name| is_node_name(name))?;
             self.connection.greeting.get_or_init(|| Greeting::new(name, headers));
-            Some(Arc::new(AgentHost::new(&rule.rights.name, name)))
+            Some(Arc::new(AgentHost::new(AgentName { host: Some(name), rule: &rule.rights.name })))
         });
         let invalid = || ApiError::invalid(format!("{HOST_HEADER} must be {NODE_NAME_RULE}"));
         Ok(last.insert(member.for_agent(host.ok_or_else(invalid)?)).clone())

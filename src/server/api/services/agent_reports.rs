@@ -4,14 +4,14 @@
 //! its own rule, for names that the rule may use. A report is believed only from the holder.
 
 use bytes::Bytes;
-use quorumd_base::{Feature, Priority, Span, limits};
+use quorumd_base::{AgentName, Feature, Priority, Span, limits};
 use quorumd_client::messages::{
     CandidateState, EndReason, FullReport, PastHolder, Remark, ServiceId, ServiceReport,
 };
 use quorumd_engine::state::{Condition, Operation, Record};
 
 use super::facts::{Entry, queue_of, report_key};
-use super::rule_records::{self, KINDS, LastRun, RECORDS_MAX, agent_of, rule_of};
+use super::rule_records::{self, KINDS, LastRun, RECORDS_MAX, agent_of};
 use super::{changed, departed, id_of};
 use crate::api::http::body;
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -28,7 +28,7 @@ const TEXT_BYTES_MAX: usize = 512;
 pub(crate) struct OwnRecord<'a> {
     context: &'a Context,
     host: &'a str,
-    rule: &'a str,
+    rule: String,
     id: &'a ServiceId,
     timeout: Span,
 }
@@ -39,7 +39,8 @@ impl<'a> OwnRecord<'a> {
     pub(crate) fn of(context: &'a Context, id: &'a ServiceId, timeout: Span) -> Option<Self> {
         let host = &context.agent.as_ref()?.name;
         let is_supported = Feature::RuleRecords.is_in(context.node.view().machine.format());
-        is_supported.then_some(Self { context, host, rule: rule_of(host)?, id, timeout })
+        let rule = AgentName::parse(host)?.without_host().to_string();
+        is_supported.then_some(Self { context, host, rule, id, timeout })
     }
 
     /// Adds the record if it is missing. Elections must go on without it, so a failure is left to a
@@ -50,7 +51,7 @@ impl<'a> OwnRecord<'a> {
         }
 
         let new_records = &self.context.new_records;
-        let prefix = rule_records::prefix(self.rule, self.id.kind);
+        let prefix = rule_records::prefix(&self.rule, self.id.kind);
         if !new_records.is_worth_trying(&prefix, &self.key()) {
             return;
         }
@@ -69,17 +70,17 @@ impl<'a> OwnRecord<'a> {
     /// must be current.
     pub(crate) async fn unlist_if_last(&self) -> Result<(), ApiError> {
         let node = self.member();
-        let has_candidates = || rule_records::is_in_queue(&node, self.rule, self.id);
+        let has_candidates = || rule_records::is_in_queue(&node, &self.rule, self.id);
         if self.stored().is_none() || has_candidates() {
             return Ok(());
         }
-        node.submit(super::delete(self.rule, self.id), None, self.timeout).await?;
+        node.submit(super::delete(&self.rule, self.id), None, self.timeout).await?;
 
         // A candidate that has joined meanwhile has still seen the record.
         if self.id.kind.fails_over() && has_candidates() {
             self.list().await;
         }
-        departed::record(&node, self.rule, self.id, self.timeout).await;
+        departed::record(&node, &self.rule, self.id, self.timeout).await;
         Ok(())
     }
 
@@ -127,7 +128,7 @@ impl<'a> OwnRecord<'a> {
 
     /// A condition that is not met is no error, because another request has then written the key.
     async fn write(&self, value: Bytes, condition: Condition) -> Result<(), ApiError> {
-        let (rule, kind) = (self.rule, self.id.kind);
+        let (rule, kind) = (&self.rule, self.id.kind);
         let node = self.member();
         let reserve = || {
             let prefix = rule_records::prefix(rule, kind);
@@ -147,11 +148,11 @@ impl<'a> OwnRecord<'a> {
     }
 
     fn key(&self) -> Bytes {
-        report_key(self.rule, self.id)
+        report_key(&self.rule, self.id)
     }
 
     fn stored(&self) -> Option<Record> {
-        rule_records::get(&self.context.node, self.rule, self.id)
+        rule_records::get(&self.context.node, &self.rule, self.id)
     }
 
     /// An agent may write no reserved key, so the member writes in its own name.

@@ -8,7 +8,7 @@ use quorumd_engine::state::{
 };
 
 use super::facts::{Entry, HostReport, queue_of};
-use super::rule_records::{self, LastRun, RECORDS_MAX, rule_of};
+use super::rule_records::{self, LastRun, RECORDS_MAX, is_behind};
 use crate::host::is_agent_uid;
 use crate::node::Node;
 
@@ -45,7 +45,7 @@ fn report_in(record: &Record, entry: &Entry) -> Option<HostReport> {
 /// Returns true if the rule has a record of this service, or runs it.
 pub(super) fn is_of_rule(entry: &Entry, rule: &str) -> bool {
     let holders = entry.holders.iter().map(|(host, _)| host);
-    entry.rules.iter().chain(holders).any(|host| rule_of(host) == Some(rule))
+    entry.rules.iter().chain(holders).any(|host| is_behind(host, rule))
 }
 
 /// Adds the elections that an agent leads without a record, such as those of `/v1/elections`.

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorumd_base::{
-    DRAINED_KEY, Feature, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
-    Token,
+    AgentName, DRAINED_KEY, Feature, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX,
+    Stage, Token,
 };
 use quorumd_client::messages::{
     CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Remark, ServiceId,
@@ -299,7 +299,8 @@ pub(super) fn drained(machine: &StateMachine) -> Drained {
 
 fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {
     let key = str::from_utf8(&record.key).ok()?.strip_prefix(SERVICE_REPORT_PREFIX)?;
-    let (host, id) = key.split_once('/').filter(|(host, _)| !host.starts_with('@'))?;
+    let (host, id) =
+        key.split_once('/').filter(|(host, _)| AgentName::parse_rule(host).is_none())?;
     let revision = record.mod_revision.get();
     let FullReport { report, file, .. } = serde_json::from_slice(&record.value).ok()?;
     Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report, file }))

@@ -6,7 +6,7 @@
 //! records, and `agents.rs` lists them. In these files, a `rule` is spelled `@RULE`.
 
 use bytes::Bytes;
-use quorumd_base::{NODE_NAME_RULE, SERVICE_REPORT_PREFIX, Span, is_node_name, limits};
+use quorumd_base::{AgentName, NODE_NAME_RULE, SERVICE_REPORT_PREFIX, Span, is_node_name, limits};
 use quorumd_client::messages::{ServiceId, ServiceKind, ServiceReport};
 use quorumd_engine::state::{
     Operation, QueueEntry, Record, Selection, StateMachine, Txn, TxnOperation,
@@ -42,15 +42,15 @@ impl LastRun {
     }
 }
 
-/// Returns the `@RULE` of `HOST@RULE`, or `None` for the name of a member.
-pub(super) fn rule_of(host: &str) -> Option<&str> {
-    Some(&host[host.find('@')?..])
+/// Returns true if `host` is this `@RULE`, or one of its agents.
+pub(super) fn is_behind(host: &str, rule: &str) -> bool {
+    AgentName::parse(host).is_some_and(|host| Some(host.rule) == AgentName::parse_rule(rule))
 }
 
 /// Returns `@RULE` for the name in a request.
 pub(super) fn parse_rule(name: &[u8]) -> Result<String, ApiError> {
     match str::from_utf8(name) {
-        Ok(name) if is_node_name(name) => Ok(format!("@{name}")),
+        Ok(name) if is_node_name(name) => Ok(AgentName::of_rule(name).to_string()),
         _ => Err(ApiError::invalid(format!("the name of a rule must be {NODE_NAME_RULE}"))),
     }
 }
@@ -101,7 +101,8 @@ pub(super) fn agent_of(machine: &StateMachine, entry: &QueueEntry) -> Option<Str
 pub(super) fn is_in_queue(node: &Node, rule: &str, id: &ServiceId) -> bool {
     let Some(name) = queue_of(id) else { return false };
     let machine = &node.view().machine;
-    let is_own = |entry: &QueueEntry| agent_of(machine, entry).is_some_and(|it| it.ends_with(rule));
+    let is_own =
+        |entry: &QueueEntry| agent_of(machine, entry).is_some_and(|it| is_behind(&it, rule));
 
     // The holder usually decides, and thousands may wait.
     machine.holders(&name).iter().any(is_own)

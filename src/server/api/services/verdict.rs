@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::age_ms;
+use quorumd_base::{AgentName, age_ms};
 use quorumd_client::messages::{
     CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure, ServiceKind,
     ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
@@ -10,6 +10,7 @@ use quorumd_client::messages::{
 
 use super::agreement::Files;
 use super::facts::{Entry, HostReport, Hosts};
+use super::rule_records::is_behind;
 
 /// A host that has shut down counts as rebooting for this long, and then as absent.
 const REBOOT_MS: u64 = 15 * 60_000;
@@ -353,7 +354,7 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
 /// Returns why the last holder has failed, if it was behind an agent of this `@RULE`.
 fn last_failure(rule: &str, entry: &Entry) -> Option<ServiceFailure> {
     let last = entry.history.first().filter(|last| last.end == EndReason::Failed)?;
-    let host = last.node.as_deref().filter(|host| host.ends_with(rule))?;
+    let host = last.node.as_deref().filter(|host| is_behind(host, rule))?;
     Some(ServiceFailure {
         at_ms: last.until_ms,
         detail: format!("{host}: {}", last.cause.as_ref()?),
@@ -452,7 +453,7 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 fn reasons(hosts: &[&CandidateView]) -> String {
     let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
-        CandidateState::Absent if host.starts_with('@') => {
+        CandidateState::Absent if AgentName::parse_rule(host).is_some() => {
             let cause = failure.as_ref().map(|it| format!(" ({})", it.detail));
             format!("no agent of {host} has a candidate{}", cause.unwrap_or_default())
         }

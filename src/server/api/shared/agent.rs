@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorumd_base::{Instant, NodeId, Span};
+use quorumd_base::{AgentName, Instant, NodeId, Span};
 use ring::digest::{SHA256, digest};
 
 use crate::node::Clock;
@@ -13,15 +13,15 @@ use crate::node::Clock;
 pub struct AgentHost {
     /// Follows from the name. It is stored, so a new version must compute the same one.
     pub id: NodeId,
-    /// `HOST@RULE`, which no node can be called.
+    /// An [`AgentName`].
     pub name: String,
     /// When the last request has arrived on its connection, in microseconds.
     last_request: AtomicU64,
 }
 
 impl AgentHost {
-    pub fn new(rule: &str, host: &str) -> Self {
-        let name = format!("{host}@{rule}");
+    pub fn new(name: AgentName<'_>) -> Self {
+        let name = name.to_string();
         Self { id: NodeId(short_hash(&name)), name, last_request: AtomicU64::new(0) }
     }
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorumd_base::{Span, limits, lock};
+use quorumd_base::{AgentName, Span, limits, lock};
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, RangeQuery, StateMachine};
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
@@ -141,7 +141,7 @@ impl Context {
     }
 
     fn payer(&self, extent: Extent<'_>) -> Option<Payer> {
-        let (_, rule) = self.agent.as_ref()?.name.rsplit_once('@')?;
+        let AgentName { rule, .. } = AgentName::parse(&self.agent.as_ref()?.name)?;
         let host = self.node.owner();
         let machine = &self.node.view().machine;
         if self.is_repeated_read || extent.is_small(machine) {
