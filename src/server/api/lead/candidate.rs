@@ -34,16 +34,15 @@ pub(super) struct NamedCandidate {
     pub(super) id: Option<String>,
     /// What the lease stores, to be found again by a restarted daemon.
     pub(super) identity: String,
-    /// What an agent has added.
-    pub(super) order: Option<StepOrder>,
 }
 
 impl NamedCandidate {
+    /// Also returns what an agent has added to the request.
     pub(super) fn of(
         context: &Context,
         request: &ApiRequest,
         params: &Params<'_>,
-    ) -> Result<Self, ApiError> {
+    ) -> Result<(Self, Option<StepOrder>), ApiError> {
         let queue = request.queue(QueueKind::Election)?;
         let name = text(&queue.name, "the name")?;
         let id = params.bytes("id").map(|id| text(&id, "\"id\"")).transpose()?;
@@ -58,13 +57,8 @@ impl NamedCandidate {
             Some(order) => order.identity.clone(),
             None => identity(&request.caller, &name, id.as_deref())?,
         };
-        Ok(Self {
-            queue,
-            service: ServiceId { kind: ServiceKind::Election, name },
-            id,
-            identity,
-            order,
-        })
+        let service = ServiceId { kind: ServiceKind::Election, name };
+        Ok((Self { queue, service, id, identity }, order))
     }
 }
 
@@ -93,7 +87,7 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
     let arrived = Clock.instant();
     let params = request.params(PARAMETERS)?;
     let timeout = params.timeout()?;
-    let NamedCandidate { queue, service, identity, order, .. } =
+    let (NamedCandidate { queue, service, identity, .. }, order) =
         NamedCandidate::of(context, &request, &params)?;
     context.permit(&request.subject, vec![use_queue(&queue)])?;
 

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::agent;
 use super::candidate::{NamedCandidate, PARAMETERS, release_entry};
 use crate::api::agents::grants::owner_of;
-use crate::api::agents::protocol::{STEP_HEADER, StepNote, read_header};
+use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header};
 use crate::api::http::body;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -46,8 +46,7 @@ const LEFT: &str = "the candidate has left the queue meanwhile";
 struct Campaign<'a> {
     context: &'a Arc<Context>,
     candidate: NamedCandidate,
-    /// Absent behind an agent, which tracks its own open requests.
-    open: Option<OpenStep<'a>>,
+    origin: Origin<'a>,
     uid: u32,
     process: Option<Arc<Process>>,
     pid: NamedPid,
@@ -56,6 +55,14 @@ struct Campaign<'a> {
     permit: AccessPermit,
     timeout: Span,
     wait: Span,
+}
+
+/// Where the candidate runs.
+enum Origin<'a> {
+    /// On this host. This daemon remembers its steps and open requests, and reports on it.
+    Local(OpenStep<'a>),
+    /// Behind an agent, which remembers the steps and the open requests itself.
+    Agent(StepOrder),
 }
 
 enum Decision {
@@ -80,7 +87,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         return Err(ApiError::invalid(STEP_WITH_TTL));
     }
     let params = request.params(PARAMETERS)?;
-    let candidate = NamedCandidate::of(context, &request, &params)?;
+    let (candidate, order) = NamedCandidate::of(context, &request, &params)?;
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
     let mut step = step_request(&request.caller, &candidate, &params)?;
     let pid = context.workers.named_by(&request.caller, &params)?;
@@ -88,13 +95,14 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let owner = step.worker.map(|_| pid.owner()).or_else(|| owner_of(context, &request));
     step.candidacy.owner = owner.map(Box::new);
     context.check_value(&step.candidacy.value)?;
-    let is_local = candidate.order.is_none();
-    let open =
-        is_local.then(|| context.grants.open_steps.open(candidate.identity.clone(), step.arrived));
+    let origin = match order {
+        Some(order) => Origin::Agent(order),
+        None => Origin::Local(context.grants.open_steps.open(&candidate.identity, step.arrived)),
+    };
     let campaign = Campaign {
         context,
         candidate,
-        open,
+        origin,
         uid: request.caller.uid,
         process: request.caller.process.clone(),
         pid,
@@ -143,14 +151,17 @@ fn step_request(
 
 impl Campaign<'_> {
     async fn serve(&self, request: StepRequest) -> ApiResult {
-        let node = &self.context.node;
         check_not_split(self.context).await?;
         self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
-        match &self.candidate.order {
-            Some(order) if order.is_resumed => return self.serve_resumed(request).await,
-            Some(_) => return self.serve_agent(request).await,
-            None => {}
+        match &self.origin {
+            Origin::Local(_) => self.serve_local(request).await,
+            Origin::Agent(order) if order.is_resumed => self.serve_resumed(request).await,
+            Origin::Agent(_) => self.serve_agent(request).await,
         }
+    }
+
+    async fn serve_local(&self, request: StepRequest) -> ApiResult {
+        let node = &self.context.node;
         applications::check_room(self.context, self.uid, &self.candidate.service)?;
 
         let decision = self.decide(request).await?;
@@ -229,13 +240,13 @@ impl Campaign<'_> {
 
     fn next_action(&self, request: &mut StepRequest, now: Instant) -> StepAction {
         let Context { node, grants, .. } = &**self.context;
-        match &self.candidate.order {
-            Some(order) => {
+        match &self.origin {
+            Origin::Agent(order) => {
                 let step =
                     AgentStep { agent: node.owner(), shorten: order.shorten.map(Into::into) };
                 step.decide(request, &node.view(), now)
             }
-            None => grants.with_steps(|steps, view| steps.decide(request, view, now)),
+            Origin::Local(_) => grants.with_steps(|steps, view| steps.decide(request, view, now)),
         }
     }
 
@@ -245,7 +256,9 @@ impl Campaign<'_> {
         let mut joined = None;
         loop {
             // To join again would undo a `DELETE` from another thread of the caller.
-            if let Some(left_at) = self.left_at() {
+            if let Origin::Local(open) = &self.origin
+                && let Some(left_at) = open.left_at()
+            {
                 // That `DELETE` may have overtaken this request's write.
                 if joined.is_some() {
                     let NamedCandidate { queue, identity, service, .. } = &self.candidate;
@@ -289,20 +302,17 @@ impl Campaign<'_> {
                         Outcome::Acquired { lease, .. } => joined = Some(lease),
                         outcome => drop(self.context.accepted_outcome(outcome)?),
                     }
-                    if self.candidate.order.is_some() || self.left_at().is_some() {
-                        continue;
-                    }
-                    grants.candidate_joined.notify_one();
+                    if let Origin::Local(open) = &self.origin
+                        && open.left_at().is_none()
+                    {
+                        grants.candidate_joined.notify_one();
 
-                    // The report precedes the first step, so that no drain overlooks a leader.
-                    applications::list(node, self.uid, &self.candidate.service, left).await?;
+                        // The report precedes the first step, so that no drain overlooks a leader.
+                        applications::list(node, self.uid, &self.candidate.service, left).await?;
+                    }
                 }
             }
         }
-    }
-
-    fn left_at(&self) -> Option<Instant> {
-        self.open.as_ref()?.left_at()
     }
 
     /// Serves `wait`. This never grants a step, which the wait would already have used up.
@@ -372,16 +382,15 @@ impl Campaign<'_> {
     }
 
     async fn mark_as_standby(&self) {
-        if self.candidate.order.is_some() {
-            return;
+        if let Origin::Local(_) = self.origin {
+            let timeout = self.timeout.min(MARK_WITHIN);
+            standby::mark(&self.context.node, &self.candidate.service, self.ttl, timeout).await;
         }
-        let timeout = self.timeout.min(MARK_WITHIN);
-        standby::mark(&self.context.node, &self.candidate.service, self.ttl, timeout).await;
     }
 
     fn obstacle(&self) -> Option<String> {
         let node = &self.context.node;
-        if self.candidate.order.is_some() {
+        if let Origin::Agent(_) = self.origin {
             return agent::obstacle(self.context, &self.candidate.service, &node.view().machine);
         }
         let status = node.status();

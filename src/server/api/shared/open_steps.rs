@@ -27,9 +27,9 @@ pub struct OpenStep<'a> {
 }
 
 impl OpenSteps {
-    pub fn open(&self, identity: String, arrived: Instant) -> OpenStep<'_> {
-        lock(&self.0).entry(identity.clone()).or_default().count += 1;
-        OpenStep { steps: self, identity, arrived }
+    pub fn open(&self, identity: &str, arrived: Instant) -> OpenStep<'_> {
+        lock(&self.0).entry(identity.to_owned()).or_default().count += 1;
+        OpenStep { steps: self, identity: identity.to_owned(), arrived }
     }
 
     /// Notes a `DELETE` that has arrived at this time.
