@@ -52,7 +52,7 @@ fn damaged_file_is_read_or_refused() {
             }
         }
     });
-    eprintln!("config: {good} mutated files accepted, {bad} refused");
+    assert!(good > 0 && bad > 0, "{good} mutated files were accepted, and {bad} refused");
 }
 
 #[test]
