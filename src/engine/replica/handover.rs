@@ -29,12 +29,12 @@ const REPORT_AGE_MAX: Span = Span::from_secs(5);
 /// next leader would leave the leases of a dead host another third of their time.
 const AWAITED_TTL_MAX: Span = Span::from_secs(30);
 
-/// What a successor may have reported, the best first.
+/// What a successor may have reported, by rank. The best is first.
 const SUCCESSORS: [Option<Unfitness>; 4] =
     [None, Some(Unfitness::Witness), Some(Unfitness::DiskLow), Some(Unfitness::CannotWrite)];
 
-/// A voter with a slow link is a worse successor than a witness.
-const SLOW_VOTER: Unfitness = Unfitness::DiskLow;
+/// A voter with a slow link is a worse successor than a witness, which has rank 1.
+const RANK_OF_SLOW_VOTER: usize = 2;
 
 /// The unfit voters, and this node's own transfers of leadership.
 #[derive(Debug, Default)]
@@ -153,7 +153,8 @@ impl Replica {
     fn successor_with(&self, unfitness: Option<Unfitness>, now: Instant) -> Option<NodeId> {
         let slow = self.slow_voters(now);
         self.raft.successor(|node| {
-            self.reported_by(node, now).max(slow.contains(&node).then_some(SLOW_VOTER)) == unfitness
+            let best_rank = if slow.contains(&node) { RANK_OF_SLOW_VOTER } else { 0 };
+            self.reported_by(node, now).max(SUCCESSORS[best_rank]) == unfitness
         })
     }
 

@@ -40,7 +40,8 @@ impl Digest {
 
     /// Returns the digest of the whole state: the rows and the counters in `Meta`.
     pub(super) fn fold(self, counters: Counters) -> u64 {
-        let hash = Hash::new(0)
+        let hash = Kind::State
+            .hash()
             .word(self.sum)
             .word(counters.revision.get())
             .word(counters.compact_revision.get())
@@ -67,6 +68,29 @@ pub(super) struct Counters {
     pub(super) awaits_restore: bool,
 }
 
+/// What a hash describes. Digests are stored, so no number in this file may ever change.
+enum Kind {
+    State = 0,
+    Version = 1,
+    Lease = 2,
+    Queue = 3,
+    Requests = 4,
+    Sequence = 5,
+    Idempotency = 6,
+    Restore = 7,
+    NameStart = 8,
+    NameEnd = 9,
+    Hold = 10,
+    RepeatedAcquire = 20,
+    Gap = 21,
+}
+
+impl Kind {
+    const fn hash(self) -> Hash {
+        Hash::new(self as u64)
+    }
+}
+
 /// A hash over typed fields, mixed eight bytes at a time. For a given word each step is a bijection
 /// of the hash, so that no earlier field can be lost.
 pub(super) struct Hash(u64);
@@ -81,9 +105,14 @@ impl Hash {
         Self((mixed ^ (mixed >> 32)).rotate_left(23))
     }
 
+    /// Adds the number of a variant or of an optional field, which says what the next words mean.
+    const fn tag(self, tag: u64) -> Self {
+        self.word(tag)
+    }
+
     /// Adds a field that format 1 lacks. It is zero there, and must leave the hash as it was.
-    const fn optional(self, field: u64, word: u64) -> Self {
-        if word == 0 { self } else { self.word(field).word(word) }
+    const fn optional(self, tag: u64, word: u64) -> Self {
+        if word == 0 { self } else { self.tag(tag).word(word) }
     }
 
     pub(super) fn bytes(self, bytes: &[u8]) -> Self {
@@ -187,11 +216,11 @@ pub(super) fn version_hash(
     content: Option<&Content>,
     author: Option<Author>,
 ) -> u64 {
-    let hash = Hash::new(1).bytes(key).word(revision.get()).author(author);
+    let hash = Kind::Version.hash().bytes(key).word(revision.get()).author(author);
     match content {
-        None => hash.word(0).end(),
+        None => hash.tag(0).end(),
         Some(content) => hash
-            .word(1)
+            .tag(1)
             .bytes(&content.value)
             .word(content.create_revision.get())
             .word(content.version)
@@ -211,7 +240,8 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Bind::Restart => 5,
     };
 
-    let hash = Hash::new(2)
+    let hash = Kind::Lease
+        .hash()
         .word(lease.id.get())
         .word(lease.ttl.as_micros())
         .word(bind)
@@ -224,12 +254,12 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         .word(lease.generation)
         .word(u64::from(lease.owned_by_place) | u64::from(lease.is_timed) << 1);
     let hash = match &lease.idempotency {
-        Some(key) => hash.word(1).word(u64::from(key.uid)).bytes(&key.name),
+        Some(key) => hash.tag(1).word(u64::from(key.uid)).bytes(&key.name),
         None => hash,
     };
     let hash = match lease.last_claim {
         Some(claim) => hash
-            .word(2)
+            .tag(2)
             .word(claim.node.get())
             .word(claim.boot.get())
             .word(claim.at.0)
@@ -237,10 +267,10 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         None => hash,
     };
     let hash = lease.owner.iter().fold(hash, |hash, owner| {
-        let hash = hash.word(3).word(owner.sidecar.kernel).word(owner.sidecar.start);
-        let hash = owner.number.into_iter().fold(hash, |hash, number| hash.word(4).word(number));
-        let hash = owner.process.iter().fold(hash, |hash, it| hash.word(5).bytes(it.as_bytes()));
-        owner.deadline.iter().fold(hash, |hash, it| hash.word(6).word(it.raw_us).word(it.slewed_us))
+        let hash = hash.tag(3).word(owner.sidecar.kernel).word(owner.sidecar.start);
+        let hash = owner.number.into_iter().fold(hash, |hash, number| hash.tag(4).word(number));
+        let hash = owner.process.iter().fold(hash, |hash, it| hash.tag(5).bytes(it.as_bytes()));
+        owner.deadline.iter().fold(hash, |hash, it| hash.tag(6).word(it.raw_us).word(it.slewed_us))
     });
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
@@ -250,12 +280,13 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
 
 /// Returns the hash of a queue's slots.
 pub(super) fn queue_hash(queue: &QueueName, slots: u32) -> u64 {
-    Hash::new(3).queue(queue).word(u64::from(slots)).end()
+    Kind::Queue.hash().queue(queue).word(u64::from(slots)).end()
 }
 
 /// Returns the hash of a holder record.
 pub(super) fn hold_hash(hold: &Hold) -> u64 {
-    let hash = Hash::new(10)
+    let hash = Kind::Hold
+        .hash()
         .word(hold.token.get())
         .queue(&hold.queue)
         .word(hold.node.get())
@@ -265,15 +296,15 @@ pub(super) fn hold_hash(hold: &Hold) -> u64 {
         .word(hold.since.0);
     let Some(end) = hold.end else { return hash.end() };
     let hash = hash.word(end.at.0).optional(1, end.log_time.unwrap_or_default().0);
-    let hash = if hold.cause.is_empty() { hash } else { hash.word(8).bytes(hold.cause.as_bytes()) };
+    let hash = if hold.cause.is_empty() { hash } else { hash.tag(8).bytes(hold.cause.as_bytes()) };
     match end.reason {
-        EndReason::Revoked { node, uid } => hash.word(1).word(node.get()).word(u64::from(uid)),
-        EndReason::Exited => hash.word(2),
-        EndReason::Expired => hash.word(3),
-        EndReason::NodeLost => hash.word(4),
-        EndReason::NodeRestarted => hash.word(5),
-        EndReason::Released => hash.word(6),
-        EndReason::Failed => hash.word(7),
+        EndReason::Revoked { node, uid } => hash.tag(1).word(node.get()).word(u64::from(uid)),
+        EndReason::Exited => hash.tag(2),
+        EndReason::Expired => hash.tag(3),
+        EndReason::NodeLost => hash.tag(4),
+        EndReason::NodeRestarted => hash.tag(5),
+        EndReason::Released => hash.tag(6),
+        EndReason::Failed => hash.tag(7),
     }
     .end()
 }
@@ -282,91 +313,95 @@ pub(super) fn hold_hash(hold: &Hold) -> u64 {
 /// sequences. The hash of the row is this part plus one `sequence_hash` per sequence, so that each
 /// new request costs only one hash.
 pub(super) fn requests_hash(node: NodeId, boot: Boot, floor: Sequence) -> u64 {
-    Hash::new(4).word(node.get()).word(boot.get()).word(floor.get()).end()
+    Kind::Requests.hash().word(node.get()).word(boot.get()).word(floor.get()).end()
 }
 
 /// Returns the part of the hash of an `AppliedRequests` row that belongs to one applied sequence.
 pub(super) fn sequence_hash(node: NodeId, boot: Boot, sequence: Sequence) -> u64 {
-    Hash::new(5).word(node.get()).word(boot.get()).word(sequence.get()).end()
+    Kind::Sequence.hash().word(node.get()).word(boot.get()).word(sequence.get()).end()
 }
 
 /// Returns the part of the hash of an `AppliedRequests` row that format 3 has added.
 pub(super) fn since_hash(node: NodeId, since: Index) -> u64 {
-    if since == Index(0) { 0 } else { Hash::new(4).word(node.get()).word(since.get()).end() }
+    if since == Index(0) {
+        0
+    } else {
+        Kind::Requests.hash().word(node.get()).word(since.get()).end()
+    }
 }
 
 /// Returns the hash of the last request that found an existing queue entry.
 pub(super) fn repeated_acquire_hash(token: Token, request: RequestId) -> u64 {
-    let hash = Hash::new(20).word(token.get()).word(request.node.get());
+    let hash = Kind::RepeatedAcquire.hash().word(token.get()).word(request.node.get());
     hash.word(request.boot.get()).word(request.sequence.get()).end()
 }
 
 /// Returns the hash of a gap in the revisions.
 pub(super) fn gap_hash(gap: &Gap) -> u64 {
     let Gap { epoch, epoch_revision, from, to, has_lost_writes } = *gap;
-    let hash = Hash::new(21).word(epoch.get()).word(epoch_revision.get());
+    let hash = Kind::Gap.hash().word(epoch.get()).word(epoch_revision.get());
     hash.word(from.get()).word(to.get()).word(u64::from(has_lost_writes)).end()
 }
 
 /// Returns the hash of a restore that has begun.
 pub(super) fn restore_hash(restore: PendingRestore) -> u64 {
     let PendingRestore { id, revision, wall } = restore;
-    Hash::new(7).word(id).word(revision.get()).word(wall.0).end()
+    Kind::Restore.hash().word(id).word(revision.get()).word(wall.0).end()
 }
 
 /// Returns a hash of 96 bits of the name that a caller gave to a request.
 pub(super) fn name_hash(text: &[u8]) -> [u8; 12] {
     let mut name = [0; 12];
-    name[..8].copy_from_slice(&Hash::new(8).bytes(text).end().to_be_bytes());
-    name[8..].copy_from_slice(&Hash::new(9).bytes(text).end().to_be_bytes()[..4]);
+    name[..8].copy_from_slice(&Kind::NameStart.hash().bytes(text).end().to_be_bytes());
+    name[8..].copy_from_slice(&Kind::NameEnd.hash().bytes(text).end().to_be_bytes()[..4]);
     name
 }
 
 /// Returns the hash of a remembered outcome.
 pub(super) fn idempotency_hash(key: &IdempotencyKey, remembered: &Remembered) -> u64 {
     let Remembered { wall, outcome, fingerprint } = remembered;
-    let hash = Hash::new(6).word(u64::from(key.uid)).bytes(&key.name).word(wall.0);
+    let hash = Kind::Idempotency.hash().word(u64::from(key.uid)).bytes(&key.name).word(wall.0);
     outcome_words(hash, outcome).optional(1, (*fingerprint).into()).end()
 }
 
 fn outcome_words(hash: Hash, outcome: &Outcome) -> Hash {
     match outcome {
         Outcome::Acquired { lease, token, ahead, revision } => {
-            hash.word(1).word(lease.get()).word(token.get()).word(*ahead).word(revision.get())
+            hash.tag(1).word(lease.get()).word(token.get()).word(*ahead).word(revision.get())
         }
         Outcome::Compacted { compact_revision, revision } => {
-            hash.word(2).word(compact_revision.get()).word(revision.get())
+            hash.tag(2).word(compact_revision.get()).word(revision.get())
         }
-        Outcome::Deleted { deleted, revision } => hash.word(3).word(*deleted).word(revision.get()),
-        Outcome::Done { revision } => hash.word(4).word(revision.get()),
-        Outcome::Granted { lease, revision } => hash.word(5).word(lease.get()).word(revision.get()),
+        Outcome::Deleted { deleted, revision } => hash.tag(3).word(*deleted).word(revision.get()),
+        Outcome::Done { revision } => hash.tag(4).word(revision.get()),
+        Outcome::Granted { lease, revision } => hash.tag(5).word(lease.get()).word(revision.get()),
         Outcome::Put { revision, create_revision, version } => {
-            hash.word(6).word(revision.get()).word(create_revision.get()).word(*version)
+            hash.tag(6).word(revision.get()).word(create_revision.get()).word(*version)
         }
-        Outcome::Released { revision } => hash.word(7).word(revision.get()),
-        Outcome::Revoked { revoked, revision } => hash.word(8).word(*revoked).word(revision.get()),
+        Outcome::Released { revision } => hash.tag(7).word(revision.get()),
+        Outcome::Revoked { revoked, revision } => hash.tag(8).word(*revoked).word(revision.get()),
         Outcome::Txn { succeeded, revision, results } => {
-            let hash = hash.word(9).word(u64::from(*succeeded)).word(revision.get());
+            let hash = hash.tag(9).word(u64::from(*succeeded)).word(revision.get());
             results.iter().fold(hash.word(results.len() as u64), result_words)
         }
         // These are never remembered (see `dedupe.rs`). A restore refuses a row that holds one.
-        Outcome::Duplicate => hash.word(10),
-        Outcome::Refused(_) => hash.word(11),
-        Outcome::TimeLeft(_) => hash.word(12),
+        Outcome::Duplicate => hash.tag(10),
+        Outcome::Refused(_) => hash.tag(11),
+        Outcome::TimeLeft(_) => hash.tag(12),
     }
 }
 
 fn result_words(hash: Hash, result: &TxnResult) -> Hash {
     match result {
-        TxnResult::Deleted(deleted) => hash.word(1).word(*deleted),
+        TxnResult::Deleted(deleted) => hash.tag(1).word(*deleted),
         TxnResult::Got(records) => {
-            records.iter().fold(hash.word(2).word(records.len() as u64), record_words)
+            records.iter().fold(hash.tag(2).word(records.len() as u64), record_words)
         }
         TxnResult::Put { create_revision, version } => {
-            hash.word(3).word(create_revision.get()).word(*version)
+            hash.tag(3).word(create_revision.get()).word(*version)
         }
         TxnResult::Txn { succeeded, results } => {
-            let hash = hash.word(4).word(u64::from(*succeeded)).word(results.len() as u64);
+            let hash = hash.tag(4).word(u64::from(*succeeded)).word(results.len() as u64);
             results.iter().fold(hash, result_words)
         }
     }

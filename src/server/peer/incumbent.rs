@@ -3,6 +3,9 @@
 //! A copy of a member's disk has the member's certificate and incarnation. So a link belongs to one
 //! daemon, the *incumbent*, until its connection ends. That delays no restart, because the kernel
 //! closes the connections of a process that exits.
+//!
+//! A hello from another IP address may come from a copy, or from a second interface of the
+//! incumbent. So it is refused, and this node dials the member's address instead: the *callback*.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};

@@ -58,7 +58,8 @@ impl<'a> Renewal<'a> {
             let mut ip = self.peer.ip();
             tokio::select! {
                 () = sleep_until(next.into()) => {}
-                // A callback must find the daemon at the member's address, not the incumbent.
+                // A hello from another IP address was refused (`incumbent.rs`). Whoever has the
+                // member's address gets the link, so this dial ignores the link's IP address.
                 () = self.peer.callback_due.notified() => (self.due, ip) = (Instant::now(), None),
                 () = self.verified.tls.changed() => {
                     self.due = Instant::now() + between(self.rng, Duration::ZERO, SPREAD_MAX);

@@ -14,13 +14,15 @@ impl StateMachine {
     /// Notes the request if its outcome names a queue entry that existed before. That includes a
     /// retry under an idempotency key.
     pub(crate) fn note_repeated_acquire(&mut self, command: &Command, outcome: &Outcome) {
-        if let (Operation::Acquire(acquire), &Outcome::Acquired { token, .. }) =
-            (&command.operation, outcome)
-            && Feature::Withdraw.is_in(self.format)
-            && matches!(acquire.holder, Holder::Existing(_))
-            && token.get() <= self.revision.get()
-            && self.place(&acquire.queue, token).is_some()
-        {
+        let Operation::Acquire(acquire) = &command.operation else { return };
+        let &Outcome::Acquired { token, .. } = outcome else { return };
+        if !Feature::Withdraw.is_in(self.format) || matches!(acquire.holder, Holder::New(_)) {
+            return;
+        }
+
+        // The revision of this command has not been counted yet, so a new entry's token is larger.
+        let existed_before = token.get() <= self.revision.get();
+        if existed_before && self.place(&acquire.queue, token).is_some() {
             self.forget_repeated_acquire(token);
             self.repeated_acquires.insert(token, command.request);
             self.digest.add(repeated_acquire_hash(token, command.request));

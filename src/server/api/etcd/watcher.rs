@@ -120,23 +120,9 @@ impl Watch {
     async fn follow(&mut self, halts: &mut mpsc::Receiver<Halt>, halt: &mut Option<Halt>) {
         let mut progress_at = Instant::now() + PROGRESS_INTERVAL;
         loop {
-            // A watcher that sleeps does not notice the revisions of other keys, unless it looks.
-            let delivery = tokio::select! {
-                biased;
-                delivery = self.watcher.next(PART_BYTES) => Some(delivery),
-                () = std::future::ready(()), if self.unsent.is_some() => None,
-                () = tokio::task::yield_now(), if halt.is_some() => None,
-                Some(request) = halts.recv() => {
-                    *halt = Some(request);
-                    self.watcher.try_next(PART_BYTES)
-                }
-                () = sleep_until(progress_at), if self.request.progress_notify => {
-                    self.watcher.try_next(PART_BYTES)
-                }
-            };
-
+            let delivery = self.next_delivery(halts, halt, progress_at).await;
             let progress = self.watcher.cursor().progress();
-            let (sent, changed) = match delivery {
+            let (complete_to, changed) = match delivery {
                 Some(Delivery::Ended(_)) => return self.flush().await,
                 Some(Delivery::Changes { events, selection }) => {
                     (events.revision.previous(), Some((events, selection)))
@@ -148,7 +134,7 @@ impl Watch {
             };
 
             *halt = halt.take().or_else(|| halts.try_recv().ok());
-            if let Some(Halt { reached, lifted, .. }) = halt.take_if(|halt| halt.at <= sent) {
+            if let Some(Halt { reached, lifted, .. }) = halt.take_if(|it| it.at <= complete_to) {
                 self.flush().await;
                 drop(reached);
                 let _ = lifted.await;
@@ -169,6 +155,29 @@ impl Watch {
 
             if let Some(response) = response {
                 self.queue(response).await;
+            }
+        }
+    }
+
+    /// Waits for the next events, unless a message, a halt or the progress is due first.
+    async fn next_delivery(
+        &mut self,
+        halts: &mut mpsc::Receiver<Halt>,
+        halt: &mut Option<Halt>,
+        progress_at: Instant,
+    ) -> Option<Delivery> {
+        // A watcher that sleeps does not notice the revisions of other keys, unless it looks.
+        tokio::select! {
+            biased;
+            delivery = self.watcher.next(PART_BYTES) => Some(delivery),
+            () = std::future::ready(()), if self.unsent.is_some() => None,
+            () = tokio::task::yield_now(), if halt.is_some() => None,
+            Some(request) = halts.recv() => {
+                *halt = Some(request);
+                self.watcher.try_next(PART_BYTES)
+            }
+            () = sleep_until(progress_at), if self.request.progress_notify => {
+                self.watcher.try_next(PART_BYTES)
             }
         }
     }
@@ -218,15 +227,16 @@ impl Watch {
         changed: &RevisionEvents,
         selected: &Selected,
     ) -> Option<WatchResponse> {
-        // A message reserves room each time that it has grown by many events.
+        // A message reserves room for each whole batch of `MANY_RECORDS` events.
         let count = selected.events(changed).filter(|it| self.wants(it)).count();
         let joined = self.unsent.as_ref().map_or(0, |(unsent, _)| unsent.events.len());
-        let uncounted = (joined % MANY_RECORDS + count) / MANY_RECORDS * MANY_RECORDS;
-        let room = match self.call.account.try_stream_records(uncounted) {
+        let whole_batches = |events: usize| events - events % MANY_RECORDS;
+        let without_room = whole_batches(joined + count) - whole_batches(joined);
+        let room = match self.call.account.try_stream_records(without_room) {
             Some(room) => room,
             None => {
                 self.flush().await;
-                self.call.account.stream_records(count / MANY_RECORDS * MANY_RECORDS).await
+                self.call.account.stream_records(whole_batches(count)).await
             }
         };
 
