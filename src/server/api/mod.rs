@@ -71,7 +71,7 @@ pub use agents::roster::Roster;
 pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};
-pub use shared::context::Options;
+pub use shared::options::Options;
 pub use shared::services::{ReloadRequest, Services};
 
 /// Another path to [`quorumd_client::messages`], which released programs import.
@@ -80,6 +80,7 @@ pub use quorumd_client::messages as types;
 /// The parts with which `agent/` serves the same API.
 pub(crate) mod for_agent {
     pub(crate) use crate::api::agents::protocol;
+    pub(crate) use crate::api::agents::protocol::short_hash;
     pub(crate) use crate::api::http::body::{RequestBody, read as read_body};
     pub(crate) use crate::api::http::connection::{Activity, MonitoredSocket, Phase};
     pub(crate) use crate::api::http::loopback::LoopbackAuth;
@@ -88,8 +89,9 @@ pub(crate) mod for_agent {
     pub(crate) use crate::api::http::response::{encode, text};
     pub(crate) use crate::api::http::route::{Relay, Usage, find as find_route};
     pub(crate) use crate::api::http::stream::Body;
-    pub(crate) use crate::api::lead::{PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity};
-    pub(crate) use crate::api::shared::agent::short_hash;
+    pub(crate) use crate::api::lead::identity::{
+        PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity,
+    };
     pub(crate) use crate::api::shared::inherited;
     pub(crate) use crate::api::shared::workers::{Dependents, NamedPid, Workers};
 }

@@ -1,7 +1,6 @@
 //! [`Enrolment`]: starts the tasks of this folder, and reports the state of the CA.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -10,7 +9,7 @@ use bytes::Bytes;
 use quorumd_base::{Span, log};
 use quorumd_client::messages::SilentMember;
 use quorumd_client::messages::health::HealthCode;
-use quorumd_engine::replica::{MemberStatus, Seed};
+use quorumd_engine::replica::MemberStatus;
 use quorumd_engine::wire::{FORMAT, JoinAnswer, JoinRequest};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, block_in_place};
@@ -18,51 +17,18 @@ use tokio::task::{JoinHandle, block_in_place};
 use super::file_notes::FileNotes;
 use super::issuer::Issuer;
 use super::keyring::Keyring;
+use super::options::{EnrollOptions, LiveOptions};
 use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
 use super::store::{Change, Stored, find, list};
 use super::{
-    EnrollError, MemberFile, add_members, clean_stop, ephemeral, listed, member_file,
-    member_status, renew, replace_voters, rotation, secret,
+    EnrollError, add_members, clean_stop, ephemeral, listed, member_file, member_status, renew,
+    replace_voters, rotation, secret,
 };
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 use crate::peer::JoinRequester;
-use crate::pki::GuardedFiles;
 
 /// Wait between two checks of this node's record as a signer.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
-
-/// The part of the configuration about joining and certificates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EnrollOptions {
-    /// The CA, if its key is on this host.
-    pub authority: Option<AuthorityOptions>,
-    /// The file with the trusted roots.
-    pub roots: PathBuf,
-    /// The files that other users must not get at.
-    pub guarded: GuardedFiles,
-    /// The file with this node's certificate and key, if the daemon renews them.
-    pub renewed: Option<PathBuf>,
-    /// The members that the configuration file lists.
-    pub listed: BTreeMap<String, Seed>,
-    /// The file in which this host remembers its cluster.
-    pub member_file: MemberFile,
-    /// The cluster secret, if the configuration has a list of `voters`.
-    pub secret_file: Option<PathBuf>,
-    /// What `bootstrap` says about the past of a voter with a secret.
-    pub declared_past: crate::node::Past,
-}
-
-/// The options in force, which a reload replaces.
-pub(super) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
-
-/// A CA whose key is on this host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuthorityOptions {
-    /// The directory with `ca.pem` and `ca.key`.
-    pub directory: PathBuf,
-    /// How long the certificates that it signs are valid.
-    pub life: Span,
-}
 
 /// The state of the cluster's CA.
 #[derive(Clone, Debug, PartialEq, Eq)]

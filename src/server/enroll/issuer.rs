@@ -16,9 +16,9 @@ use quorumd_support::os::millis_since_1970;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::enrolment::LiveOptions;
 use super::ephemeral;
 use super::keyring::{Keyring, Signer};
+use super::options::LiveOptions;
 use super::ownership::{self, Owner};
 use super::records::{
     JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,

@@ -17,7 +17,7 @@ use quorumd_base::lock;
 use quorumd_support::os::{create_directories, sync_name};
 
 use super::clock_steps::ClockSteps;
-use super::enrolment::{AuthorityOptions, LiveOptions};
+use super::options::{AuthorityOptions, LiveOptions};
 use super::rotation::is_former_ca;
 use crate::node::{Node, NodeStatus};
 use crate::pki::{Authority, CheckedRequest, Credentials, Pin, PkiError, Validity, replace_file};

@@ -17,7 +17,7 @@ use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::enrolment::{EnrollOptions, LiveOptions};
+use super::options::{EnrollOptions, LiveOptions, MemberFile};
 use super::records::decode;
 use crate::node::{Member, Node, NodeStatus, Past, Topic, sleep_at_most};
 use crate::pki::{PkiError, replace_file};
@@ -29,16 +29,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 /// For so long after `quorumd init`, a host without the file may be before its first start.
 const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
-
-/// The paths of one node's file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberFile {
-    cluster: String,
-    beside_certificate: PathBuf,
-    /// In `tls` beside the configuration, where the packaged daemon can write even if its
-    /// certificate is a credential or below `/etc/ssl`.
-    fallback: PathBuf,
-}
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Content {

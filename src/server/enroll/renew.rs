@@ -18,8 +18,8 @@ use quorumd_base::log;
 use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use tokio::task::block_in_place;
 
-use super::enrolment::LiveOptions;
 use super::keyring::Keyring;
+use super::options::LiveOptions;
 use super::records::{SIGNERS, SignerRecord};
 use super::store::list;
 use crate::node::{Node, NodeStatus, sleep_at_most};

@@ -17,8 +17,8 @@ use quorumd_engine::replica::MemberStatus;
 use quorumd_engine::wire::ClaimedState;
 use tokio::task::JoinSet;
 
-use super::enrolment::LiveOptions;
 use super::membership;
+use super::options::LiveOptions;
 use crate::node::{Member, Node, NodeStatus, Responder, WantedMembers, sleep_at_most};
 
 /// Wait between two searches for silent voters.

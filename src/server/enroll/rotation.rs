@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use super::enrolment::{EnrollOptions, LiveOptions};
 use super::keyring::Keyring;
+use super::options::{EnrollOptions, LiveOptions};
 use super::records::{
     AUTHORITY, JOINS, JoinRecord, NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS,
     SignerRecord,

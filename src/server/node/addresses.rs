@@ -179,11 +179,6 @@ impl Node {
         self.shared.introducer.hints.set_configured(configured(seeds));
     }
 
-    /// Returns the IP address at the other end of the link with the member `name`, if there is one.
-    pub(crate) fn linked_ip(&self, name: &str) -> Option<IpAddr> {
-        self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
-    }
-
     /// Returns the IP address of the last link with the member `name`, and the one before that.
     pub(crate) fn last_linked_ips(&self, name: &str) -> Option<(IpAddr, Option<IpAddr>)> {
         self.shared.introducer.hints.ips.last_links(name)

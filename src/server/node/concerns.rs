@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use quorumd_base::{Feature, NodeId, Priority, Term, lock};
-use quorumd_engine::wire::{Concern, PeerMessage};
+use quorumd_base::{NodeId, Priority, Term, lock};
+use quorumd_engine::wire::Concern;
 
 use super::Node;
 use super::encounters::Recent;
 use super::mailbox::Mail;
-use super::runner::Runner;
 
 type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 
@@ -18,6 +17,10 @@ type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 pub(super) struct ReceivedConcerns(Mutex<Reports>);
 
 impl ReceivedConcerns {
+    pub(super) fn record(&self, peer: NodeId, term: Term, concerns: Vec<Concern>) {
+        lock(&self.0).entry(peer).or_default().set((term, concerns));
+    }
+
     /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
     pub(super) fn forget(&self, peer: NodeId) {
         lock(&self.0).remove(&peer);
@@ -40,23 +43,5 @@ impl Node {
             (*sent_in == term).then(|| (*sender, concerns.clone()))
         });
         current.collect()
-    }
-}
-
-impl Runner {
-    pub(super) fn send_concerns(&self, term: Term, concerns: &[Concern]) {
-        let Some(leader) = self.replica.raft().leader() else { return };
-        let leads = leader == self.replica.node();
-        for &peer in self.contacts.keys().filter(|peer| leads || **peer == leader) {
-            if Feature::Concerns.is_in(self.replica.format_of(peer)) {
-                self.links.send(peer, PeerMessage::Concerns { term, concerns: concerns.to_vec() });
-            }
-        }
-    }
-
-    pub(super) fn receive_concerns(&self, from: NodeId, term: Term, concerns: Vec<Concern>) {
-        if self.contacts.contains_key(&from) {
-            lock(&self.shared.concerns.0).entry(from).or_default().set((term, concerns));
-        }
     }
 }

@@ -6,10 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorumd_base::Epoch;
 use quorumd_engine::wire::Overlap;
-
-use super::Node;
 
 /// Nodes that meet do so again every few seconds, even if DNS is slow.
 const REMEMBERED_FOR: Duration = Duration::from_secs(15);
@@ -47,22 +44,5 @@ impl<T> Recent<T> {
 
     pub(crate) fn get(&self) -> Option<&T> {
         self.0.as_ref().filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(value, _)| value)
-    }
-}
-
-impl Node {
-    /// Returns what this node has lately seen of other clusters and incarnations.
-    pub(crate) fn encounters(&self) -> Encounters {
-        self.shared.introducer.peer_auth.encounters().clone()
-    }
-
-    /// Waits until a node of another cluster has sent an [`Overlap`].
-    pub(crate) async fn until_overlap(&self) {
-        self.shared.introducer.peer_auth.overlap_reported.notified().await;
-    }
-
-    /// Returns the epoch with which the cluster began, unless `quorumd init` has made it.
-    pub(crate) fn first_epoch(&self) -> Option<Epoch> {
-        self.shared.introducer.peer_auth.first_epoch()
     }
 }

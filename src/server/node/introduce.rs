@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumd_base::{NodeId, Span, log};
+use quorumd_base::{Epoch, NodeId, Span, log};
 use quorumd_engine::raft::Member;
 use quorumd_engine::wire::{
     Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
+use super::encounters::Encounters;
 use super::peer_auth::NodePeerAuth;
 use crate::peer::{
     AddressHints, JoinCall, Origin, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
@@ -95,6 +96,26 @@ pub enum IntroductionError {
 }
 
 impl Node {
+    /// Returns what this node has lately seen of other clusters and incarnations.
+    pub(crate) fn encounters(&self) -> Encounters {
+        self.shared.introducer.peer_auth.encounters().clone()
+    }
+
+    /// Waits until a node of another cluster has sent an overlap.
+    pub(crate) async fn until_overlap(&self) {
+        self.shared.introducer.peer_auth.overlap_reported.notified().await;
+    }
+
+    /// Returns the epoch with which the cluster began, unless `quorumd init` has made it.
+    pub(crate) fn first_epoch(&self) -> Option<Epoch> {
+        self.shared.introducer.peer_auth.first_epoch()
+    }
+
+    /// Returns the IP address at the other end of the link with the member `name`, if there is one.
+    pub(crate) fn linked_ip(&self, name: &str) -> Option<IpAddr> {
+        self.status().links.iter().filter(|link| link.name == name).find_map(|link| link.ip)
+    }
+
     /// Dials `address`, checks that the certificate there carries `name`, and returns the
     /// incarnation of that node. Takes a few seconds at most.
     pub async fn introduce(

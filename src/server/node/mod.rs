@@ -56,6 +56,7 @@ mod listed_addresses;
 mod mailbox;
 #[cfg(test)]
 mod node_test;
+mod options;
 mod original;
 mod pauses;
 mod peer_auth;
@@ -84,8 +85,8 @@ pub(crate) use housekeeping::sleep_at_most;
 pub(crate) use introduce::Responder;
 pub use introduce::{Introduced, IntroductionError};
 pub(crate) use ip_file::saved_ips;
+pub use options::Options;
 pub(crate) use quorumd_engine::wire::{Concern, ConcernKind};
-pub use start::Options;
 pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub use status::{NodeStatus, StorageStatus};
 pub use timings::{PeerHistograms, Timings, duration_histogram, observe};

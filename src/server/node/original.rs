@@ -11,41 +11,20 @@
 //!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
 //!   twice: at its former IP address, and where its name leads now.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quorumd_base::{Boot, NodeId, lock, log};
-use quorumd_engine::wire::{Hello, HelloAnswer};
+use quorumd_engine::wire::HelloAnswer;
 use quorumd_support::os::random_u64;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::error::Ended;
 use super::{Member, Node};
 use crate::peer::PeerFault::{CertificateExpired, CertificateIssuer};
 use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};
-
-/// Recognizes the hellos that this daemon has sent to itself.
-pub(super) struct SelfProbe {
-    /// A random boot marks each hello, because a copy can have the same real boot as the original.
-    /// Nobody remembers the claim of an introduction.
-    under_way: Mutex<BTreeSet<Boot>>,
-    /// Holds a permit if a peer has refused this daemon in the way in which it refuses a copy.
-    pub(super) due: Notify,
-}
-
-impl SelfProbe {
-    pub(super) fn new() -> Self {
-        Self { under_way: Mutex::default(), due: Notify::new() }
-    }
-
-    /// Must see each hello before this daemon responds to it.
-    pub(super) fn observe(&self, hello: &Hello) {
-        lock(&self.under_way).remove(&hello.claim.boot);
-    }
-}
 
 /// Who was found at an address.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
-use quorumd_base::{Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
+use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
@@ -15,7 +15,6 @@ use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use super::encounters::Encounters;
 use super::error::Ended;
-use super::original::SelfProbe;
 use super::{Clock, Past};
 use crate::peer::{LinkChange, PeerAuth, is_probe};
 
@@ -56,6 +55,26 @@ pub(super) enum PeerReport {
     /// True: so many voters report the removal of this node that the others are no quorum. False:
     /// one of them accepts this node again.
     Removed(bool),
+}
+
+/// Recognizes the hellos that this daemon has sent to itself.
+pub(super) struct SelfProbe {
+    /// A random boot marks each hello, because a copy can have the same real boot as the original.
+    /// Nobody remembers the claim of an introduction.
+    pub(super) under_way: Mutex<BTreeSet<Boot>>,
+    /// Holds a permit if a peer has refused this daemon in the way in which it refuses a copy.
+    pub(super) due: Notify,
+}
+
+impl SelfProbe {
+    fn new() -> Self {
+        Self { under_way: Mutex::default(), due: Notify::new() }
+    }
+
+    /// Must see each hello before this daemon responds to it.
+    fn observe(&self, hello: &Hello) {
+        lock(&self.under_way).remove(&hello.claim.boot);
+    }
 }
 
 impl NodePeerAuth {
@@ -343,7 +362,7 @@ impl PeerAuth for NodePeerAuth {
 
     fn is_joining(&self, name: &str) -> bool {
         let Some(view) = self.view.get() else { return false };
-        let view = read_lock(&view);
+        let view = read_lock(view);
         matches!(view.machine.get(format!("{JOIN_PREFIX}{name}").as_bytes(), None), Ok(Some(_)))
     }
 }

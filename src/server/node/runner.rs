@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 
-use quorumd_base::{Instant, NodeId, Span, log, read_lock, write_lock};
+use quorumd_base::{Feature, Instant, NodeId, Span, Term, log, read_lock, write_lock};
 use quorumd_engine::raft::{Member, PersistToken};
 use quorumd_engine::replica::{
     Action, AuditRecord, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
 };
-use quorumd_engine::wire::PeerMessage;
+use quorumd_engine::wire::{Concern, PeerMessage};
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -197,7 +197,10 @@ impl Runner {
                 return self.receive_addresses(from, &own, &voters, &ips);
             }
             Inbound::Message { from, message: PeerMessage::Concerns { term, concerns } } => {
-                return self.receive_concerns(from, term, concerns);
+                if self.contacts.contains_key(&from) {
+                    self.shared.concerns.record(from, term, concerns);
+                }
+                return;
             }
             Inbound::Message { from, message } => {
                 self.round_trips.received(from, &message, now.instant);
@@ -247,6 +250,16 @@ impl Runner {
                     self.waiting_for_members.remove(ticket);
                 }
                 self.replica.handle(now, event);
+            }
+        }
+    }
+
+    fn send_concerns(&self, term: Term, concerns: &[Concern]) {
+        let Some(leader) = self.replica.raft().leader() else { return };
+        let leads = leader == self.replica.node();
+        for &peer in self.contacts.keys().filter(|peer| leads || **peer == leader) {
+            if Feature::Concerns.is_in(self.replica.format_of(peer)) {
+                self.links.send(peer, PeerMessage::Concerns { term, concerns: concerns.to_vec() });
             }
         }
     }

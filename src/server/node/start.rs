@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use quorumd_base::{Index, NodeId, Rng, log};
-use quorumd_engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica, Seed};
+use quorumd_engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica};
 use quorumd_engine::state::{Row, StateMachine};
 use quorumd_engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
@@ -24,28 +24,12 @@ use super::former_members::SeenMembers;
 use super::handle::NodeInner;
 use super::introduce::Introducer;
 use super::ip_file::IpFiles;
+use super::options::Options;
 use super::peer_auth::{NodePeerAuth, PeerReport};
 use super::threads::{Stores, spawn};
 use super::{Clock, Node, Past, StartPhase, Starting, addresses, empty_voter, last_contact};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
-
-/// The settings of a node.
-#[derive(Debug)]
-pub struct Options {
-    /// The cluster's name.
-    pub cluster_name: String,
-    /// This node's name.
-    pub name: String,
-    /// The members from the configuration file. After the first boot, they are only hints.
-    pub seeds: BTreeMap<String, Seed>,
-    /// The directory of `raft.log` and `state.redb`. Created with mode 0700 if it does not exist.
-    pub data_dir: PathBuf,
-    /// Writes are rejected below this many free bytes.
-    pub reserve_bytes: u64,
-    /// Settings of the replica.
-    pub replica: quorumd_engine::replica::Options,
-}
 
 /// Capacity of the channel between `peer/` and the replica thread. While it is full, nothing is
 /// read from the peers.

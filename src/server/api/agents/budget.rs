@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use quorumd_base::lock;
+use quorumd_base::{limits, lock};
 
 use crate::api::http::stream::Body;
 use crate::host::AgentRuleOptions;
@@ -34,6 +34,24 @@ const SENT_BYTES: f64 = 65_536.0;
 const RENEWALS_PER_LEASE: u64 = 3;
 /// Largest number of open requests of one class on one connection.
 pub(super) const OPEN_PER_AGENT_MAX: u32 = 1_024;
+/// A rule may have the idempotency keys of so many seconds at `max_rate`, with their releases.
+const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
+/// The limit of a rule without `max_rate`, whose default is meant for bursts. These take 250 MB.
+const IDEMPOTENCY_KEYS_DEFAULT: usize = 1_000_000;
+
+const _: () = assert!(
+    IDEMPOTENCY_KEYS_DEFAULT as u64 >= 1_500 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000
+        && 7 * IDEMPOTENCY_KEYS_DEFAULT < limits::IDEMPOTENCY_KEYS_MAX,
+    "each of seven rules must be able to wait for 1,500 locks per second"
+);
+
+/// Returns how many idempotency keys and tombstones the agents of a rule may have.
+pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
+    if rule.has_default_rate {
+        return IDEMPOTENCY_KEYS_DEFAULT;
+    }
+    ((rule.max_rate * IDEMPOTENCY_SECONDS) as usize).min(limits::IDEMPOTENCY_KEYS_MAX / 4)
+}
 
 /// Each class of requests has its own budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

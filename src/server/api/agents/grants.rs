@@ -11,15 +11,14 @@ use quorumd_engine::state::{
     IdempotencyKey, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, StateMachine,
 };
 
+use super::budget::idempotency_keys_max;
 use super::protocol::{
     GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER, OWNER_HEADER, SURVEY_HEADER,
-    read_header, write_header,
+    read_header, short_hash, write_header,
 };
-use super::routes::idempotency_keys_max;
 use crate::api::http::problem::{ApiError, ApiResult};
 use crate::api::http::request::ApiRequest;
 use crate::api::http::stream::Body;
-use crate::api::shared::agent::short_hash;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::use_queue;
 use crate::node::Consistency;

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::{AgentDeparture, CandidateLease};
 pub use quorumd_engine::state::{Owner, OwnerEnd};
+use ring::digest::{SHA256, digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -120,4 +121,10 @@ pub fn read_header<T: DeserializeOwned>(headers: &HeaderMap, name: HeaderName) -
 pub fn write_header(headers: &mut HeaderMap, name: HeaderName, value: &impl Serialize) {
     let json = serde_json::to_vec(value).expect("these types can be serialized");
     headers.insert(name, HeaderValue::from_bytes(&json).expect("they have no control characters"));
+}
+
+/// Returns a hash whose value an agent cannot choose.
+pub fn short_hash(text: &str) -> u64 {
+    let hash = digest(&SHA256, text.as_bytes());
+    u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }

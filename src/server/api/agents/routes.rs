@@ -6,7 +6,7 @@ use http::{Method, StatusCode};
 use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
-use super::budget::Class;
+use super::budget::{Class, idempotency_keys_max};
 use super::protocol::GRANTS_PATH;
 use super::{grants, names, session};
 use crate::api::http::problem::{ApiError, ApiResult};
@@ -21,16 +21,6 @@ use crate::node::Starting;
 
 /// Besides `max_bytes`, a rule's queue entries may take so many bytes for each of `max_leases`.
 const QUEUE_BYTES_PER_LEASE: u64 = 4_096;
-/// A rule may have the idempotency keys of so many seconds at `max_rate`, with their releases.
-const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
-/// The limit of a rule without `max_rate`, whose default is meant for bursts. These take 250 MB.
-const IDEMPOTENCY_KEYS_DEFAULT: usize = 1_000_000;
-
-const _: () = assert!(
-    IDEMPOTENCY_KEYS_DEFAULT as u64 >= 1_500 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000
-        && 7 * IDEMPOTENCY_KEYS_DEFAULT < limits::IDEMPOTENCY_KEYS_MAX,
-    "each of seven rules must be able to wait for 1,500 locks per second"
-);
 
 /// How the port serves a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -131,14 +121,6 @@ impl Offer {
         }
         Ok(route::respond(context, request).await)
     }
-}
-
-/// Returns how many idempotency keys and tombstones the agents of a rule may have.
-pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
-    if rule.has_default_rate {
-        return IDEMPOTENCY_KEYS_DEFAULT;
-    }
-    ((rule.max_rate * IDEMPOTENCY_SECONDS) as usize).min(limits::IDEMPOTENCY_KEYS_MAX / 4)
 }
 
 fn closed(route: &Route) -> ApiError {

@@ -14,8 +14,7 @@ use quorumd_base::{Priority, limits, lock};
 use tokio::sync::Notify;
 
 use super::connection::{Activity, CloseCommand, Phase};
-use super::metrics_port;
-use crate::api::shared::context::Options;
+use crate::api::shared::options::Options;
 
 /// Largest number of connections on trial.
 const TRIALS_MAX: usize = 128;
@@ -221,7 +220,7 @@ impl Table {
         // The metrics port has a small limit of its own, so applications need not compete with it.
         let (priority, group_max, total_max) = match arrival.group {
             ConnectionGroup::Metrics => {
-                (Priority::Supervisor, metrics_port::connections_max(options), usize::MAX)
+                (Priority::Supervisor, options.metrics_connections_max(), usize::MAX)
             }
             ConnectionGroup::Loopback | ConnectionGroup::User(_) => {
                 (Priority::Application, options.connections_per_uid_max, options.connections_max)

@@ -10,23 +10,15 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
-use http::header::{AUTHORIZATION, CONNECTION, HOST, ORIGIN};
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue};
 use tokio::net::TcpStream;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
-use super::problem::{ApiError, ApiResult};
-use super::request::ApiRequest;
-use super::route;
-use crate::api::shared::context::Context;
-use crate::host::{Caller, Denied, Subject};
-
-/// Explains why a process may be served on the socket, and yet be refused here.
-const ONLY_THE_USER: &str = "this port knows only the user of a process and the groups that \
-                             `id USER` prints, so a container needs a rule with its `uid`";
+use super::problem::ApiError;
+use crate::host::Caller;
 
 /// The checks for requests on the port.
 #[derive(Clone)]
@@ -50,27 +42,9 @@ impl LoopbackAuth {
         }
     }
 
-    /// Handles a request. `admitted` belongs to the connection, and is set once an access rule has
-    /// matched its user.
-    pub async fn respond(
-        &self,
-        context: &Arc<Context>,
-        request: ApiRequest,
-        admitted: &OnceCell<()>,
-    ) -> ApiResult {
-        if self.token.is_none() {
-            let subject = request.subject.clone();
-            if let Err(denied) = admitted.get_or_try_init(|| admit(context, subject)).await {
-                // Users without rights must not occupy connections by repeating their requests.
-                let refusal = ApiError::from(denied).with_advice(Some(ONLY_THE_USER));
-                let mut response = refusal.into_response();
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                return Ok(response);
-            }
-        }
-
-        self.check(&request.parts)?;
-        Ok(route::respond(context, request).await)
+    /// Returns true if a token admits callers, instead of the access rules for their users.
+    pub fn has_token(&self) -> bool {
+        self.token.is_some()
     }
 
     /// Refuses a request from a web page, without a local `Host`, or without a required token.
@@ -102,24 +76,6 @@ impl LoopbackAuth {
             )),
         }
     }
-}
-
-/// Refuses a user whom no access rule matches. This takes the place of the unix socket's file mode,
-/// which protects the routes that need no right.
-async fn admit(context: &Context, subject: Arc<Subject>) -> Result<(), Denied> {
-    let host = &context.services.host;
-    let rules = host.access();
-    let uid = subject.uid();
-
-    // The database of users may be slow.
-    let has_rule = tokio::task::spawn_blocking(move || rules.has_rule_for(&subject));
-    if has_rule.await.unwrap_or(false) {
-        return Ok(());
-    }
-
-    let denied = Denied { uid, what: "use the loopback port", name: None, rule: None };
-    host.log_refusal(&denied, None);
-    Err(denied)
 }
 
 /// Returns true for the names of this host that no DNS server can give to a web page.

@@ -8,21 +8,8 @@ use super::params::path_bytes;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::route;
-use crate::api::shared::context::{Context, Options};
+use crate::api::shared::context::Context;
 use crate::api::{health, lead};
-
-/// Number of connections for scraping the metrics.
-const SCRAPE_CONNECTIONS: usize = 16;
-/// Number of further connections for each listed election. Several load balancers may check all
-/// elections at the same moment, and they take a 429 for a failure of the leader.
-const CONNECTIONS_PER_ELECTION: usize = 16;
-
-/// Returns the largest number of connections to the port.
-pub fn connections_max(options: &Options) -> usize {
-    // Anonymous callers must leave most connections to the programs of this host.
-    let for_checks = options.metrics_elections.len() * CONNECTIONS_PER_ELECTION;
-    SCRAPE_CONNECTIONS + for_checks.min(options.connections_max / 8)
-}
 
 /// Handles a request for the metrics or a health check, and refuses all others.
 pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -15,6 +15,7 @@ pub(super) mod fence;
 mod foreign;
 pub(super) mod json_size;
 pub(super) mod loopback;
+mod loopback_port;
 mod metrics_port;
 pub(super) mod params;
 #[cfg(test)]

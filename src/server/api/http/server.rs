@@ -29,6 +29,7 @@ use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, S
 use super::body::RequestBody;
 use super::connection::{CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
+use super::loopback_port;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
@@ -36,8 +37,9 @@ use super::{metrics_port, priority, route};
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
 use crate::api::services::behind;
-use crate::api::shared::context::{Context, Options};
+use crate::api::shared::context::Context;
 use crate::api::shared::counters::RequestMetrics;
+use crate::api::shared::options::Options;
 use crate::api::shared::services::Services;
 use crate::api::{AgentPort, etcd, lead};
 use crate::host::{Caller, Subject, priority_for_file};
@@ -96,10 +98,13 @@ impl Entrance {
             Self::Etcd(_) => unreachable!("`etcd/` serves these connections"),
             Self::Loopback(auth) => {
                 let Some(shortage) = entry.shortage else {
-                    return Box::pin(auth.respond(context, request, admitted)).await;
+                    return Box::pin(loopback_port::respond(auth, context, request, admitted))
+                        .await;
                 };
                 Ok(closing(match spare_context(context, &request, entry, shortage) {
-                    Ok(spare) => Box::pin(auth.respond(&spare, request, admitted)).await,
+                    Ok(spare) => {
+                        Box::pin(loopback_port::respond(auth, &spare, request, admitted)).await
+                    }
                     Err(refusal) => Err(refusal),
                 }))
             }

@@ -1,14 +1,12 @@
 //! Identifies the candidate of a request, and lets it leave.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD_NO_PAD;
 use http::StatusCode;
 use quorumd_base::{Instant, Span, limits};
 use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
 use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
-use ring::digest::{SHA256, digest};
 
 use super::agent;
+use super::identity::{PARAMETERS, identity};
 use crate::api::agents::grants::{owner_of, settle};
 use crate::api::agents::protocol::StepOrder;
 use crate::api::http::params::Params;
@@ -19,11 +17,7 @@ use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
-use crate::host::{Caller, ProcessIdentity};
 use crate::node::{Clock, Consistency};
-
-/// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
-pub(crate) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
@@ -64,22 +58,6 @@ impl NamedCandidate {
 
 fn text(bytes: &[u8], what: &str) -> Result<String, ApiError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| ApiError::invalid(format!("{what} is not UTF-8")))
-}
-
-/// The result is stored, so a new version must compute the same one to keep the leader.
-pub(crate) fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
-    let process = || caller.process.as_ref()?.identity().lasting_name();
-    let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
-        return Err(ApiError::invalid(
-            "the calling process is unknown, as it is on a TCP port: add \"id\" with a random \
-             text, which each copy of the program draws when it starts",
-        ));
-    };
-
-    // A clone of this host runs the same scripts with the same ids, but on another kernel.
-    let kernel = ProcessIdentity::current_kernel();
-    let all = format!("{kernel} {} {} {name} {candidate}", caller.uid, name.len());
-    Ok(BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, all.as_bytes())))
 }
 
 /// `DELETE /v1/lead/{name}`

@@ -7,13 +7,12 @@
 mod agent;
 mod candidate;
 mod handover;
+pub(crate) mod identity;
 mod probe;
 mod step;
 
 pub(super) use agent::is_queued;
 pub(super) use candidate::leave;
-pub(crate) use candidate::{PARAMETERS, identity};
 pub(super) use handover::hand_over;
 pub(super) use probe::{check, get};
-pub(crate) use step::STEP_WITH_TTL;
 pub(super) use step::request_step;

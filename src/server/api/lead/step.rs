@@ -14,7 +14,8 @@ use quorumd_engine::state::{Candidacy, Lease, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
 use super::agent;
-use super::candidate::{NamedCandidate, PARAMETERS, release_entry};
+use super::candidate::{NamedCandidate, release_entry};
+use super::identity::{PARAMETERS, STEP_WITH_TTL};
 use crate::api::agents::grants::owner_of;
 use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header};
 use crate::api::http::body;
@@ -39,7 +40,6 @@ use crate::node::{Clock, Consistency, Node, Topic};
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
 /// A pause or a drain is refused even without a quorum, and that must not take long.
 const MARK_WITHIN: Span = Span::from_secs(2);
-pub(crate) const STEP_WITH_TTL: &str = "a step needs no \"ttl\": give its length, as in ?for=5s";
 const LEFT: &str = "the candidate has left the queue meanwhile";
 
 /// One request, from its arrival to its response.

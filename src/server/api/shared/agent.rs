@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorumd_base::{AgentName, Instant, NodeId, Span};
-use ring::digest::{SHA256, digest};
 
+use crate::api::agents::protocol::short_hash;
 use crate::node::Clock;
 
 /// The host from which an agent connects.
@@ -33,10 +33,4 @@ impl AgentHost {
     pub fn silence(&self) -> Span {
         Clock.instant().since(Instant::from_micros(self.last_request.load(Ordering::Relaxed)))
     }
-}
-
-/// Returns a hash whose value an agent cannot choose.
-pub fn short_hash(text: &str) -> u64 {
-    let hash = digest(&SHA256, text.as_bytes());
-    u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }

@@ -26,6 +26,7 @@ pub(super) mod memory;
 pub(super) mod new_lease;
 pub(super) mod new_records;
 pub(super) mod open_steps;
+pub(super) mod options;
 pub(super) mod page;
 pub(super) mod permit;
 pub(super) mod poll_cache;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::Options;
+use super::options::Options;
 use crate::api::http::admission::{Arrival, ConnectionGroup};
 use crate::host::{Consumer, Usage};
 

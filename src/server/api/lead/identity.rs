@@ -1,0 +1,28 @@
+//! Reads who sends a request to `/v1/lead`, in the same way on members and agents.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use ring::digest::{SHA256, digest};
+
+use crate::api::http::problem::ApiError;
+use crate::host::{Caller, ProcessIdentity};
+
+/// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
+pub(crate) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
+pub(crate) const STEP_WITH_TTL: &str = "a step needs no \"ttl\": give its length, as in ?for=5s";
+
+/// The result is stored, so a new version must compute the same one to keep the leader.
+pub(crate) fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
+    let process = || caller.process.as_ref()?.identity().lasting_name();
+    let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
+        return Err(ApiError::invalid(
+            "the calling process is unknown, as it is on a TCP port: add \"id\" with a random \
+             text, which each copy of the program draws when it starts",
+        ));
+    };
+
+    // A clone of this host runs the same scripts with the same ids, but on another kernel.
+    let kernel = ProcessIdentity::current_kernel();
+    let all = format!("{kernel} {} {} {name} {candidate}", caller.uid, name.len());
+    Ok(BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, all.as_bytes())))
+}
