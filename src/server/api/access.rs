@@ -23,7 +23,7 @@ use crate::host::{
 };
 
 /// `GET /v1/access`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let rules = context.services.host.access();
     let of_agents = rules.agent_rules().map(agent_rule_view);
@@ -55,7 +55,7 @@ fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
 }
 
 /// `POST /v1/access/check`: any caller may check itself. Only administrators may check others.
-pub(super) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let max = context.options.request_bytes_max;
     let payload: AccessCheckRequest = body::json(request.body, max).await?;

@@ -25,7 +25,7 @@ use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 
 /// `POST /v1/barriers/{name}`
-pub(super) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Barrier)?;
     let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
@@ -59,7 +59,7 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 }
 
 /// `GET /v1/barriers/{name}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (queue, _turn) = requested_queue(context, request, QueueKind::Barrier).await?;
     let encode = || context.render(|view, status| barrier_view(view, status, &queue));
@@ -67,7 +67,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `GET /v1/barriers`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (names, more, _turn) = names(context, request, QueueKind::Barrier).await?;
     let encode = || {
@@ -95,7 +95,7 @@ fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierVi
 }
 
 /// `DELETE /v1/barriers/{name}?place=N`
-pub(super) async fn remove_place(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn remove_place(context: &Context, request: ApiRequest) -> ApiResult {
     let (place, revision) =
         queue::remove_place(context, &request, QueueKind::Barrier, "place").await?;
     let response = BarrierLeaveAnswer { place: place.get(), revision: revision.get() };

@@ -14,13 +14,13 @@ use super::shared::context::Context;
 use crate::enroll::{CaMember, CaStatus, Phase};
 
 /// `GET /v1/ca`
-pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     Ok(ca_response(context, context.services.enrolment.ca()))
 }
 
 /// `POST /v1/ca/rotate`
-pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["force"])?;
     let is_forced = params.flag("force")?;
     let time_limit = params.timeout()?.as_duration() / 2;
@@ -38,7 +38,7 @@ pub(super) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// `POST /v1/ca/finish`
-pub(super) async fn finish(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn finish(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let payload: CaFinishRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

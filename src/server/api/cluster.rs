@@ -59,14 +59,14 @@ fn extras(services: &Services) -> Extras {
 
 /// `GET /v1/cluster`. The members are queried at the same time. If the caller disconnects, the
 /// remaining ones are not queried.
-pub(super) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn cluster(context: &Context, request: ApiRequest) -> ApiResult {
     let time_limit = request.params(&[])?.timeout()?.as_duration();
     let (response, _) = survey(context, time_limit).await;
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
 /// Returns true if a member serves agents, or if there have been agents and a member is silent.
-pub(super) async fn serves_agents(context: &Context, time_limit: Duration) -> bool {
+pub(crate) async fn serves_agents(context: &Context, time_limit: Duration) -> bool {
     context.services.serves_agents || survey(context, time_limit).await.1
 }
 
@@ -168,7 +168,7 @@ pub(super) async fn agent_rules_of(node: &Node, member: &MemberStatus) -> Option
 }
 
 /// Returns the name of a member if its daemon responds now.
-pub(super) async fn name_if_responding(context: &Context, node: NodeId) -> Option<String> {
+pub(crate) async fn name_if_responding(context: &Context, node: NodeId) -> Option<String> {
     let status = context.node.status();
     let mut members = member_views(&status).into_iter();
     let member = members.find(|member| member.incarnation == Incarnation(node.get()))?;

@@ -37,7 +37,7 @@ const READ_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch"];
 const POLL_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "wait_after", "epoch"];
 
 /// `POST /v1/elections/{name}`
-pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
     let head = Head::of(&request)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
@@ -60,12 +60,12 @@ pub(super) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> Api
 }
 
 /// `DELETE /v1/elections/{name}?token=N`
-pub(super) async fn resign(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn resign(context: &Context, request: ApiRequest) -> ApiResult {
     release_place(context, request, QueueKind::Election).await
 }
 
 /// `PUT /v1/elections/{name}?token=N`
-pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
     let params = request.params(&["token"])?;
     let token = token(&params, "token")?;
@@ -92,7 +92,7 @@ pub(super) async fn proclaim(context: &Context, request: ApiRequest) -> ApiResul
 }
 
 /// `GET /v1/elections/{name}`
-pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let queue = request.queue(QueueKind::Election)?;
     let is_poll = request.has_param("wait_after");
@@ -126,7 +126,7 @@ pub(super) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 }
 
 /// `GET /v1/elections`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (names, more, _turn) = names(context, request, QueueKind::Election).await?;
     let encode = || {

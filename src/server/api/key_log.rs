@@ -30,7 +30,7 @@ use crate::node::{Consistency, Node, NodeStatus};
 const CHANGE_BYTES: usize = 150;
 
 /// `GET /v1/log/{key}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let key = request.key()?;
     let params = request.params(&["consistency", "min_revision", "limit", "revision"])?;
@@ -63,7 +63,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `GET /v1/log?prefix=`
-pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let names = ["prefix", "revision", "start_after", "limit", "consistency", "min_revision"];
     let params = request.params(&names)?;
@@ -104,7 +104,7 @@ pub(super) async fn get_prefix(context: &Context, request: ApiRequest) -> ApiRes
 }
 
 /// `GET /v1/diff`
-pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let names = ["prefix", "since", "start_after", "limit", "consistency", "min_revision"];
     let params = request.params(&names)?;
@@ -150,7 +150,7 @@ pub(super) async fn diff(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `GET /v1/jumps`
-pub(super) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     context.node.barrier(Consistency::Linearizable, timeout).await?;
 
@@ -226,7 +226,7 @@ fn change_view(machine: &StateMachine, status: &NodeStatus, change: KeyChange) -
 }
 
 /// `DELETE /v1/log/{key}`
-pub(super) async fn forget_key(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn forget_key(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let timeout = request.params(&[])?.timeout()?;
     context.check_key(&key)?;
@@ -234,7 +234,7 @@ pub(super) async fn forget_key(context: &Context, request: ApiRequest) -> ApiRes
 }
 
 /// `DELETE /v1/log?prefix=`
-pub(super) async fn forget_prefix(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn forget_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["prefix", "all"])?;
     let prefix =
         params.bytes("prefix").ok_or_else(|| ApiError::invalid("\"prefix\" is missing"))?;

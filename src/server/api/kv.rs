@@ -32,7 +32,7 @@ const LEASE: HeaderName = HeaderName::from_static("quorumd-lease");
 const RECORD_HEADERS_MAX: usize = 8;
 
 /// `GET /v1/kv/{key}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params =
         request.conditional_params(&["consistency", "min_revision", "revision", "wait_after"])?;
@@ -151,7 +151,7 @@ fn add_record_headers(response: &mut Response<Body>, record: &Record, store_vers
 }
 
 /// `PUT /v1/kv/{key}`
-pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.conditional_params(&["lease", "lock", "election", "token"])?;
     let fence = fence::parse(&params)?;
@@ -203,7 +203,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `DELETE /v1/kv/{key}`
-pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn delete(context: &Context, request: ApiRequest) -> ApiResult {
     let key = request.key()?;
     let params = request.conditional_params(fence::PARAMETERS)?;
     let fence = fence::parse(&params)?;
@@ -224,7 +224,7 @@ pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// `DELETE /v1/kv?prefix=`
-pub(super) async fn delete_prefix(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn delete_prefix(context: &Context, request: ApiRequest) -> ApiResult {
     if fence::PARAMETERS.iter().any(|name| request.has_param(name)) {
         return Err(ApiError::invalid(
             "the deletion of a prefix cannot be fenced, because it may take several revisions: \

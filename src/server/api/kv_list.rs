@@ -36,7 +36,7 @@ const POLL_PARAMETERS: &[&str] =
     &["prefix", "wait_after", "epoch", "keys_only", "consistency", "min_revision"];
 
 /// `GET /v1/kv?prefix=`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let is_poll = request.has_param("wait_after");
     let params = request.params(if is_poll { POLL_PARAMETERS } else { PAGE_PARAMETERS })?;
     let prefix =

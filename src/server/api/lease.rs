@@ -31,7 +31,7 @@ use crate::host::RequiredRight;
 use crate::node::Node;
 
 /// `POST /v1/leases`
-pub(super) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let framing = Framing::of(&request.parts.headers);
@@ -109,7 +109,7 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
 }
 
 /// `POST /v1/leases/{id}/keepalive`
-pub(super) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let timeout = request.params(&[])?.timeout()?;
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
@@ -140,7 +140,7 @@ pub(super) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
 }
 
 /// `DELETE /v1/leases/{id}`
-pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["cause", "failed"])?;
     let timeout = params.timeout()?;
@@ -192,12 +192,12 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// `GET /v1/leases/{id}/events`
-pub(super) async fn events(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn events(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     stream_states(context, request, OnClose::KeepLease).await
 }
 
 /// `POST /v1/leases/{id}/tether`
-pub(super) async fn tether(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn tether(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     stream_states(context, request, OnClose::EndLease).await
 }
 

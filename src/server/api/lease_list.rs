@@ -20,7 +20,7 @@ use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 
 /// `GET /v1/leases/{id}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
@@ -43,7 +43,7 @@ pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `GET /v1/leases`: returns the caller's own leases, and all leases for administrators.
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
     let limit = limit(&params)?;
     let after = params.lease("start_after")?;

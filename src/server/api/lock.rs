@@ -20,7 +20,7 @@ use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 
 /// `POST /v1/locks/{name}`
-pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     if request.has_param("for") || request.has_param("token") {
         return super::timed_lock::acquire(context, request).await;
     }
@@ -63,7 +63,7 @@ pub(super) fn slots_and_mode(request: &AcquireRequest) -> Result<(u32, Mode), Ap
 }
 
 /// `GET /v1/locks/{name}`
-pub(super) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (queue, _turn) = requested_queue(context, request, QueueKind::Lock).await?;
     let encode = || {
@@ -89,7 +89,7 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> FullLockView
 }
 
 /// `GET /v1/locks`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
     let (names, more, _turn) = names(context, request, QueueKind::Lock).await?;
     let encode = || {
@@ -102,6 +102,6 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `DELETE /v1/locks/{name}?token=N`
-pub(super) async fn release(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn release(context: &Context, request: ApiRequest) -> ApiResult {
     release_place(context, request, QueueKind::Lock).await
 }

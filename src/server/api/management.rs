@@ -23,7 +23,7 @@ use crate::node::Consistency;
 const REASON_BYTES_MAX: usize = limits::INFO_BYTES_MAX / 2;
 
 /// `POST /v1/management/{kind}/{name}`
-pub(super) async fn take_step(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn take_step(context: &Context, request: ApiRequest) -> ApiResult {
     let id = id_of(&request)?;
     let name = Bytes::from(id.to_string());
     let params = request.params(&["if_revision", "reason", "step"])?;

@@ -17,7 +17,7 @@ use crate::node::NodeStatus;
 use crate::telemetry::{METRICS_CONTENT_TYPE, render, text_format};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.
-pub(super) async fn metrics(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn metrics(context: &Context, request: ApiRequest) -> ApiResult {
     let node = &context.node;
     let observations = Observations::of(&context.services).await;
     let mut status = NodeStatus::clone(&node.status());

@@ -31,7 +31,7 @@ use crate::enroll::{has_left, split_block};
 use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
 
 /// `GET /v1/status`
-pub(super) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn status(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let mut view = own_status(&context.services, &Observations::of(&context.services).await);
     view.notes.extend(behind::notes(context, &request.subject));
@@ -77,7 +77,7 @@ pub(super) fn own_status(services: &Services, observations: &Observations) -> St
 }
 
 /// `POST /v1/reload`: reads the files of the daemon again.
-pub(super) async fn reload(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn reload(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let (payload, response) = oneshot::channel();
     // A closed queue drops the request, which ends the wait for its response.
@@ -193,7 +193,7 @@ fn snapshot_view(status: &NodeStatus, snapshot: &SnapshotStatus) -> SnapshotView
 }
 
 /// Returns the status of a node that is still starting.
-pub(super) fn starting_view(starting: &StartStatus) -> StatusAnswer {
+pub(crate) fn starting_view(starting: &StartStatus) -> StatusAnswer {
     let (state, code) = match starting.phase {
         StartPhase::AddressMissing { .. }
         | StartPhase::DataLost { .. }

@@ -23,7 +23,7 @@ use crate::enroll::{
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);
 
 /// `POST /v1/tokens`
-pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["hosts", "ephemeral"])?;
     let hosts = params.number("hosts")?.unwrap_or(1);
     let ephemeral = params.duration("ephemeral")?;
@@ -72,7 +72,7 @@ pub(super) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// `GET /v1/tokens`
-pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let full_view = |token: TokenInfo| FullTokenView::new(token.ephemeral_ms, view(token));
     let tokens = list_tokens(&context.node).await?.into_iter().map(full_view).collect();
@@ -80,7 +80,7 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 }
 
 /// `DELETE /v1/tokens/{id}`
-pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let seen = revoke_token(&context.node, &request.rest).await?;
     if matches!(seen.state, TokenState::Revoked) {
@@ -90,14 +90,14 @@ pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
 }
 
 /// `GET /v1/joins`: like the list of members, this needs no leader.
-pub(super) async fn joins(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn joins(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let joins = list_joins(&context.node).into_iter().map(join_view).collect();
     Ok(json(StatusCode::OK, &JoinsAnswer::new(joins), stamp(context)))
 }
 
 /// `DELETE /v1/joins/{name}`
-pub(super) async fn cancel(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn cancel(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
     let cancelled = cancel_join(&context.node, &request.rest).await?;
     context

@@ -29,7 +29,7 @@ use crate::host::RequiredRight;
 use crate::node::Consistency;
 
 /// `POST /v1/txn`
-pub(super) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(fence::PARAMETERS)?;
     let fence = fence::parse(&params)?;
     let timeout = params.timeout()?;
@@ -176,7 +176,7 @@ fn read(context: &Context, request: TxnRequest) -> Result<Txn, ApiError> {
 
 /// Returns all accesses that a transaction may need, for both of its lists, and the leases that it
 /// attaches keys to.
-pub(super) fn required_access(txn: &Txn) -> (Vec<RequiredRight>, Vec<LeaseId>) {
+pub(crate) fn required_access(txn: &Txn) -> (Vec<RequiredRight>, Vec<LeaseId>) {
     let mut wanted = Vec::new();
     let mut leases = Vec::new();
     collect_access(txn, &mut wanted, &mut leases);
@@ -306,7 +306,7 @@ fn result_view(result: TxnResult, revision: Revision) -> Option<ResultView> {
 }
 
 /// `POST /v1/compact`
-pub(super) async fn compact(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn compact(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     let idempotency = request.idempotency()?;
     let payload: CompactRequest =

@@ -27,7 +27,7 @@ const OWN_PREFIX: &[u8] = b"quorumd-";
 const SUPERVISED_PREFIXES: [&[u8]; 3] = [OWN_PREFIX, b"service/", b"address/"];
 
 /// `DELETE /v1/users/{uid}/leases`
-pub(super) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
+pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["locks"])?;
     let timeout = params.timeout()?;
     let includes_locks = params.flag("locks")?;

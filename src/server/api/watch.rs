@@ -43,7 +43,7 @@ const PARAMETERS: [&str; 7] =
     ["key", "prefix", "from", "initial", "prev", "require_leader", "epoch"];
 
 /// `GET /v1/watch`
-pub(super) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
+pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let params = request.params(&PARAMETERS)?;
     let timeout = params.timeout()?;
     let require_leader = params.flag("require_leader")?;

@@ -29,7 +29,7 @@ const OTHER_CA: &str = "the server there has no certificate of the authority tha
                         replaced)";
 
 /// Returns the key of an earlier attempt, or creates one and writes it to disk.
-pub(super) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
+pub(crate) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
     match fs::read_to_string(path) {
         Ok(pem) => Ok(KeyRequest::of_pem(&pem)
             .with_context(|| format!("{} cannot be used: remove it", path.display()))?),
@@ -43,7 +43,7 @@ pub(super) fn load_or_create_key(path: &Path) -> anyhow::Result<KeyRequest> {
 }
 
 /// A host that wants to join.
-pub(super) struct Applicant<'a> {
+pub(crate) struct Applicant<'a> {
     pub token: &'a JoinToken,
     pub key: &'a KeyRequest,
     pub name: &'a str,
@@ -52,14 +52,14 @@ pub(super) struct Applicant<'a> {
 }
 
 /// Where the members will reach the host.
-pub(super) enum OwnAddress<'a> {
+pub(crate) enum OwnAddress<'a> {
     Given(&'a str),
     /// At this port, on the IP address from which the host sends its request.
     Port(u16),
 }
 
 /// The result of one request to each member.
-pub(super) enum Round {
+pub(crate) enum Round {
     Admitted(Admission),
     Refused {
         by: String,
@@ -78,7 +78,7 @@ pub(super) enum Round {
 
 impl Applicant<'_> {
     /// Contacts the members until one of them decides. Calls `asking` with each address.
-    pub(super) async fn round(&self, mut asking: impl FnMut(&str)) -> anyhow::Result<Round> {
+    pub(crate) async fn round(&self, mut asking: impl FnMut(&str)) -> anyhow::Result<Round> {
         let mut reasons = Vec::new();
         let mut signers = BTreeSet::new();
         let mut tried = BTreeSet::new();

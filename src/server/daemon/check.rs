@@ -27,7 +27,7 @@ pub fn check(path: &Path, user: Option<&str>) -> ExitCode {
 }
 
 /// The contents of all files that a running daemon can reload, after successful checks.
-pub(super) struct CheckedFiles {
+pub(crate) struct CheckedFiles {
     pub config: Config,
     pub warnings: Vec<Finding>,
     pub credentials: Credentials,
@@ -125,7 +125,7 @@ fn print_success(path: &Path, config: &Config) {
 }
 
 /// Reads and checks all files that a running daemon can reload. The error lists every problem.
-pub(super) fn check_files(path: &Path) -> Result<CheckedFiles, Failure> {
+pub(crate) fn check_files(path: &Path) -> Result<CheckedFiles, Failure> {
     let (config, warnings) = read(path)?;
     read_named_files(config, warnings, Vec::new())
 }
@@ -154,14 +154,14 @@ fn read_named_files(
 }
 
 /// Returns the configuration at `path` and its warnings.
-pub(super) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
+pub(crate) fn read(path: &Path) -> Result<(Config, Vec<Finding>), Failure> {
     config::load(&or_generated(path))
         .map_err(|error| Failure::new(ExitCode::Usage, anyhow!("{error}")))
 }
 
 /// Returns the options for issuing and renewing certificates. `file` is the path of the
 /// configuration.
-pub(super) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
+pub(crate) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
     let seed = |(name, seed): (&String, &Seed)| {
         let address = seed.address.clone();
         let voter = seed.role == MemberRole::Voter;
@@ -201,7 +201,7 @@ fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
 }
 
 /// Returns what is wrong with the files of a node, but does not prevent its start.
-pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> Vec<String> {
+pub(crate) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> Vec<String> {
     let mut warnings = guarded_files(config, file).exposures();
     warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
     if let Some(secret) = config.secret_file() {
@@ -218,7 +218,7 @@ pub(super) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> 
 ///
 /// A node runs with a certificate that time or a renewal will make valid, because nobody would
 /// start it again then. Its peers refuse it meanwhile.
-pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
+pub(crate) fn credentials(config: &Config) -> Result<Credentials, Failure> {
     let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
     let unusable = |error| usage(anyhow!(with_advice(config, &error)));
     let tls = &config.tls;

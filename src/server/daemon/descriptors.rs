@@ -17,7 +17,7 @@ use crate::host::STORED_PROCESS_PREFIX;
 
 /// Raises the soft limit on open files to the hard limit. Each caller needs descriptors, and
 /// systemd starts processes with a soft limit of 1024.
-pub(super) fn raise_descriptor_limit() {
+pub(crate) fn raise_descriptor_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         log::warn!(%error, "cannot raise the limit on open files");
@@ -26,7 +26,7 @@ pub(super) fn raise_descriptor_limit() {
 
 /// The descriptors that this process received from systemd.
 #[derive(Debug, Default)]
-pub(super) struct Descriptors {
+pub(crate) struct Descriptors {
     /// The listening socket for local callers.
     pub local: Option<UnixListener>,
     /// Pidfds of processes to which an earlier daemon had bound leases, with the names under which

@@ -45,7 +45,7 @@ const PORT_TRIES: usize = 10_000;
 const VALIDITY: Duration = Duration::from_secs(9 * 365 * 24 * 60 * 60);
 
 /// A cluster whose files are complete.
-pub(super) struct DevCluster {
+pub(crate) struct DevCluster {
     /// The absolute path of the directory.
     pub directory: PathBuf,
     /// The voters, then the learners.
@@ -56,7 +56,7 @@ pub(super) struct DevCluster {
 }
 
 /// One node of the cluster. Paths are absolute.
-pub(super) struct DevNode {
+pub(crate) struct DevNode {
     pub name: String,
     pub config_path: PathBuf,
     pub config: Config,
@@ -65,12 +65,12 @@ pub(super) struct DevNode {
 
 impl DevNode {
     /// Returns the address of the loopback port, if the node has one.
-    pub(super) fn http(&self) -> Option<SocketAddr> {
+    pub(crate) fn http(&self) -> Option<SocketAddr> {
         self.config.http.as_ref().map(|http| http.listen)
     }
 
     /// Adds the loopback port to the node's configuration, or moves the one that was added before.
-    pub(super) fn serve_http(&mut self, port: u16) -> Result<(), Failure> {
+    pub(crate) fn serve_http(&mut self, port: u16) -> Result<(), Failure> {
         let section = |address| format!("\nhttp: {{listen: \"{address}\", auth: user}}\n");
         let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let path = self.config_path.display();
@@ -112,7 +112,7 @@ pub(super) struct PlannedNode {
 
 /// Creates the missing files in `directory` and reads the others. Fails if the directory contains a
 /// cluster with another number of voters or learners.
-pub(super) fn prepare(
+pub(crate) fn prepare(
     directory: &Path,
     voters: Option<usize>,
     learners: Option<usize>,
@@ -309,7 +309,7 @@ fn authority(directory: &Path) -> anyhow::Result<Authority> {
 }
 
 /// Creates a directory that only its owner can enter, if there is none.
-pub(super) fn make_directory(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn make_directory(path: &Path) -> anyhow::Result<()> {
     quorumd_support::os::create_directories(path, 0o700)
         .with_context(|| format!("cannot create the directory {}", path.display()))
 }
@@ -329,7 +329,7 @@ fn create_directory_atomically(
 }
 
 /// Replaces a file completely or not at all.
-pub(super) fn write_atomically(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_atomically(path: &Path, text: &str) -> anyhow::Result<()> {
     replace_file(path, 0o644, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -359,7 +359,7 @@ fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
 ///
 /// The socket is bound but never listens. So the node can listen on the port at any time, because
 /// it also allows the reuse of its address, and no other search for a free port finds it.
-pub(super) fn reserve(listen: SocketAddr) -> std::io::Result<TcpSocket> {
+pub(crate) fn reserve(listen: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;

@@ -49,7 +49,7 @@ impl ExitCode {
 
 /// The reason why a command failed: an exit code and a message.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(crate) struct Failure {
     pub code: ExitCode,
     pub error: anyhow::Error,
 }
@@ -119,13 +119,13 @@ pub fn write_manual(program: clap::Command, directory: &Path) -> ExitCode {
 }
 
 /// Prints a line to the standard output. Ignores a closed stream, which is no reason to fail.
-pub(super) fn print_line(line: &str) {
+pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
 /// Returns the exit code of a finished command, and prints its error as the last line of the error
 /// stream.
-pub(super) fn report_result(result: Result<(), Failure>) -> ExitCode {
+pub(crate) fn report_result(result: Result<(), Failure>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::Clean,
         Err(failure) => {

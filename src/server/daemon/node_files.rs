@@ -36,42 +36,42 @@ pub(super) const USER: &str = "quorumd";
 pub struct NodeOptions {
     /// Name of this node: 1 to 63 letters, digits, "-", "_" or ".", the first a letter or digit
     #[arg(long)]
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Address on which this node listens for other members, such as 10.0.0.1:7400, or :7400 for
     /// all interfaces
     #[arg(long, value_name = "ADDRESS:PORT")]
-    pub(super) listen: String,
+    pub(crate) listen: String,
     /// Address at which other members reach this node [default: the address of --listen]
     #[arg(long, value_name = "HOST:PORT")]
-    pub(super) advertise: Option<String>,
+    pub(crate) advertise: Option<String>,
     /// Directory for the node's configuration and certificates
     #[arg(long, value_name = "DIR", default_value = "/etc/quorumd")]
-    pub(super) config_dir: PathBuf,
+    pub(crate) config_dir: PathBuf,
     /// Directory for the node's data
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorumd")]
-    pub(super) data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Path of the unix socket for local programs
     #[arg(long, value_name = "PATH", default_value = "/run/quorumd/quorumd.sock")]
-    pub(super) socket: PathBuf,
+    pub(crate) socket: PathBuf,
     /// User that runs the daemon and will own the certificates [default: quorumd if root runs this
     /// command and that user exists, otherwise the current user]
     #[arg(long, value_name = "USER")]
     pub(super) user: Option<String>,
     /// Succeed if this host already has a node with this name, and only follow a new IP address
     #[arg(long)]
-    pub(super) if_missing: bool,
+    pub(crate) if_missing: bool,
 }
 
 impl NodeOptions {
     /// Returns the configuration if `--if-missing` finds a node of this name.
-    pub(super) fn existing(&self) -> Option<Config> {
+    pub(crate) fn existing(&self) -> Option<Config> {
         let path = self.if_missing.then(|| self.config_dir.join("quorumd.yaml"))?;
         let (config, _) = check::read(&path).ok()?;
         (config.name == self.name).then_some(config)
     }
 
     /// Says that `--if-missing` has found a node, and corrects its address if the host has moved.
-    pub(super) fn keep_existing(&self, config: &Config) -> Result<(), Failure> {
+    pub(crate) fn keep_existing(&self, config: &Config) -> Result<(), Failure> {
         let Config { name, cluster, listen, members, .. } = config;
         let old = &members[name].address;
         let new = advertise(self).unwrap_or_else(|_| old.clone());
@@ -121,13 +121,13 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 /// The settings and paths of a node whose files do not exist yet. All paths are absolute.
-pub(super) struct NodeFiles {
-    pub(super) name: String,
-    pub(super) listen: String,
-    pub(super) advertise: String,
-    pub(super) config: PathBuf,
-    pub(super) tls: PathBuf,
-    pub(super) authority: PathBuf,
+pub(crate) struct NodeFiles {
+    pub(crate) name: String,
+    pub(crate) listen: String,
+    pub(crate) advertise: String,
+    pub(crate) config: PathBuf,
+    pub(crate) tls: PathBuf,
+    pub(crate) authority: PathBuf,
     data_dir: PathBuf,
     socket: PathBuf,
     owner: Option<(u32, u32)>,
@@ -135,7 +135,7 @@ pub(super) struct NodeFiles {
 
 impl NodeFiles {
     /// Checks the command line, and that this host has no node yet.
-    pub(super) fn plan(place: &NodeOptions) -> Result<Self, Failure> {
+    pub(crate) fn plan(place: &NodeOptions) -> Result<Self, Failure> {
         let usage = |error: anyhow::Error| Failure::new(ExitCode::Usage, error);
         let absolute = |path: &Path| {
             std::path::absolute(path).with_context(|| format!("cannot use {}", path.display()))
@@ -185,14 +185,14 @@ impl NodeFiles {
     }
 
     /// Writes the node's certificate and the trusted CAs, for the daemon's user.
-    pub(super) fn write_certificates(&self, issued: &Issued, roots: &str) -> Result<(), Failure> {
+    pub(crate) fn write_certificates(&self, issued: &Issued, roots: &str) -> Result<(), Failure> {
         issued.install(&self.certificate(), &self.roots(), roots)?;
         self.change_owner(&self.certificate())?;
         Ok(self.change_owner(&self.roots())?)
     }
 
     /// Returns the text of the configuration, after checking it as the daemon will.
-    pub(super) fn config_text(
+    pub(crate) fn config_text(
         &self,
         cluster: &str,
         voters: &[Member],
@@ -239,7 +239,7 @@ impl NodeFiles {
     }
 
     /// Parses the text as the daemon will.
-    pub(super) fn parse_config(&self, text: &str) -> Result<Config, Failure> {
+    pub(crate) fn parse_config(&self, text: &str) -> Result<Config, Failure> {
         let directory = self.config.parent().unwrap_or(Path::new("/"));
         let parsed = config::parse(text.as_bytes(), &self.config, directory);
         let invalid_command_line =
@@ -249,7 +249,7 @@ impl NodeFiles {
 
     /// Creates a directory and its parents, and makes the daemon's user its owner, because the
     /// daemon writes in it. The directory may exist: the package creates `tls`.
-    pub(super) fn make_directory(&self, path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn make_directory(&self, path: &Path) -> anyhow::Result<()> {
         // For this and all later files. With the umask of the caller, everybody might be able to
         // replace the configuration, or the daemon unable to read it.
         umask(Mode::WGRP | Mode::WOTH);
@@ -262,7 +262,7 @@ impl NodeFiles {
     }
 
     /// Makes the daemon's user the owner of a file or directory.
-    pub(super) fn change_owner(&self, path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn change_owner(&self, path: &Path) -> anyhow::Result<()> {
         let Some((uid, gid)) = self.owner else { return Ok(()) };
         chown(path, Some(uid), Some(gid))
             .and_then(|()| fs::File::open(path)?.sync_all())

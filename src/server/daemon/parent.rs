@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 ///
 /// The signal is SIGKILL, because it also ends a process that hangs. A node must survive a kill at
 /// any moment anyway.
-pub(super) fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
+pub(crate) fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .context("cannot ask the system to end this process with its parent")?;
     let current = getppid().map(Pid::as_raw_nonzero);

@@ -11,7 +11,7 @@ const CTRL_U: u8 = 0x15;
 const DELETE: u8 = 0x7f;
 
 /// Prints `question`, and returns one line of at most `bytes_max` from the standard input.
-pub(super) fn ask_secret(question: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn ask_secret(question: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
     let input = io::stdin();
     let before = tcgetattr(&input)?;
     let mut hidden = before.clone();

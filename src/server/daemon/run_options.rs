@@ -13,9 +13,9 @@ use super::node_files::quoted;
 use crate::config::{self, Config, ConfigError, DATA_DIR};
 
 /// The configuration of the packaged unit.
-pub(super) const CONFIG: &str = "/etc/quorumd/quorumd.yaml";
+pub(crate) const CONFIG: &str = "/etc/quorumd/quorumd.yaml";
 /// The name of the file that stands for the options.
-pub(super) const GENERATED: &str = "command-line.yaml";
+pub(crate) const GENERATED: &str = "command-line.yaml";
 
 /// The command line options of `quorumd run`.
 #[derive(Args, Debug, Default)]
@@ -27,16 +27,16 @@ Examples:
 pub struct RunOptions {
     /// Configuration file [default: /etc/quorumd/quorumd.yaml]
     #[arg(long, conflicts_with = "Declaration")]
-    pub(super) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     #[arg(long, hide = true)]
-    pub(super) exit_with_parent: Option<u32>,
+    pub(crate) exit_with_parent: Option<u32>,
     #[command(flatten, next_help_heading = "Without a configuration file")]
-    pub(super) declaration: Declaration,
+    pub(crate) declaration: Declaration,
 }
 
 // clap does not read the variables, because they must not affect a node with a configuration file.
 #[derive(Args, Debug, Default, PartialEq)]
-pub(super) struct Declaration {
+pub(crate) struct Declaration {
     /// All voters, separated by commas: NAME, reached at NAME:7400, or NAME=HOST:PORT (or set
     /// QUORUMD_VOTERS)
     #[arg(long, value_name = "LIST")]
@@ -74,7 +74,7 @@ pub(super) struct Declaration {
 }
 
 /// Where the configuration of a node comes from.
-pub(super) struct Source {
+pub(crate) struct Source {
     pub path: PathBuf,
     /// What the file will contain, if it stands for options.
     pub generated: Option<String>,
@@ -90,7 +90,7 @@ pub(super) fn or_generated(path: &Path) -> PathBuf {
 }
 
 /// Returns an option, or else its variable. Templates leave unused variables empty.
-pub(super) fn value(option: &Option<String>, variable: &str) -> Option<String> {
+pub(crate) fn value(option: &Option<String>, variable: &str) -> Option<String> {
     option
         .clone()
         .or_else(|| env::var(format!("QUORUMD_{variable}")).ok().filter(|it| !it.is_empty()))
@@ -102,7 +102,7 @@ fn quoted_path(path: String) -> anyhow::Result<String> {
 }
 
 impl RunOptions {
-    pub(super) fn source(&self) -> anyhow::Result<Source> {
+    pub(crate) fn source(&self) -> anyhow::Result<Source> {
         let file = |path| Ok(Source { path, generated: None });
         if let Some(path) = &self.config {
             return file(path.clone());
@@ -151,7 +151,7 @@ impl RunOptions {
 
 impl Source {
     /// Says how to keep an edit of the file, if the next start would undo it.
-    pub(super) fn advice_on_edits(&self) -> Option<String> {
+    pub(crate) fn advice_on_edits(&self) -> Option<String> {
         self.generated.is_some().then(|| {
             format!(
                 "this daemon runs with options, so its next start overwrites {}: copy that file, \
@@ -162,7 +162,7 @@ impl Source {
     }
 
     /// Returns the configuration and its warnings.
-    pub(super) fn read(&self) -> anyhow::Result<(Config, Vec<String>)> {
+    pub(crate) fn read(&self) -> anyhow::Result<(Config, Vec<String>)> {
         let Some(text) = &self.generated else {
             let (config, warnings) =
                 config::load(&self.path).map_err(|error| anyhow!("{error}"))?;

@@ -14,7 +14,7 @@ const SAME_SIGNAL_WINDOW: Duration = Duration::from_millis(200);
 
 /// Receives SIGINT and SIGTERM. Once this exists, neither signal has its default effect, and a
 /// signal that arrives before a call of [`next`](Self::next) is not lost.
-pub(super) struct StopSignals {
+pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     last: Option<Instant>,

@@ -23,7 +23,7 @@ const TOKEN_BYTES_MIN: usize = 32;
 const TOKEN_BYTES_MAX: usize = 512;
 
 /// The unix socket for local callers.
-pub(super) struct LocalSocket {
+pub(crate) struct LocalSocket {
     pub listener: UnixListener,
     /// True if this process created the socket, and so must remove it. A socket from systemd stays:
     /// the next daemon serves callers who connect while none runs.
@@ -62,7 +62,7 @@ impl LocalSocket {
 }
 
 /// A socket to remove from the file system. `None` if systemd created it.
-pub(super) struct SocketCleanup(Option<PathBuf>);
+pub(crate) struct SocketCleanup(Option<PathBuf>);
 
 impl SocketCleanup {
     /// Removes the socket, if there is one to remove.
@@ -153,7 +153,7 @@ fn find_group(table: &str, group: &str) -> Option<u32> {
 /// Reads the bearer token of the loopback port. The token makes its bearer an administrator, so a
 /// file that other users can read is refused. The file's group may read it only if that is root's
 /// group, because members of the daemon's group are ordinary callers.
-pub(super) fn read_token(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
     // Any text can be a token, so a path that leads nowhere may be the token itself.
     let may_be_token = path.file_name().is_some_and(|name| name.len() >= TOKEN_BYTES_MIN);
     let shown = if may_be_token { path.with_file_name("…") } else { path.to_owned() };

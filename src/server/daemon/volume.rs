@@ -30,7 +30,7 @@ use crate::pki::{Authority, LiveTls, PkiError, Validity, drain_pipe, replace_fil
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The caller has locked the data directory.
-pub(super) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
+pub(crate) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
     let data_dir = &config.data_dir;
     if has_data(data_dir) && !config.tls.cert.exists() {
         let error = anyhow!(
@@ -106,7 +106,7 @@ fn issue_certificate(config: &Config, ca: &AuthorityOptions) -> Result<(), PkiEr
 /// Issues the certificate of an empty voter again whenever it is not valid: the clock has been set
 /// since, or the voter has waited for months. Runs until the node has started, which then renews
 /// its certificate like any member.
-pub(super) async fn keep_certificate_valid(config: &Config, tls: &LiveTls) -> Infallible {
+pub(crate) async fn keep_certificate_valid(config: &Config, tls: &LiveTls) -> Infallible {
     let is_empty_voter = config.secret_file().is_some() && !has_data(&config.data_dir);
     let Some(ca) = config.authority.as_ref().filter(|_| is_empty_voter) else {
         return std::future::pending().await;

@@ -23,7 +23,7 @@ const CHECKS_PER_LIMIT: u32 = 10;
 const PAUSE_FACTOR: u32 = 6;
 
 /// Feeds the watchdog until it is dropped. Does nothing if the unit has no watchdog.
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     node: Arc<OnceLock<Node>>,
     /// The thread ends when this is dropped.
     _running: Sender<Infallible>,

@@ -39,7 +39,7 @@ const EXPIRED_TOKEN_RETENTION_MS: u64 = 60 * 60 * 1_000;
 const DELETE_EXPIRED_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Adds joining hosts and deletes expired records, whenever this node leads. Never returns.
-pub(super) async fn run(node: Node) {
+pub(crate) async fn run(node: Node) {
     let mut schedule = DialSchedule::default();
     let mut last_deletion: Option<Instant> = None;
     let mut changes = node.follow(Topic::Status);
@@ -84,7 +84,7 @@ pub(super) async fn run(node: Node) {
 }
 
 /// Names the hosts that have a certificate and were not added yet, if there are any.
-pub(super) fn awaited(node: &Node) -> Option<String> {
+pub(crate) fn awaited(node: &Node) -> Option<String> {
     let pending = joins::list_joins(node).into_iter();
     let hosts: Vec<String> =
         pending.map(|join| format!("{} at {}", join.name, join.address)).collect();

@@ -65,12 +65,12 @@ fn former_record(node: &Node, key: &str) -> Option<EphemeralRecord> {
 }
 
 /// Returns true if the host with this key must not join again.
-pub(super) fn was_removed_by_operator(node: &Node, key: &str) -> bool {
+pub(crate) fn was_removed_by_operator(node: &Node, key: &str) -> bool {
     former_record(node, key).is_some_and(|record| !record.expired)
 }
 
 /// Adds to the change that admits a host that it is drained again, if it was at its removal.
-pub(super) fn restore_drain(change: Change, node: &Node, key: &str) -> Change {
+pub(crate) fn restore_drain(change: Change, node: &Node, key: &str) -> Change {
     let Some(EphemeralRecord { name, drained_ms: Some(since), .. }) = former_record(node, key)
     else {
         return change;
@@ -100,7 +100,7 @@ pub(crate) async fn record_removals(node: &Node, wanted: &WantedMembers) {
 }
 
 /// Returns the record of a member that is an ephemeral learner, and not about to vote.
-pub(super) fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
+pub(crate) fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
     let membership = &node.status().replica.membership;
     let votes = membership.is_voter(member)
         || membership.goal().is_some_and(|goal| goal.voters.contains(&member));
@@ -108,7 +108,7 @@ pub(super) fn learner(node: &Node, member: NodeId) -> Option<EphemeralRecord> {
 }
 
 /// Returns true if the member is an ephemeral learner, and silent as far as this voter knows.
-pub(super) fn is_replaceable(node: &Node, member: NodeId) -> bool {
+pub(crate) fn is_replaceable(node: &Node, member: NodeId) -> bool {
     let status = node.status();
     let is_silent =
         !status.has_link(member) || status.silences().any(|(silent, _)| silent.node == member);
@@ -116,14 +116,14 @@ pub(super) fn is_replaceable(node: &Node, member: NodeId) -> bool {
 }
 
 /// Returns after how long a silence the member is removed, or `None` if it stays.
-pub(super) fn removed_after(node: &Node, member: NodeId) -> Option<Span> {
+pub(crate) fn removed_after(node: &Node, member: NodeId) -> Option<Span> {
     let record = learner(node, member)?;
     let is_spared = leftovers::is_awaited(node, member, &record.name);
     (!is_spared).then_some(Span::from_millis(record.ephemeral_ms))
 }
 
 /// Never returns.
-pub(super) async fn run(node: Node) {
+pub(crate) async fn run(node: Node) {
     let mut swept = None;
     loop {
         let status = membership::until_leading(&node).await;

@@ -42,17 +42,17 @@ const TOKEN_READ_INTERVAL: Duration = Duration::from_millis(50);
 const ADMIT_ATTEMPTS: usize = 4;
 
 /// Handles requests for certificates and for the status of this node.
-pub(super) struct Issuer {
-    pub(super) node: Node,
-    pub(super) keyring: Arc<Keyring>,
-    pub(super) options: LiveOptions,
+pub(crate) struct Issuer {
+    pub(crate) node: Node,
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) options: LiveOptions,
     /// Admits one host at a time. Hosts that share a token change the same record, so all but one
     /// of their transactions would fail, after being replicated to every member.
-    pub(super) admitting: Mutex<()>,
+    pub(crate) admitting: Mutex<()>,
 }
 
 impl Issuer {
-    pub(super) async fn decide(
+    pub(crate) async fn decide(
         &self,
         requester: &JoinRequester,
         request: &JoinRequest,

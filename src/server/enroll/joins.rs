@@ -46,7 +46,7 @@ pub(crate) async fn cancel_join(node: &Node, name: &str) -> Result<PendingJoin, 
 }
 
 /// Cancels the selected joins, and returns them. Fails if a host has become a member meanwhile.
-pub(super) async fn cancel(
+pub(crate) async fn cancel(
     node: &Node,
     selected: Vec<(String, Stored<JoinRecord>)>,
 ) -> Result<Vec<PendingJoin>, EnrollError> {
@@ -146,7 +146,7 @@ pub(super) fn joined_key(node: &Node, join: &JoinRecord) -> Option<String> {
 }
 
 /// Returns the unmarked records of hosts that have not become members.
-pub(super) fn not_added(node: &Node) -> Vec<(String, Stored<JoinRecord>)> {
+pub(crate) fn not_added(node: &Node) -> Vec<(String, Stored<JoinRecord>)> {
     let status = node.status();
     let mut joins = list::<JoinRecord>(node, JOINS);
     joins.retain(|(name, Stored { record, .. })| {

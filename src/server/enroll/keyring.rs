@@ -23,7 +23,7 @@ use crate::node::{Node, NodeStatus};
 use crate::pki::{Authority, CheckedRequest, Credentials, Pin, PkiError, Validity, replace_file};
 
 /// The key of a CA, loaded into memory.
-pub(super) struct Signer {
+pub(crate) struct Signer {
     authority: Authority,
     life: Duration,
 }
@@ -40,19 +40,19 @@ impl Signer {
     }
 
     /// Returns the pin of the CA key.
-    pub(super) fn pin(&self) -> Pin {
+    pub(crate) fn pin(&self) -> Pin {
         self.authority.pin()
     }
 
     /// Returns true if this is the key of a former CA.
-    pub(super) fn is_outdated(&self, node: &Node) -> bool {
+    pub(crate) fn is_outdated(&self, node: &Node) -> bool {
         is_former_ca(node, self.pin())
     }
 }
 
 /// The key with which this daemon signs, if it has one. It is read for each use, so that a key that
 /// an operator adds, replaces or loses counts at once.
-pub(super) struct Keyring {
+pub(crate) struct Keyring {
     options: LiveOptions,
     /// Keeps readers out while `next` is removed, or the key replaced.
     files: Mutex<()>,
@@ -61,12 +61,12 @@ pub(super) struct Keyring {
 }
 
 impl Keyring {
-    pub(super) fn new(options: LiveOptions) -> Self {
+    pub(crate) fn new(options: LiveOptions) -> Self {
         Self { options, files: Mutex::default(), clock_steps: ClockSteps::new() }
     }
 
     /// Reads the key that the configuration names, if it names one.
-    pub(super) fn load(&self) -> Result<Option<Signer>, PkiError> {
+    pub(crate) fn load(&self) -> Result<Option<Signer>, PkiError> {
         let Ok((options, next)) = self.directories() else { return Ok(None) };
 
         // The other tasks of this thread must renew leases even while the disk stalls.
@@ -78,7 +78,7 @@ impl Keyring {
     }
 
     /// Takes the key from the secret file, if that has the current one and this host does not.
-    pub(super) fn adopt_secret(&self, own: &Credentials) -> Result<(), PkiError> {
+    pub(crate) fn adopt_secret(&self, own: &Credentials) -> Result<(), PkiError> {
         let options = self.options.borrow().clone();
         let (Some(file), Some(authority)) = (&options.secret_file, &options.authority) else {
             return Ok(());
@@ -90,13 +90,13 @@ impl Keyring {
     }
 
     /// Returns true if this host has a key.
-    pub(super) fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         matches!(self.load(), Ok(Some(_)))
     }
 
     /// Returns the key if this node may sign now. Only voters may sign, because learners run on
     /// many hosts, which are less protected. The key must be the one of the current CA.
-    pub(super) fn signer(&self, node: &Node, status: &NodeStatus) -> Option<Signer> {
+    pub(crate) fn signer(&self, node: &Node, status: &NodeStatus) -> Option<Signer> {
         let signer = self.load().ok()??;
         let own = status.replica.node;
         let votes = status.replica.members.iter().any(|member| member.node == own && member.voter);

@@ -7,7 +7,7 @@ use quorumd_engine::replica::{MemberStatus, ReplicaStatus, Seed};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
 /// differences are only reported: after the first boot, the file only has addresses to dial.
-pub(super) fn members_differ(
+pub(crate) fn members_differ(
     seeds: &BTreeMap<String, Seed>,
     replica: &ReplicaStatus,
 ) -> Option<String> {
@@ -49,7 +49,7 @@ pub(super) fn members_differ(
 }
 
 /// Says so if the list of `voters` does not name the voters of the cluster.
-pub(super) fn voters_differ<'a>(
+pub(crate) fn voters_differ<'a>(
     seeds: &BTreeMap<String, Seed>,
     voters: impl Iterator<Item = &'a MemberStatus>,
 ) -> Option<String> {
@@ -67,7 +67,7 @@ pub(super) fn voters_differ<'a>(
 
 /// Says which of the listed `voters` neither vote nor are about to. During a replacement the old
 /// node still votes under the name, so that does not count.
-pub(super) fn missing_voters(
+pub(crate) fn missing_voters(
     seeds: &BTreeMap<String, Seed>,
     membership: &Membership,
 ) -> Option<String> {
@@ -98,7 +98,7 @@ pub(super) fn missing_voters(
 }
 
 /// Says so on each voter of a cluster that has two, and is not changing.
-pub(super) fn two_voters(replica: &ReplicaStatus) -> Option<String> {
+pub(crate) fn two_voters(replica: &ReplicaStatus) -> Option<String> {
     let membership = &replica.membership;
     let is_pair = membership.voter_names().len() == 2 && membership.goal().is_none();
     (is_pair && membership.is_voter(replica.node) && replica.removed.is_none())

@@ -68,7 +68,7 @@ impl MemberFile {
     }
 
     /// Records the cluster and the members of a running node.
-    pub(super) fn update(&self, status: &NodeStatus) -> Result<&Path, PkiError> {
+    pub(crate) fn update(&self, status: &NodeStatus) -> Result<&Path, PkiError> {
         let half = |voter: bool| {
             let members = status.replica.members.iter().filter(|member| member.voter == voter);
             members.map(|member| (member.name.clone(), member.address.clone())).collect()
@@ -154,7 +154,7 @@ pub fn past(options: &EnrollOptions) -> Past {
 }
 
 /// Returns a warning if the node could found a second cluster after the loss of its data.
-pub(super) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
+pub(crate) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
     let file = &options.member_file;
     let has_grown = options.listed.len() == 1 && status.replica.members.len() > 1;
     (has_grown && file.membership().is_none()).then(|| {
@@ -167,7 +167,7 @@ pub(super) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<St
 }
 
 /// Keeps the file up to date. Never returns.
-pub(super) async fn keep(node: Node, mut options: LiveOptions) {
+pub(crate) async fn keep(node: Node, mut options: LiveOptions) {
     let mut follower = node.follow(Topic::Status);
     let mut has_failed = false;
     loop {

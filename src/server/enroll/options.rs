@@ -32,7 +32,7 @@ pub struct EnrollOptions {
 }
 
 /// The options in force, which a reload replaces.
-pub(super) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
+pub(crate) type LiveOptions = watch::Receiver<Arc<EnrollOptions>>;
 
 /// A CA whose key is on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,9 +46,9 @@ pub struct AuthorityOptions {
 /// The paths of the file `NAME.member`, in which a host remembers its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberFile {
-    pub(super) cluster: String,
-    pub(super) beside_certificate: PathBuf,
+    pub(crate) cluster: String,
+    pub(crate) beside_certificate: PathBuf,
     /// In `tls` beside the configuration, where the packaged daemon can write even if its
     /// certificate is a credential or below `/etc/ssl`.
-    pub(super) fallback: PathBuf,
+    pub(crate) fallback: PathBuf,
 }

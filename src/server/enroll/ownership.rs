@@ -12,7 +12,7 @@ use crate::pki::Pin;
 
 /// Whose certificate a host has presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(crate) enum Owner {
     Member,
     OtherHost,
     /// An earlier member of this name, unless the current one has taken over the certificate and
@@ -23,18 +23,18 @@ pub(super) enum Owner {
 }
 
 /// Returns true if the records of this cluster contain first keys.
-pub(super) fn is_recorded(node: &Node) -> bool {
+pub(crate) fn is_recorded(node: &Node) -> bool {
     Feature::FirstKeys.is_in(node.view().machine.format())
 }
 
 /// Returns true if `member` has yet to report its first key.
-pub(super) fn is_unreported(node: &Node, name: &str, member: NodeId) -> bool {
+pub(crate) fn is_unreported(node: &Node, name: &str, member: NodeId) -> bool {
     let report = find::<NodeRecord>(node, &format!("{NODES}{name}"));
     is_recorded(node) && report.is_none_or(|report| report.record.node != Some(member.get()))
 }
 
 /// Returns the owner of a certificate that has the name of `member`.
-pub(super) fn owner(node: &Node, name: &str, member: NodeId, first_key: Pin) -> Owner {
+pub(crate) fn owner(node: &Node, name: &str, member: NodeId, first_key: Pin) -> Owner {
     // The join is read first, because it is deleted once the report exists.
     let join = find(node, &format!("{JOINS}{name}")).map(|found| found.record);
     let report = find(node, &format!("{NODES}{name}")).map(|found| found.record);

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorumd_base::NodeId;
-pub(super) use quorumd_base::{
+pub(crate) use quorumd_base::{
     CERTIFICATE_PREFIX as NODES, EPHEMERAL_PREFIX as EPHEMERAL, JOIN_PREFIX as JOINS,
     SIGNER_PREFIX as SIGNERS, TOKEN_PREFIX as TOKENS,
 };
@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::node::Membership;
 
 /// The key of the current CA's record, which exists once the CA was replaced.
-pub(super) const AUTHORITY: &str = "_ca/authority";
+pub(crate) const AUTHORITY: &str = "_ca/authority";
 /// The key of the current rotation's record.
-pub(super) const ROTATION: &str = "_ca/rotation";
+pub(crate) const ROTATION: &str = "_ca/rotation";
 
 /// The role that a host can have in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub enum Role {
 
 /// The record of a token, `_tokens/<id>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct TokenRecord {
+pub(crate) struct TokenRecord {
     /// The public half of the secret, base64 for URLs.
     pub verifier: String,
     pub role: Role,
@@ -60,7 +60,7 @@ pub(super) struct TokenRecord {
 
 impl TokenRecord {
     /// Returns true if `expires_ms` does not apply.
-    pub(super) fn is_permanent(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         self.ephemeral_ms.is_some() && self.state != TokenState::Revoked
     }
 }
@@ -89,7 +89,7 @@ pub enum TokenState {
 
 /// The record of a joining host, `_joins/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct JoinRecord {
+pub(crate) struct JoinRecord {
     /// The address on which the host listens.
     pub address: String,
     /// The role that the host will have at the end.
@@ -115,15 +115,15 @@ pub(super) struct JoinRecord {
 
 impl JoinRecord {
     /// Marks a cancelled join in `added`. Older versions take the host for removed, and give up.
-    pub(super) const NOBODY: u64 = 0;
+    pub(crate) const NOBODY: u64 = 0;
 
     /// Returns true if only this record says that the host is ephemeral.
-    pub(super) fn awaits_registration(&self) -> bool {
+    pub(crate) fn awaits_registration(&self) -> bool {
         self.ephemeral_ms.is_some() && self.added.is_none()
     }
 
     /// Returns the member that the host `name` has become, if any.
-    pub(super) fn member(&self, name: &str, membership: &Membership) -> Option<NodeId> {
+    pub(crate) fn member(&self, name: &str, membership: &Membership) -> Option<NodeId> {
         let named = membership.members().iter().filter(|(_, member)| member.name == name);
         named.map(|(node, _)| *node).find(|node| Some(node.get()) != self.replaces)
     }
@@ -131,7 +131,7 @@ impl JoinRecord {
 
 /// The record of an ephemeral learner, `_ephemeral/<incarnation>`: see `ephemeral.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EphemeralRecord {
+pub(crate) struct EphemeralRecord {
     pub name: String,
     /// The pin of the key with which the host joins, each time.
     pub key: String,
@@ -149,7 +149,7 @@ pub(super) struct EphemeralRecord {
 
 /// The time for which leaders have not heard from a learner, by their monotonic clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Silence {
+pub(crate) struct Silence {
     /// The term of the leader that has written this.
     pub term: u64,
     /// The part of the time that passed in earlier terms.
@@ -159,7 +159,7 @@ pub(super) struct Silence {
 
 /// The record of a member that can sign, `_ca/signers/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SignerRecord {
+pub(crate) struct SignerRecord {
     /// The pin of the CA whose key the member holds.
     pub pin: String,
 }
@@ -178,7 +178,7 @@ pub enum Phase {
 
 /// The record of the current rotation, `_ca/rotation`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RotationRecord {
+pub(crate) struct RotationRecord {
     pub old_pin: String,
     pub new_pin: String,
     /// The new CA's certificate.
@@ -195,7 +195,7 @@ pub(super) struct RotationRecord {
 
 impl RotationRecord {
     /// Returns true if a member with this record has finished the current phase.
-    pub(super) fn is_done(&self, node: &NodeRecord) -> bool {
+    pub(crate) fn is_done(&self, node: &NodeRecord) -> bool {
         match self.phase {
             Phase::Issue => node.issuer.as_ref() == Some(&self.new_pin),
             Phase::Retire => node.trusts == [self.new_pin.clone()],
@@ -206,7 +206,7 @@ impl RotationRecord {
 
 /// The record about a member's certificates, `_ca/nodes/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NodeRecord {
+pub(crate) struct NodeRecord {
     /// The pins of the CAs that the member trusts, in ascending order.
     pub trusts: Vec<String>,
     /// The pin of the CA that signed the member's certificate.
@@ -234,7 +234,7 @@ pub(super) fn encode(record: &impl Serialize) -> Bytes {
 }
 
 /// Decodes a record. Returns `None` if the value is not such a record.
-pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     serde_json::from_slice(value).ok()
 }
 

@@ -39,7 +39,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const RETRY_PART: u32 = 20;
 
 /// Renews the certificate whenever it is due and the configuration requests that. Never returns.
-pub(super) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
+pub(crate) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
     let mut has_failed = false;
     loop {
         keyring.clock_steps.observe(Instant::now(), SystemTime::now());

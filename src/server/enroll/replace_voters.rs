@@ -29,7 +29,7 @@ const GIVE_UP_AFTER: Span = Span::from_secs(5);
 const GONE_AFTER: Span = Span::from_secs(10);
 
 /// Never returns.
-pub(super) async fn run(node: Node, options: LiveOptions) {
+pub(crate) async fn run(node: Node, options: LiveOptions) {
     // The last replacement of each voter that this leader has seen.
     let mut replacements: BTreeMap<NodeId, NodeId> = BTreeMap::new();
     loop {

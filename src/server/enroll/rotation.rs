@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Does this node's part of every rotation, and keeps the reason why its last attempt failed in
 /// `failure`. Never returns.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     node: Node,
     keyring: Arc<Keyring>,
     options: LiveOptions,
@@ -77,7 +77,7 @@ pub(super) async fn follow(
 }
 
 /// Returns the pin of the CA that may sign now, or `None` if the CA was never replaced.
-pub(super) fn pin_in_force(node: &Node) -> Option<String> {
+pub(crate) fn pin_in_force(node: &Node) -> Option<String> {
     let rotation = find::<RotationRecord>(node, ROTATION).map(|found| found.record);
     match rotation {
         Some(rotation) if rotation.phase != Phase::Trust => Some(rotation.new_pin),
@@ -94,7 +94,7 @@ pub(super) fn is_former_ca(node: &Node, ca: Pin) -> bool {
 
 /// Returns the members that have announced a current key. The record of a former key stays until
 /// its member deletes it, which can be after the end of the rotation.
-pub(super) fn current_signers(node: &Node) -> Vec<(String, Stored<SignerRecord>)> {
+pub(crate) fn current_signers(node: &Node) -> Vec<(String, Stored<SignerRecord>)> {
     let mut signers = list::<SignerRecord>(node, SIGNERS);
     signers.retain(|(_, it)| Pin::parse(&it.record.pin).is_some_and(|ca| !is_former_ca(node, ca)));
     signers
@@ -184,7 +184,7 @@ async fn report(node: &Node, key: &str) -> Result<(), String> {
 }
 
 /// Returns what this node has to report while it runs.
-pub(super) fn own_record(node: &Node) -> NodeRecord {
+pub(crate) fn own_record(node: &Node) -> NodeRecord {
     let credentials = node.tls().credentials();
     let reports_start = Feature::CertificateStarts.is_in(node.view().machine.format());
     let first_key = if ownership::is_recorded(node) { credentials.first_key() } else { None };
@@ -264,7 +264,7 @@ fn has_lost_key(status: &NodeStatus, keyring: &Keyring, rotation: &RotationRecor
 }
 
 /// Returns the members and joining hosts that have not finished the current phase.
-pub(super) fn waiting(
+pub(crate) fn waiting(
     node: &Node,
     status: &NodeStatus,
     rotation: &RotationRecord,
@@ -280,7 +280,7 @@ pub(super) fn waiting(
 }
 
 /// Creates the next CA and starts the rotation.
-pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollError> {
+pub(crate) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollError> {
     wait_until_current(node).await?;
     let status = node.status();
     let signer = keyring.signer(node, &status);
@@ -332,7 +332,7 @@ pub(super) async fn begin(node: &Node, keyring: &Keyring) -> Result<(), EnrollEr
 }
 
 /// Ends the current phase without waiting for the remaining members.
-pub(super) async fn force(node: &Node) -> Result<(), EnrollError> {
+pub(crate) async fn force(node: &Node) -> Result<(), EnrollError> {
     wait_until_current(node).await?;
     let Some(Stored { mut record, revision }) = find::<RotationRecord>(node, ROTATION) else {
         return Err(EnrollError::Unmet("no rotation is in progress".to_owned()));

@@ -38,7 +38,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Blocks the cluster if it turns out to be a second one. Returns when it no longer can.
 /// Drops `undecided` when a cluster with another CA would have dialed.
-pub(super) async fn watch(
+pub(crate) async fn watch(
     node: Node,
     undecided: Option<watch::Sender<()>>,
     was_split: Arc<AtomicBool>,
@@ -155,7 +155,7 @@ pub(crate) fn split_block(node: &Node) -> Option<String> {
 }
 
 /// Says that a member of another cluster dials this node, if one does.
-pub(super) fn dialed_note(status: &NodeStatus) -> Option<String> {
+pub(crate) fn dialed_note(status: &NodeStatus) -> Option<String> {
     let from = status.foreign_dialer?;
     let name = &status.name;
     Some(format!(

@@ -21,30 +21,30 @@ use crate::node::{Consistency, Node};
 /// Timeout of one read or change.
 pub(super) const TIMEOUT: Span = Span::from_secs(5);
 /// Number of records that one transaction changes.
-pub(super) const RECORDS_PER_CHANGE: usize = 32;
+pub(crate) const RECORDS_PER_CHANGE: usize = 32;
 
 /// A record, with the revision of its last change.
 #[derive(Clone, Debug)]
-pub(super) struct Stored<T> {
-    pub(super) record: T,
-    pub(super) revision: Revision,
+pub(crate) struct Stored<T> {
+    pub(crate) record: T,
+    pub(crate) revision: Revision,
 }
 
 /// Waits until this node has applied all changes that were committed before the call.
-pub(super) async fn wait_until_current(node: &Node) -> Result<(), RequestError> {
+pub(crate) async fn wait_until_current(node: &Node) -> Result<(), RequestError> {
     node.barrier(Consistency::Linearizable, TIMEOUT).await
 }
 
 /// Returns the record under a key, as this node has it. Returns `None` if there is no readable
 /// record.
-pub(super) fn find<T: DeserializeOwned>(node: &Node, key: &str) -> Option<Stored<T>> {
+pub(crate) fn find<T: DeserializeOwned>(node: &Node, key: &str) -> Option<Stored<T>> {
     let record = node.view().machine.get(key.as_bytes(), None).ok().flatten()?;
     Some(Stored { record: decode(&record.value)?, revision: record.mod_revision })
 }
 
 /// Returns all readable records under a prefix, as this node has them. The names are the keys
 /// without the prefix.
-pub(super) fn list<T: DeserializeOwned>(node: &Node, prefix: &str) -> Vec<(String, Stored<T>)> {
+pub(crate) fn list<T: DeserializeOwned>(node: &Node, prefix: &str) -> Vec<(String, Stored<T>)> {
     let found = under(node, prefix).into_iter().filter_map(|(name, record)| {
         Some((name, Stored { record: decode(&record.value)?, revision: record.mod_revision }))
     });
@@ -52,7 +52,7 @@ pub(super) fn list<T: DeserializeOwned>(node: &Node, prefix: &str) -> Vec<(Strin
 }
 
 /// Like [`list`], but leaves the values as they are stored.
-pub(super) fn under(node: &Node, prefix: &str) -> Vec<(String, Record)> {
+pub(crate) fn under(node: &Node, prefix: &str) -> Vec<(String, Record)> {
     let view = node.view();
     let selection = Selection::Prefix(bytes(prefix));
     let records = view.machine.records(&selection, None, view.machine.revision());
@@ -64,14 +64,14 @@ pub(super) fn under(node: &Node, prefix: &str) -> Vec<(String, Record)> {
 
 /// A change of several keys in one transaction.
 #[derive(Debug, Default)]
-pub(super) struct Change {
+pub(crate) struct Change {
     txn: Txn,
 }
 
 impl Change {
     /// Makes the change only if the last change of `key` had this revision. Revision 0 means that
     /// the key must not exist.
-    pub(super) fn only_if(mut self, key: &str, revision: Revision) -> Self {
+    pub(crate) fn only_if(mut self, key: &str, revision: Revision) -> Self {
         self.txn.compares.push(Compare {
             keys: Selection::Key(bytes(key)),
             field: CompareField::ModRevision(revision),
@@ -80,20 +80,20 @@ impl Change {
         self
     }
 
-    pub(super) fn put(mut self, key: &str, record: &impl Serialize) -> Self {
+    pub(crate) fn put(mut self, key: &str, record: &impl Serialize) -> Self {
         let value = encode(record);
         self.txn.then.push(TxnOperation::Put { key: bytes(key), value, lease: None });
         self
     }
 
-    pub(super) fn delete(mut self, key: &str) -> Self {
+    pub(crate) fn delete(mut self, key: &str) -> Self {
         self.txn.then.push(TxnOperation::Delete(Selection::Key(bytes(key))));
         self
     }
 
     /// Submits the change. Returns true if it was made, and false if a condition failed. After an
     /// error the change may have been made; the error says whether this is possible.
-    pub(super) async fn submit_to(self, node: &Node) -> Result<bool, RequestError> {
+    pub(crate) async fn submit_to(self, node: &Node) -> Result<bool, RequestError> {
         match node.submit(Operation::Txn(self.txn), None, TIMEOUT).await? {
             Outcome::Txn { succeeded, .. } => Ok(succeeded),
             Outcome::Duplicate => Err(RequestError::OutcomeUnknown),
@@ -114,13 +114,13 @@ const LIFE_MAX_MS: u64 = 25 * 60 * 60 * 1_000;
 
 /// Returns true if a record has expired. An expiry that is further ahead than the longest life was
 /// written by a node with a wrong clock, and counts as expired.
-pub(super) fn has_expired(expires_ms: u64, now: u64) -> bool {
+pub(crate) fn has_expired(expires_ms: u64, now: u64) -> bool {
     expires_ms <= now || expires_ms - now > LIFE_MAX_MS
 }
 
 /// Returns the time by which tokens expire, in milliseconds since 1970: the later one of this
 /// node's clock and the clock of the log.
-pub(super) fn now_ms(node: &Node) -> u64 {
+pub(crate) fn now_ms(node: &Node) -> u64 {
     let own = millis_since_1970(SystemTime::now());
     trusted_time(own, node.view().machine.wall().0)
 }

@@ -42,7 +42,7 @@ enum Found {
 }
 
 /// Returns the address of each member in the configuration file.
-pub(super) fn configured(seeds: &BTreeMap<String, Seed>) -> BTreeMap<String, String> {
+pub(crate) fn configured(seeds: &BTreeMap<String, Seed>) -> BTreeMap<String, String> {
     seeds.iter().map(|(name, seed)| (name.clone(), seed.address.clone())).collect()
 }
 
@@ -185,7 +185,7 @@ impl Node {
     }
 
     /// Records the new addresses of members whenever this node leads. Never returns.
-    pub(super) async fn record_addresses(self) {
+    pub(crate) async fn record_addresses(self) {
         let mut status = self.follow(Topic::Status);
         let mut pauses = PAUSES;
         // Without this, a short outage would sooner or later replace an address that works.

@@ -37,7 +37,7 @@ impl Alarm {
         Ok(Self { timer, rings_at: None })
     }
 
-    pub(super) fn set(&mut self, deadline: Instant, now: Instant) {
+    pub(crate) fn set(&mut self, deadline: Instant, now: Instant) {
         if !needs_setting(self.rings_at, deadline, now) {
             return;
         }

@@ -61,7 +61,7 @@ impl Auditor {
         (auditor, save)
     }
 
-    pub(super) fn write(&self, record: &AuditRecord, name_of: &dyn Fn(NodeId) -> String) {
+    pub(crate) fn write(&self, record: &AuditRecord, name_of: &dyn Fn(NodeId) -> String) {
         let mut parts = describe(&record.intervention, name_of);
         if parts.is_empty() || record.index.get() <= self.last.load(Ordering::SeqCst) {
             return;

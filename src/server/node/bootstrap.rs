@@ -60,19 +60,19 @@ pub enum Past {
 
 impl Past {
     /// Returns true if the node has a list of `voters`.
-    pub(super) fn has_voter_list(&self) -> bool {
+    pub(crate) fn has_voter_list(&self) -> bool {
         matches!(self, Self::Declared | Self::DeclaredOnce | Self::DeclaredForRestore)
     }
 }
 
 /// A blank node that looks for its cluster.
-pub(super) struct BlankNode<'a> {
-    pub(super) cluster_name: String,
-    pub(super) name: String,
-    pub(super) seeds: BTreeMap<String, Seed>,
-    pub(super) tls: &'a LiveTls,
-    pub(super) peer_auth: &'a Arc<NodePeerAuth>,
-    pub(super) starting: &'a Starting,
+pub(crate) struct BlankNode<'a> {
+    pub(crate) cluster_name: String,
+    pub(crate) name: String,
+    pub(crate) seeds: BTreeMap<String, Seed>,
+    pub(crate) tls: &'a LiveTls,
+    pub(crate) peer_auth: &'a Arc<NodePeerAuth>,
+    pub(crate) starting: &'a Starting,
 }
 
 /// The result of one round of questions.
@@ -90,7 +90,7 @@ struct Round {
 /// Returns the cluster's identity once it is known. Retries for ever while members are missing, or
 /// while the cluster does not know this node. Publishes what it waits for, because an operator may
 /// start or add hosts at any time.
-pub(super) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
+pub(crate) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, StartError> {
     let seeds = newcomer.seeds.clone();
     let own = newcomer.peer_auth.claim();
     let wall = Clock.now().wall;

@@ -14,15 +14,15 @@ type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 
 /// The last report of each member. It expires, because the message that withdraws it may be lost.
 #[derive(Debug, Default)]
-pub(super) struct ReceivedConcerns(Mutex<Reports>);
+pub(crate) struct ReceivedConcerns(Mutex<Reports>);
 
 impl ReceivedConcerns {
-    pub(super) fn record(&self, peer: NodeId, term: Term, concerns: Vec<Concern>) {
+    pub(crate) fn record(&self, peer: NodeId, term: Term, concerns: Vec<Concern>) {
         lock(&self.0).entry(peer).or_default().set((term, concerns));
     }
 
     /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
-    pub(super) fn forget(&self, peer: NodeId) {
+    pub(crate) fn forget(&self, peer: NodeId) {
         lock(&self.0).remove(&peer);
     }
 }

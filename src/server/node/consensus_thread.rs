@@ -17,7 +17,7 @@ use super::runner::Runner;
 use super::threads::report_end;
 
 /// The running thread. If it is dropped before `run`, the thread ends and closes all connections.
-pub(super) struct ConsensusThread {
+pub(crate) struct ConsensusThread {
     runtime: Handle,
     runner: oneshot::Sender<Runner>,
     thread: JoinHandle<()>,
@@ -25,7 +25,7 @@ pub(super) struct ConsensusThread {
 
 impl ConsensusThread {
     /// Starts the thread. It serves the tasks of its runtime, and waits for the replica.
-    pub(super) fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let alarm = {
@@ -54,7 +54,7 @@ impl ConsensusThread {
     }
 
     /// Calls `start`. The tasks and sockets that it creates belong to this thread.
-    pub(super) fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
+    pub(crate) fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
         let _context = self.runtime.enter();
         start()
     }

@@ -39,7 +39,7 @@ impl Signs {
         Self { quiet_from: Instant::now() + LISTEN.as_duration(), dialer: None, survivor: None }
     }
 
-    pub(super) fn dialed(&mut self, dialer: Obstacle) {
+    pub(crate) fn dialed(&mut self, dialer: Obstacle) {
         self.quiet_from = Instant::now() + DIALS_AGAIN_WITHIN;
         self.dialer = Some(dialer);
     }
@@ -117,7 +117,7 @@ impl fmt::Display for Obstacle {
 }
 
 /// Returns the cluster's identity once it is known, and publishes meanwhile what is missing.
-pub(super) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Genesis {
+pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Genesis {
     let mut pauses = PAUSES;
     loop {
         let own = node.peer_auth.claim();

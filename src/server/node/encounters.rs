@@ -38,7 +38,7 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T> Recent<T> {
-    pub(super) fn set(&mut self, value: T) {
+    pub(crate) fn set(&mut self, value: T) {
         self.0 = Some((value, Instant::now()));
     }
 

@@ -33,10 +33,10 @@ struct Former {
 
 /// The current members, and the removed ones whose names are not stored yet.
 #[derive(Default)]
-pub(super) struct SeenMembers(BTreeMap<NodeId, Former>);
+pub(crate) struct SeenMembers(BTreeMap<NodeId, Former>);
 
 impl SeenMembers {
-    pub(super) fn in_log(log: &RecoveredLog) -> Self {
+    pub(crate) fn in_log(log: &RecoveredLog) -> Self {
         let later = log.entries.iter().filter_map(|entry| match &entry.payload {
             Payload::Membership(membership) => Some::<&Membership>(membership),
             Payload::Command(_) | Payload::Empty => None,
@@ -85,7 +85,7 @@ impl NodeStatus {
 
 impl Node {
     /// Stores the names of removed members whenever this node leads. Never returns.
-    pub(super) async fn record_former_members(self, mut seen: SeenMembers) {
+    pub(crate) async fn record_former_members(self, mut seen: SeenMembers) {
         let mut changes = self.follow(Topic::Status);
         loop {
             let status = self.status();

@@ -60,7 +60,7 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Gives up the empty pages of the calling thread, and returns those to the system that have been
 /// free for a second. mimalloc has no timer, so an idle thread would keep them for hours.
-pub(super) fn collect() {
+pub(crate) fn collect() {
     // SAFETY: any thread may call this at any time. It touches no block that is in use.
     unsafe { mi_collect(false) }
 }

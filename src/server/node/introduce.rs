@@ -32,21 +32,21 @@ use crate::pki::{LiveTls, Pin};
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The data with which this node introduces itself to others.
-pub(super) struct Introducer {
-    pub(super) tls: LiveTls,
-    pub(super) cluster_name: String,
-    pub(super) name: String,
-    pub(super) peer_auth: Arc<NodePeerAuth>,
-    pub(super) hints: Arc<AddressHints>,
+pub(crate) struct Introducer {
+    pub(crate) tls: LiveTls,
+    pub(crate) cluster_name: String,
+    pub(crate) name: String,
+    pub(crate) peer_auth: Arc<NodePeerAuth>,
+    pub(crate) hints: Arc<AddressHints>,
     /// Holds a permit if the leader should compare the announced addresses with the recorded ones.
-    pub(super) address_announced: Notify,
+    pub(crate) address_announced: Notify,
     /// Time after which a leader counts a silent member as inactive.
-    pub(super) member_timeout: Span,
+    pub(crate) member_timeout: Span,
 }
 
 impl Introducer {
     /// Returns a hello that only asks who the node `to_name` is.
-    pub(super) fn hello(&self, to_name: &str) -> Hello {
+    pub(crate) fn hello(&self, to_name: &str) -> Hello {
         Hello {
             class: LinkClass::Bootstrap,
             cluster_name: self.cluster_name.clone(),

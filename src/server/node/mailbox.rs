@@ -22,14 +22,14 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 /// The response to a caller's request.
-pub(super) type RequestResult = Result<Outcome, RequestError>;
+pub(crate) type RequestResult = Result<Outcome, RequestError>;
 
 /// The response to a membership request.
-pub(super) type MembersResult = Result<MembersReply, RequestError>;
+pub(crate) type MembersResult = Result<MembersReply, RequestError>;
 
 /// One item for the replica thread.
 #[derive(Debug)]
-pub(super) enum Mail {
+pub(crate) enum Mail {
     /// An event with a ticket, and where to send its response.
     Request(Event, Ticket, oneshot::Sender<RequestResult>),
     /// A membership request, and where to send its reply.
@@ -50,21 +50,21 @@ pub(super) enum Mail {
 
 /// The sending side of the mailbox. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Mailbox {
+pub(crate) struct Mailbox {
     sender: UnboundedSender<Mail>,
     waiting: Arc<AtomicUsize>,
 }
 
 /// The receiving side of the mailbox.
 #[derive(Debug)]
-pub(super) struct Inbox {
+pub(crate) struct Inbox {
     receiver: UnboundedReceiver<Mail>,
     waiting: Arc<AtomicUsize>,
 }
 
 impl Mailbox {
     /// Creates a mailbox and its receiving side.
-    pub(super) fn new() -> (Self, Inbox) {
+    pub(crate) fn new() -> (Self, Inbox) {
         let (sender, receiver) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
         (Self { sender, waiting: Arc::clone(&waiting) }, Inbox { receiver, waiting })
@@ -72,7 +72,7 @@ impl Mailbox {
 
     /// Sends a caller's request without waiting. Fails if the mailbox is full or the node has
     /// stopped.
-    pub(super) fn try_send(&self, mail: Mail, priority: Priority) -> Result<(), RequestError> {
+    pub(crate) fn try_send(&self, mail: Mail, priority: Priority) -> Result<(), RequestError> {
         if self.is_full(priority) {
             return Err(RequestError::TooManyRequests);
         }
@@ -82,37 +82,37 @@ impl Mailbox {
 
     /// Sends an event without waiting. Returns false if the event was dropped, because the mailbox
     /// is full or the node has stopped.
-    pub(super) fn send_event(&self, event: Event) -> bool {
+    pub(crate) fn send_event(&self, event: Event) -> bool {
         !self.is_full(Priority::Application) && self.send(Mail::OneWay(event))
     }
 
     /// Sends an event even if the mailbox is full. Use this only for events whose number is limited
     /// otherwise. Returns false if the node has stopped.
-    pub(super) fn send_always(&self, event: Event) -> bool {
+    pub(crate) fn send_always(&self, event: Event) -> bool {
         self.send(Mail::OneWay(event))
     }
 
     /// Sends the watchdog's check even if the mailbox is full: few are sent within its limit.
-    pub(super) fn check_threads(&self, response: oneshot::Sender<()>) {
+    pub(crate) fn check_threads(&self, response: oneshot::Sender<()>) {
         // If the node has stopped, the response's sender is dropped, and the watchdog notices that.
         self.send(Mail::CheckThreads(response));
     }
 
     /// Asks the threads to return unused memory and disk space, unless the mailbox is full.
     /// `raft.log` shrinks only if that frees `log_bytes_min`.
-    pub(super) fn shrink(&self, log_bytes_min: u64) {
+    pub(crate) fn shrink(&self, log_bytes_min: u64) {
         // The next request follows soon.
         let _ = self.try_send(Mail::Shrink { log_bytes_min }, Priority::Application);
     }
 
     /// Asks the replica thread to defragment its memory, even if the mailbox is full.
-    pub(super) fn defragment(&self) {
+    pub(crate) fn defragment(&self) {
         // If the node has stopped, there is nothing to do.
         self.send(Mail::Defragment);
     }
 
     /// Asks the replica thread to stop.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         // If the node has already stopped, there is nothing to do.
         self.send(Mail::Stop);
     }
@@ -133,24 +133,24 @@ impl Mailbox {
 }
 
 impl Inbox {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.receiver.is_empty()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.receiver.len()
     }
 
     /// Waits for the next item. Returns `None` if all senders are gone. Nothing is lost if the
     /// future is dropped.
-    pub(super) async fn receive(&mut self) -> Option<Mail> {
+    pub(crate) async fn receive(&mut self) -> Option<Mail> {
         let mail = self.receiver.recv().await?;
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         Some(mail)
     }
 
     /// Returns the next item, or `None` if the mailbox is empty.
-    pub(super) fn try_receive(&mut self) -> Option<Mail> {
+    pub(crate) fn try_receive(&mut self) -> Option<Mail> {
         let mail = self.receiver.try_recv().ok()?;
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         Some(mail)

@@ -19,22 +19,22 @@ use super::{Clock, Past};
 use crate::peer::{LinkChange, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
-pub(super) struct NodePeerAuth {
+pub(crate) struct NodePeerAuth {
     known_peers: Mutex<Arc<Mutex<KnownPeers>>>,
     /// False while the node loads its files. Its members may be outdated until then.
     has_replica: AtomicBool,
     /// The applied state, once the node runs.
-    pub(super) view: OnceLock<Arc<RwLock<View>>>,
+    pub(crate) view: OnceLock<Arc<RwLock<View>>>,
     /// The last claim of each node that sent a hello while this one was blank.
     hellos: Mutex<BTreeMap<String, Claim>>,
     /// Notified only about news, because blank nodes would otherwise wake each other without end.
     pub(super) hellos_changed: Notify,
-    pub(super) self_probe: SelfProbe,
+    pub(crate) self_probe: SelfProbe,
     past: Past,
     signs: Mutex<Signs>,
     encounters: Mutex<Encounters>,
     /// Holds a permit if a node of another cluster has sent an overlap.
-    pub(super) overlap_reported: Notify,
+    pub(crate) overlap_reported: Notify,
     /// True once this process and a member of its cluster have accepted each other.
     was_accepted: AtomicBool,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
@@ -49,7 +49,7 @@ pub(super) struct NodePeerAuth {
 
 /// A report of other nodes about this node.
 #[derive(Debug)]
-pub(super) enum PeerReport {
+pub(crate) enum PeerReport {
     /// The process must end.
     Ended(Ended),
     /// True: so many voters report the removal of this node that the others are no quorum. False:
@@ -58,12 +58,12 @@ pub(super) enum PeerReport {
 }
 
 /// Recognizes the hellos that this daemon has sent to itself.
-pub(super) struct SelfProbe {
+pub(crate) struct SelfProbe {
     /// A random boot marks each hello, because a copy can have the same real boot as the original.
     /// Nobody remembers the claim of an introduction.
-    pub(super) under_way: Mutex<BTreeSet<Boot>>,
+    pub(crate) under_way: Mutex<BTreeSet<Boot>>,
     /// Holds a permit if a peer has refused this daemon in the way in which it refuses a copy.
-    pub(super) due: Notify,
+    pub(crate) due: Notify,
 }
 
 impl SelfProbe {
@@ -79,7 +79,7 @@ impl SelfProbe {
 
 impl NodePeerAuth {
     /// Creates the `PeerAuth` of a node. `voters_before` are the voters in its log.
-    pub(super) fn new(
+    pub(crate) fn new(
         known_peers: KnownPeers,
         voters_before: BTreeSet<String>,
         past: &Past,
@@ -107,7 +107,7 @@ impl NodePeerAuth {
     }
 
     /// Uses the known peers of the replica, and accepts links from now on.
-    pub(super) fn set_known_peers(&self, known_peers: Arc<Mutex<KnownPeers>>) {
+    pub(crate) fn set_known_peers(&self, known_peers: Arc<Mutex<KnownPeers>>) {
         *lock(&self.known_peers) = known_peers;
         self.has_replica.store(true, Ordering::Release);
     }
@@ -123,11 +123,11 @@ impl NodePeerAuth {
         lock(&self.signs)
     }
 
-    pub(super) fn encounters(&self) -> MutexGuard<'_, Encounters> {
+    pub(crate) fn encounters(&self) -> MutexGuard<'_, Encounters> {
         lock(&self.encounters)
     }
 
-    pub(super) fn first_epoch(&self) -> Option<Epoch> {
+    pub(crate) fn first_epoch(&self) -> Option<Epoch> {
         lock(&self.known_peers()).first_epoch()
     }
 

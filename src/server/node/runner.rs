@@ -59,9 +59,9 @@ pub(super) struct Gauges {
 /// The parts of a status that never change.
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
-    pub(super) name: String,
-    pub(super) cluster_name: String,
-    pub(super) data_dir: String,
+    pub(crate) name: String,
+    pub(crate) cluster_name: String,
+    pub(crate) data_dir: String,
     pub(super) reserve_bytes: u64,
     pub(super) store_bytes_max: u64,
     pub(super) started: Instant,
@@ -69,8 +69,8 @@ pub(super) struct Facts {
 
 /// The replica thread and all that it owns.
 pub(super) struct Runner {
-    pub(super) replica: Replica,
-    pub(super) shared: Arc<NodeInner>,
+    pub(crate) replica: Replica,
+    pub(crate) shared: Arc<NodeInner>,
     pub(super) inbox: Inbox,
     /// Messages and events from `peer/`. While this queue is full, nothing is read from members.
     pub(super) inbound: Receiver<Inbound>,
@@ -82,7 +82,7 @@ pub(super) struct Runner {
     /// The queue of the saver thread. Holds at most one save, and one job for each snapshot in
     /// transfer.
     pub(super) saves: Sender<Work>,
-    pub(super) links: Arc<Links>,
+    pub(crate) links: Arc<Links>,
     pub(super) gauges: Gauges,
     pub(super) facts: Facts,
     pub(super) contacts: BTreeMap<NodeId, Member>,

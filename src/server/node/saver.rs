@@ -31,11 +31,11 @@ pub(super) enum Work {
 /// The saver thread and all that it owns.
 pub(super) struct Saver {
     pub(super) store: StateStore,
-    pub(super) path: PathBuf,
-    pub(super) identity: Identity,
+    pub(crate) path: PathBuf,
+    pub(crate) identity: Identity,
     pub(super) queue: Receiver<Work>,
     pub(super) open_snapshots: OpenSnapshots,
-    pub(super) mailbox: Mailbox,
+    pub(crate) mailbox: Mailbox,
 }
 
 impl Saver {

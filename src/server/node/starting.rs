@@ -11,7 +11,7 @@ use super::{Obstacle, Past};
 #[derive(Clone, Debug)]
 pub struct Starting {
     status: watch::Sender<StartStatus>,
-    pub(super) past: Past,
+    pub(crate) past: Past,
 }
 
 /// The progress of a node's start.
@@ -142,7 +142,7 @@ impl Starting {
         self.status.subscribe()
     }
 
-    pub(super) fn is(&self, incarnation: NodeId) {
+    pub(crate) fn is(&self, incarnation: NodeId) {
         self.status.send_modify(|status| status.incarnation = Some(incarnation));
     }
 

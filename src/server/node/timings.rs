@@ -61,7 +61,7 @@ pub fn observe(histogram: &Histogram, span: Span) {
 
 impl Timings {
     /// Notes that `revision` is visible to watchers since `at`.
-    pub(super) fn published(&self, revision: Revision, at: Instant) {
+    pub(crate) fn published(&self, revision: Revision, at: Instant) {
         let mut published = self.published_revisions();
         if published.len() == PUBLISHED_MAX {
             published.pop_front();
@@ -91,7 +91,7 @@ impl Timings {
 
 /// Measures the time from a heartbeat until its response, for each member.
 #[derive(Debug, Default)]
-pub(super) struct RoundTrips {
+pub(crate) struct RoundTrips {
     peers: BTreeMap<NodeId, RoundTrip>,
 }
 
@@ -105,7 +105,7 @@ struct RoundTrip {
 
 impl RoundTrips {
     /// Replaces the list of members. The histograms of removed members are dropped.
-    pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Member>, all: &PeerHistograms) {
+    pub(crate) fn set_members(&mut self, members: &BTreeMap<NodeId, Member>, all: &PeerHistograms) {
         self.peers.retain(|node, peer| {
             let is_kept = members.get(node).is_some_and(|member| member.name == peer.name);
             if !is_kept {
@@ -123,7 +123,7 @@ impl RoundTrips {
     }
 
     /// Notes a message that is sent to a member. Most messages need no reading of the clock.
-    pub(super) fn sent(&mut self, to: NodeId, message: &PeerMessage, now: impl Fn() -> Instant) {
+    pub(crate) fn sent(&mut self, to: NodeId, message: &PeerMessage, now: impl Fn() -> Instant) {
         if let Some(message) = message.raft()
             && let Body::Heartbeat { .. } = message.body
             && let Some(peer) = self.peers.get_mut(&to)
@@ -133,7 +133,7 @@ impl RoundTrips {
     }
 
     /// Notes a message that a member has sent.
-    pub(super) fn received(&mut self, from: NodeId, message: &PeerMessage, now: Instant) {
+    pub(crate) fn received(&mut self, from: NodeId, message: &PeerMessage, now: Instant) {
         if let Some(message) = message.raft()
             && let Body::HeartbeatResponse { .. } = message.body
             && let Some(peer) = self.peers.get_mut(&from)
@@ -145,7 +145,7 @@ impl RoundTrips {
 
     /// Notes that the connection to a member has ended or begun: the response to an earlier
     /// heartbeat may be lost.
-    pub(super) fn reconnected(&mut self, node: NodeId) {
+    pub(crate) fn reconnected(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.sent = None;
         }

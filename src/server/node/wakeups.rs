@@ -29,7 +29,7 @@ pub enum Topic {
 
 /// All tasks that wait for changes on one node.
 #[derive(Debug)]
-pub(super) struct Wakeups {
+pub(crate) struct Wakeups {
     waiting: Mutex<Waiting>,
 }
 
@@ -80,7 +80,7 @@ impl Wakeups {
     }
 
     /// Wakes all tasks that these changes affect.
-    pub(super) fn publish(&self, published: &Published, machine: &StateMachine) {
+    pub(crate) fn publish(&self, published: &Published, machine: &StateMachine) {
         let mut waiting = self.waiting();
         let mut woken = std::mem::take(&mut waiting.woken);
         for events in &published.events {

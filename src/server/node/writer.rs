@@ -41,12 +41,12 @@ const FULL_DISK_RETRY: Span = Span::from_millis(200);
 /// The writer thread and all that it owns.
 pub(super) struct Writer {
     pub(super) store: RaftStore,
-    pub(super) path: PathBuf,
-    pub(super) identity: Identity,
+    pub(crate) path: PathBuf,
+    pub(crate) identity: Identity,
     pub(super) queue: Receiver<Write>,
     /// Batches that were received but must be written separately from the ones before them.
     pub(super) next: VecDeque<Batch>,
-    pub(super) mailbox: Mailbox,
+    pub(crate) mailbox: Mailbox,
     /// Duration of the last write, in microseconds.
     pub(super) last_write: Arc<AtomicU64>,
     /// The durations of all writes.

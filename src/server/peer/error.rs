@@ -137,7 +137,7 @@ pub enum PeerFault {
 impl PeerError {
     /// Returns true if the error is expected in normal operation: the peer is down or not ready
     /// yet, or the members have changed. The status reports a link that stays down.
-    pub(super) fn is_ordinary(self) -> bool {
+    pub(crate) fn is_ordinary(self) -> bool {
         use HelloRefusal::{NotReady, Removed, Unknown, WrongNode};
 
         matches!(

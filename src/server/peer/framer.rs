@@ -17,7 +17,7 @@ use super::window::Window;
 const WRITE_BYTES: usize = 256 * 1024;
 
 /// What one connection still has to send, apart from the messages in the outbox.
-pub(super) struct Framer {
+pub(crate) struct Framer {
     /// `None` if the peer can read only whole messages, and sends no receipts.
     window: Option<Window>,
     /// The message whose first fragments were sent, and the rest of its frame.
@@ -27,14 +27,14 @@ pub(super) struct Framer {
 
 impl Framer {
     /// `format` is the newest one that both nodes can read.
-    pub(super) fn new(format: u32, now: Instant) -> Self {
+    pub(crate) fn new(format: u32, now: Instant) -> Self {
         let window = Feature::Fragments.is_in(format).then(|| Window::new(now));
         Self { window, unfinished: None, receipts_owed: 0 }
     }
 
     /// Appends the frames that may be sent now, up to the size of one write. `share` is this node's
     /// smallest window.
-    pub(super) fn fill(
+    pub(crate) fn fill(
         &mut self,
         buffer: &mut BytesMut,
         outbox: &Outbox,
@@ -99,17 +99,17 @@ impl Framer {
 
     /// Gives up the message whose last fragment was not sent, and returns it. The peer never
     /// delivers a part of a message, so another connection may send the message from its start.
-    pub(super) fn take_unfinished(&mut self) -> Option<PeerMessage> {
+    pub(crate) fn take_unfinished(&mut self) -> Option<PeerMessage> {
         self.unfinished.take().map(|(message, _)| message)
     }
 
     /// Handles the peer's request for a receipt.
-    pub(super) fn receipt_requested(&mut self) {
+    pub(crate) fn receipt_requested(&mut self) {
         self.receipts_owed += 1;
     }
 
     /// Handles a receipt of the peer.
-    pub(super) fn receipt(&mut self, share: u32, now: Instant) -> Result<(), WireError> {
+    pub(crate) fn receipt(&mut self, share: u32, now: Instant) -> Result<(), WireError> {
         let window = self.window.as_mut().ok_or(WireError::UnknownKind("frame"))?;
         window.receipt(share as usize, now)
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use quorumd_base::{Rng, Span};
 
 /// Returns a random duration from `least` to `most`.
-pub(super) fn between(rng: &mut Rng, least: Duration, most: Duration) -> Duration {
+pub(crate) fn between(rng: &mut Rng, least: Duration, most: Duration) -> Duration {
     let micros = |duration| Span::from_duration(duration).as_micros();
     Duration::from_micros(rng.between(micros(least), micros(most)))
 }
 
 /// Returns a random duration from half of `most` to `most`.
-pub(super) fn upper_half(rng: &mut Rng, most: Duration) -> Duration {
+pub(crate) fn upper_half(rng: &mut Rng, most: Duration) -> Duration {
     between(rng, most / 2, most)
 }
 

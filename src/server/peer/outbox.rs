@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 ///
 /// - A closed outbox is never opened again.
 /// - Each queue has its own bound, so bulky messages never take the space of urgent ones.
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     state: Mutex<State>,
     frames_max: usize,
     /// Holds a permit if something has changed since the reader last looked.
@@ -38,12 +38,12 @@ impl State {
 
 impl Outbox {
     /// Returns an empty outbox that accepts at most `frames_max` messages into each queue.
-    pub(super) fn new(frames_max: usize) -> Self {
+    pub(crate) fn new(frames_max: usize) -> Self {
         Self { state: Mutex::default(), frames_max, changed: Notify::new() }
     }
 
     /// Queues a message. Returns false if the message was dropped.
-    pub(super) fn push(&self, message: PeerMessage) -> bool {
+    pub(crate) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.lock();
         let State { urgent, bulky, is_closed, dropped } = &mut *state;
         let queue = if message.is_bulky() { bulky } else { urgent };
@@ -68,26 +68,26 @@ impl Outbox {
     }
 
     /// Returns the bulky message that was taken last to the front of its queue.
-    pub(super) fn put_back(&self, message: PeerMessage) {
+    pub(crate) fn put_back(&self, message: PeerMessage) {
         self.lock().bulky.push_front(message);
     }
 
     /// Waits until a message was queued or the outbox was closed. May return early.
-    pub(super) async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 
     /// Waits until there are messages, or until the outbox is closed.
-    pub(super) async fn filled(&self) {
+    pub(crate) async fn filled(&self) {
         self.wait_until(|state| state.len() > 0 || state.is_closed).await;
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }
 
     /// Waits until the outbox is closed.
-    pub(super) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.wait_until(|state| state.is_closed).await;
     }
 
@@ -99,7 +99,7 @@ impl Outbox {
     }
 
     /// Drops the queued messages, because their connection has ended.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.lock();
         state.dropped += state.len() as u64;
         state.urgent.clear();
@@ -107,13 +107,13 @@ impl Outbox {
     }
 
     /// Accepts no more messages. The queued ones can still be taken.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// Returns the number of queued messages, and the number of messages dropped so far.
-    pub(super) fn counts(&self) -> (usize, u64) {
+    pub(crate) fn counts(&self) -> (usize, u64) {
         let state = self.lock();
         (state.len(), state.dropped)
     }

@@ -35,7 +35,7 @@ const NO_ADDRESS: PeerError = PeerError::Unreachable(io::ErrorKind::NotFound);
 
 /// Sets the options with which small frames are sent at once, and a peer that vanished without
 /// closing is detected.
-pub(super) fn prepare(socket: &TcpStream) -> io::Result<()> {
+pub(crate) fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;

@@ -37,7 +37,7 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the smallest window of each connection of a node that has this many peers. All its
 /// connections may pass through one slow link.
-pub(super) fn share_among(peers: usize) -> usize {
+pub(crate) fn share_among(peers: usize) -> usize {
     (SHARED_BYTES / peers.max(1)).max(BYTES_MIN)
 }
 
@@ -120,7 +120,7 @@ impl Window {
     }
 
     /// Handles a receipt. Within one round trip, the receipts double the window or halve it.
-    pub(super) fn receipt(&mut self, peer_share: usize, now: Instant) -> Result<(), WireError> {
+    pub(crate) fn receipt(&mut self, peer_share: usize, now: Instant) -> Result<(), WireError> {
         let unrequested = WireError::Malformed("a receipt that was not requested");
         let (requested_at, bytes) = self.requests.pop_front().ok_or(unrequested)?;
         let took = now.duration_since(requested_at);

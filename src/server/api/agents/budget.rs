@@ -33,7 +33,7 @@ const SENT_BYTES: f64 = 65_536.0;
 /// The renewals per second that the shortest lease needs.
 const RENEWALS_PER_LEASE: u64 = 3;
 /// Largest number of open requests of one class on one connection.
-pub(super) const OPEN_PER_AGENT_MAX: u32 = 1_024;
+pub(crate) const OPEN_PER_AGENT_MAX: u32 = 1_024;
 /// A rule may have the idempotency keys of so many seconds at `max_rate`, with their releases.
 const IDEMPOTENCY_SECONDS: u64 = 2 * limits::IDEMPOTENCY_MILLIS_MIN / 1_000;
 /// The limit of a rule without `max_rate`, whose default is meant for bursts. These take 250 MB.
@@ -46,7 +46,7 @@ const _: () = assert!(
 );
 
 /// Returns how many idempotency keys and tombstones the agents of a rule may have.
-pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
+pub(crate) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
     if rule.has_default_rate {
         return IDEMPOTENCY_KEYS_DEFAULT;
     }
@@ -55,7 +55,7 @@ pub(super) fn idempotency_keys_max(rule: &AgentRuleOptions) -> usize {
 
 /// Each class of requests has its own budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
+pub(crate) enum Class {
     Ordinary,
     /// Renewals, releases and reports.
     Holder,
@@ -66,13 +66,13 @@ pub(super) enum Class {
 
 /// Counts things up to a limit that a reload may change.
 #[derive(Default)]
-pub(super) struct Count(Arc<AtomicU64>);
+pub(crate) struct Count(Arc<AtomicU64>);
 
 /// One of these things.
-pub(super) struct Slot(Arc<AtomicU64>);
+pub(crate) struct Slot(Arc<AtomicU64>);
 
 impl Count {
-    pub(super) fn take(&self, max: u64) -> Option<Slot> {
+    pub(crate) fn take(&self, max: u64) -> Option<Slot> {
         let slot = Slot(self.0.clone());
         (self.0.fetch_add(1, Ordering::Relaxed) < max).then_some(slot)
     }
@@ -86,16 +86,16 @@ impl Drop for Slot {
 
 /// What a rule or an agent uses of one class.
 #[derive(Default)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     open: Count,
     paid_at: Mutex<Option<Instant>>,
 }
 
 /// The budgets, by [`Class`].
-pub(super) type Budgets = [Arc<Budget>; 3];
+pub(crate) type Budgets = [Arc<Budget>; 3];
 
 impl Budget {
-    pub(super) fn open_requests(&self) -> u64 {
+    pub(crate) fn open_requests(&self) -> u64 {
         self.open.0.load(Ordering::Relaxed)
     }
 
@@ -111,7 +111,7 @@ impl Budget {
 }
 
 /// An admitted request, which is open until its response has been sent.
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     of_rule: Arc<Budget>,
     of_agent: Arc<Budget>,
     max_rate: f64,
@@ -121,7 +121,7 @@ pub(super) struct Ticket {
 
 impl Ticket {
     /// Admits a request, or returns the name of the limit.
-    pub(super) fn new(
+    pub(crate) fn new(
         rule: &AgentRuleOptions,
         class: Class,
         of_rule_and_agent: [&Budgets; 2],
@@ -155,13 +155,13 @@ impl Ticket {
     }
 
     /// Waits until the request fits the rate.
-    pub(super) async fn until_due(&self) {
+    pub(crate) async fn until_due(&self) {
         if !self.delay.is_zero() {
             tokio::time::sleep(self.delay).await;
         }
     }
 
-    pub(super) fn charge_received(&self, bytes: usize) {
+    pub(crate) fn charge_received(&self, bytes: usize) {
         self.charge(bytes as f64 / RECEIVED_BYTES);
     }
 
@@ -175,7 +175,7 @@ impl Ticket {
 
 /// What an unsent response counts against.
 #[derive(Clone)]
-pub(super) enum Charge {
+pub(crate) enum Charge {
     /// That of a session or a refusal.
     Slot {
         _slot: Option<Arc<Slot>>,
@@ -184,7 +184,7 @@ pub(super) enum Charge {
 }
 
 /// A body whose bytes keep their charge, because HTTP/2 may queue them after the body's end.
-pub(super) struct ChargedBody(pub Body, pub Charge);
+pub(crate) struct ChargedBody(pub Body, pub Charge);
 
 struct ChargedBytes {
     bytes: Bytes,

@@ -28,7 +28,7 @@ const RECHECK_EVERY: Duration = Duration::from_secs(3);
 const MEMBERS_MAX: usize = 16;
 
 /// Runs as long as the port for agents is open.
-pub(super) async fn compare_rules(services: &Services) -> Infallible {
+pub(crate) async fn compare_rules(services: &Services) -> Infallible {
     let mut reloads = services.host.access_changes();
     let mut turn = usize::from(random_u64() as u16);
     loop {

@@ -41,7 +41,7 @@ struct Tables {
 
 /// Why a connection has ended before it had a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Rejection {
+pub(crate) enum Rejection {
     OpenFiles,
     /// The agent has rejected the CA of this member.
     OtherCa,
@@ -49,7 +49,7 @@ pub(super) enum Rejection {
 }
 
 /// What a handshake has shown.
-pub(super) struct Handshake {
+pub(crate) struct Handshake {
     pub ip: IpAddr,
     /// The key that the agent has proved.
     pub key: String,
@@ -58,14 +58,14 @@ pub(super) struct Handshake {
 }
 
 /// What an agent says about itself in its first request.
-pub(super) struct Greeting {
+pub(crate) struct Greeting {
     pub host: String,
     pub version: Option<String>,
     token_ca: Option<String>,
 }
 
 /// One connection of an agent.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub number: u64,
     pub rule: String,
     pub since: Instant,
@@ -77,7 +77,7 @@ pub(super) struct Connection {
 }
 
 impl Greeting {
-    pub(super) fn new(host: &str, headers: &HeaderMap) -> Self {
+    pub(crate) fn new(host: &str, headers: &HeaderMap) -> Self {
         let word = |name| {
             let text = headers.get(name)?.to_str().ok()?;
             let is_word = (1..=WORD_BYTES_MAX).contains(&text.len())
@@ -91,7 +91,7 @@ impl Greeting {
 impl Connection {
     /// Returns true if the agent's token does not name `current`. An agent that does not say which
     /// CA its token names is of 0.5.0, and accepts no other one in a handshake.
-    pub(super) fn has_outdated_ca(&self, current: Option<&str>) -> bool {
+    pub(crate) fn has_outdated_ca(&self, current: Option<&str>) -> bool {
         let stated = self.greeting.get().and_then(|greeting| greeting.token_ca.as_deref());
         stated.or(self.handshake.ca.as_deref()) != current
     }
@@ -99,7 +99,7 @@ impl Connection {
 
 impl Roster {
     /// Adds a connection, which stays until [`leave`](Self::leave).
-    pub(super) fn enter(&self, rule: &str, handshake: Handshake) -> Arc<Connection> {
+    pub(crate) fn enter(&self, rule: &str, handshake: Handshake) -> Arc<Connection> {
         let mut tables = lock(&self.0);
         let connection = Arc::new(Connection {
             number: tables.next_number,
@@ -115,29 +115,29 @@ impl Roster {
         connection
     }
 
-    pub(super) fn leave(&self, connection: &Connection) {
+    pub(crate) fn leave(&self, connection: &Connection) {
         let mut tables = lock(&self.0);
         tables.connections.remove(&connection.number);
         tables.key_uses.insert(connection.handshake.key.clone(), Instant::now());
     }
 
     /// Returns the connections from the number `first` on.
-    pub(super) fn connections(&self, first: u64) -> Vec<Arc<Connection>> {
+    pub(crate) fn connections(&self, first: u64) -> Vec<Arc<Connection>> {
         lock(&self.0).connections.range(first..).map(|(_, it)| it.clone()).collect()
     }
 
     /// Notes that an agent has proved a listed key, even if a limit then refuses it.
-    pub(super) fn note_key_use(&self, key: &str) {
+    pub(crate) fn note_key_use(&self, key: &str) {
         lock(&self.0).key_uses.insert(key.to_owned(), Instant::now());
     }
 
     /// Returns when a connection with this key has last begun or ended.
-    pub(super) fn last_key_use(&self, key: &str) -> Option<Instant> {
+    pub(crate) fn last_key_use(&self, key: &str) -> Option<Instant> {
         lock(&self.0).key_uses.get(key).copied()
     }
 
     /// Forgets the keys that no rule lists any more, so that the configuration bounds their number.
-    pub(super) fn forget_revoked_keys(&self, rules: &AccessRules) {
+    pub(crate) fn forget_revoked_keys(&self, rules: &AccessRules) {
         let listed = BTreeSet::from_iter(rules.agent_rules().flat_map(|rule| &rule.keys));
         lock(&self.0).key_uses.retain(|key, _| listed.contains(key));
     }
@@ -147,28 +147,28 @@ impl Roster {
     }
 
     /// Returns the rules and limits that have refused something in the minute before `now`.
-    pub(super) fn reached_limits(&self, now: Instant) -> Vec<(String, &'static str)> {
+    pub(crate) fn reached_limits(&self, now: Instant) -> Vec<(String, &'static str)> {
         let limits = &mut lock(&self.0).reached_limits;
         limits.retain(|_, at| now < *at + REFUSALS_KEPT_FOR);
         limits.keys().cloned().collect()
     }
 
-    pub(super) fn note_rejection(&self, rejection: Rejection, ip: IpAddr) {
+    pub(crate) fn note_rejection(&self, rejection: Rejection, ip: IpAddr) {
         lock(&self.0).rejections.insert(rejection, (ip.to_canonical(), Instant::now()));
     }
 
     /// Returns the last rejection of each kind in the minute before `now`.
-    pub(super) fn rejections(&self, now: Instant) -> Vec<(Rejection, IpAddr)> {
+    pub(crate) fn rejections(&self, now: Instant) -> Vec<(Rejection, IpAddr)> {
         let rejections = &mut lock(&self.0).rejections;
         rejections.retain(|_, (_, at)| now < *at + REFUSALS_KEPT_FOR);
         rejections.iter().map(|(rejection, (ip, _))| (*rejection, *ip)).collect()
     }
 
-    pub(super) fn differing_members(&self) -> BTreeSet<String> {
+    pub(crate) fn differing_members(&self) -> BTreeSet<String> {
         lock(&self.0).differing_members.clone()
     }
 
-    pub(super) fn set_differing_members(&self, names: BTreeSet<String>) {
+    pub(crate) fn set_differing_members(&self, names: BTreeSet<String>) {
         lock(&self.0).differing_members = names;
     }
 }

@@ -25,13 +25,13 @@ const PRIORITY_BYTES: usize = 5;
 const AUTHORITY: u8 = 1;
 
 /// A socket that replaces each `:authority` that it reads.
-pub(super) struct AnyAuthority<S> {
+pub(crate) struct AnyAuthority<S> {
     socket: S,
     frames: Frames,
 }
 
 impl<S> AnyAuthority<S> {
-    pub(super) fn new(socket: S) -> Self {
+    pub(crate) fn new(socket: S) -> Self {
         Self { socket, frames: Frames::default() }
     }
 }

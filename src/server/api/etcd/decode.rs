@@ -22,7 +22,7 @@ use crate::api::http::json_size::{self, JsonError};
 const FIELDS_MAX: usize = 8 * limits::TXN_OPERATIONS_MAX;
 
 /// Reads a request to the JSON gateway. Clients send it with any media type.
-pub(super) fn from_json<Q: Json + 'static>(text: &[u8]) -> Result<Q, Fault> {
+pub(crate) fn from_json<Q: Json + 'static>(text: &[u8]) -> Result<Q, Fault> {
     match json_size::parse(if text.is_empty() { b"{}" } else { text }) {
         Ok(value) => Q::read(&value).map_err(Fault::invalid),
         Err(JsonError::Invalid(error)) => Err(Fault::invalid(error.to_string())),
@@ -31,7 +31,7 @@ pub(super) fn from_json<Q: Json + 'static>(text: &[u8]) -> Result<Q, Fault> {
 }
 
 /// Returns the messages in the body of a gRPC request.
-pub(super) fn from_grpc<Q: Message + Default + 'static>(
+pub(crate) fn from_grpc<Q: Message + Default + 'static>(
     headers: &HeaderMap,
     body: Body,
     bytes_max: usize,

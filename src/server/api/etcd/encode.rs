@@ -22,7 +22,7 @@ static LIST_ENCODERS: Semaphore = Semaphore::const_new(2);
 
 /// The form in which a response is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(crate) enum Encoding {
     Grpc,
     Json,
     /// A message in a stream of the JSON gateway.
@@ -30,14 +30,14 @@ pub(super) enum Encoding {
 }
 
 /// A response whose size is known. Its keys and values still share the memory of the store.
-pub(super) struct Measured<A> {
+pub(crate) struct Measured<A> {
     response: A,
     encoding: Encoding,
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl<A: Message + Json + 'static> Measured<A> {
-    pub(super) fn new(response: A, encoding: Encoding) -> Self {
+    pub(crate) fn new(response: A, encoding: Encoding) -> Self {
         let bytes = match encoding {
             Encoding::Grpc => GRPC_HEAD_BYTES + response.encoded_len(),
             Encoding::Json => response.text_bytes(),
@@ -46,7 +46,7 @@ impl<A: Message + Json + 'static> Measured<A> {
         Self { response, encoding, bytes }
     }
 
-    pub(super) fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         let (start, end) = match self.encoding {
             Encoding::Grpc => return self.encode_grpc(),
             Encoding::Json => ("", ""),
@@ -69,7 +69,7 @@ impl<A: Message + Json + 'static> Measured<A> {
 
     /// Encodes a large response on another thread, because that can take so long that holders on
     /// this one would lose their locks. A fault leaves the outcome of the request open.
-    pub(super) async fn encode_in(self, room: Room) -> Result<(Room, Bytes), Fault> {
+    pub(crate) async fn encode_in(self, room: Room) -> Result<(Room, Bytes), Fault> {
         let encoders = match self.bytes {
             ..LARGE_BYTES => return Ok((room, self.encode().into())),
             LARGE_BYTES..=VALUE_RESPONSE_BYTES_MAX => &VALUE_ENCODERS,

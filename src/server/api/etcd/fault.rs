@@ -24,77 +24,77 @@ const TEXT_CHARS_MAX: usize = 1_000;
 /// The error of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    pub(super) code: Code,
-    pub(super) text: Cow<'static, str>,
+    pub(crate) code: Code,
+    pub(crate) text: Cow<'static, str>,
 }
 
 const fn fault(code: Code, text: &'static str) -> Fault {
     Fault { code, text: Cow::Borrowed(text) }
 }
 
-pub(super) const RESPONSE_TOO_LARGE: Fault =
+pub(crate) const RESPONSE_TOO_LARGE: Fault =
     fault(Code::InvalidArgument, "etcdserver: the response would exceed 64 MiB: use a limit");
-pub(super) const AUTH_OFF: Fault =
+pub(crate) const AUTH_OFF: Fault =
     fault(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
 pub(super) const BEYOND_GRPC: Fault =
     fault(Code::ResourceExhausted, "etcdserver: the response would exceed 4 GiB");
-pub(super) const COMPACTED: Fault =
+pub(crate) const COMPACTED: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
-pub(super) const CORRUPT: Fault = fault(Code::DataLoss, "etcdserver: corrupt cluster");
+pub(crate) const CORRUPT: Fault = fault(Code::DataLoss, "etcdserver: corrupt cluster");
 pub(super) const DUPLICATE_KEY: Fault =
     fault(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
-pub(super) const FUTURE_REVISION: Fault =
+pub(crate) const FUTURE_REVISION: Fault =
     fault(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
-pub(super) const KEY_EMPTY: Fault = fault(Code::InvalidArgument, "etcdserver: key is not provided");
-pub(super) const KEY_NOT_FOUND: Fault = fault(Code::InvalidArgument, "etcdserver: key not found");
-pub(super) const LEADER_MISSING: Fault = fault(Code::Unknown, "\"leader\" field must be provided");
-pub(super) const LEASE_EXISTS: Fault =
+pub(crate) const KEY_EMPTY: Fault = fault(Code::InvalidArgument, "etcdserver: key is not provided");
+pub(crate) const KEY_NOT_FOUND: Fault = fault(Code::InvalidArgument, "etcdserver: key not found");
+pub(crate) const LEADER_MISSING: Fault = fault(Code::Unknown, "\"leader\" field must be provided");
+pub(crate) const LEASE_EXISTS: Fault =
     fault(Code::FailedPrecondition, "etcdserver: lease already exists");
-pub(super) const LEASE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: lease is provided");
-pub(super) const LEASE_NOT_FOUND: Fault =
+pub(crate) const LEASE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: lease is provided");
+pub(crate) const LEASE_NOT_FOUND: Fault =
     fault(Code::NotFound, "etcdserver: requested lease not found");
-pub(super) const LEASE_TOO_LONG: Fault = fault(Code::OutOfRange, "etcdserver: too large lease TTL");
-pub(super) const MEMBER_NOT_FOUND: Fault = fault(Code::NotFound, "etcdserver: member not found");
-pub(super) const NOT_ELECTED: Fault = fault(Code::Unknown, "election: not leader");
-pub(super) const NOT_LEARNER: Fault =
+pub(crate) const LEASE_TOO_LONG: Fault = fault(Code::OutOfRange, "etcdserver: too large lease TTL");
+pub(crate) const MEMBER_NOT_FOUND: Fault = fault(Code::NotFound, "etcdserver: member not found");
+pub(crate) const NOT_ELECTED: Fault = fault(Code::Unknown, "election: not leader");
+pub(crate) const NOT_LEARNER: Fault =
     fault(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
-pub(super) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no leader");
-pub(super) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
-pub(super) const PERMISSION_DENIED: Fault =
+pub(crate) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no leader");
+pub(crate) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
+pub(crate) const PERMISSION_DENIED: Fault =
     fault(Code::PermissionDenied, "etcdserver: permission denied");
-pub(super) const SPLIT_CLUSTER: Fault =
+pub(crate) const SPLIT_CLUSTER: Fault =
     fault(Code::Unavailable, "etcdserver: this node is a second cluster: see `quorumctl status`");
-pub(super) const STOPPED: Fault = fault(Code::Unavailable, "etcdserver: server stopped");
-pub(super) const TIMED_OUT: Fault = fault(Code::DeadlineExceeded, "etcdserver: request timed out");
-pub(super) const TOO_LARGE: Fault =
+pub(crate) const STOPPED: Fault = fault(Code::Unavailable, "etcdserver: server stopped");
+pub(crate) const TIMED_OUT: Fault = fault(Code::DeadlineExceeded, "etcdserver: request timed out");
+pub(crate) const TOO_LARGE: Fault =
     fault(Code::InvalidArgument, "etcdserver: request is too large");
-pub(super) const TOO_MANY_OPERATIONS: Fault =
+pub(crate) const TOO_MANY_OPERATIONS: Fault =
     fault(Code::InvalidArgument, "etcdserver: too many operations in txn request");
 pub(super) const TOO_MANY_REQUESTS: Fault =
     fault(Code::ResourceExhausted, "etcdserver: too many requests");
-pub(super) const STORE_FULL: Fault =
+pub(crate) const STORE_FULL: Fault =
     fault(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-pub(super) const URL_EXISTS: Fault =
+pub(crate) const URL_EXISTS: Fault =
     fault(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
-pub(super) const URL_INVALID: Fault =
+pub(crate) const URL_INVALID: Fault =
     fault(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
-pub(super) const VALUE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: value is provided");
-pub(super) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may not use this port");
+pub(crate) const VALUE_GIVEN: Fault = fault(Code::InvalidArgument, "etcdserver: value is provided");
+pub(crate) const WEB_PAGE: Fault = fault(Code::PermissionDenied, "web pages may not use this port");
 
 impl Fault {
     /// The request is malformed.
-    pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn invalid(text: impl Into<Cow<'static, str>>) -> Self {
         let text: Cow<'_, str> = text.into();
         Self { code: Code::InvalidArgument, text: text.chars().take(TEXT_CHARS_MAX).collect() }
     }
 
     /// This daemon does not offer the request. `text` says what to use instead.
-    pub(super) fn unsupported(text: &'static str) -> Self {
+    pub(crate) fn unsupported(text: &'static str) -> Self {
         fault(Code::Unimplemented, text)
     }
 
     /// Returns the error of a request that changes nothing. A client may then always repeat it.
-    pub(super) fn of_read(self) -> Self {
+    pub(crate) fn of_read(self) -> Self {
         match self.code {
             Code::DeadlineExceeded => Self { code: Code::Unavailable, ..self },
             _ => self,
@@ -103,14 +103,14 @@ impl Fault {
 
     /// Returns the error of a request that has written already, with a code after which no client
     /// repeats it.
-    pub(super) fn after_write(self) -> Self {
+    pub(crate) fn after_write(self) -> Self {
         let text =
             format!("the request has changed keys, but its response cannot be sent: {}", self.text);
         Self { code: Code::FailedPrecondition, text: text.into() }
     }
 
     /// Returns the response of the JSON gateway.
-    pub(super) fn into_json(self) -> Response<Body> {
+    pub(crate) fn into_json(self) -> Response<Body> {
         let code = self.code as i32;
         let message = json!(self.text);
         let text = format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#);
@@ -118,14 +118,14 @@ impl Fault {
     }
 
     /// Returns the last message of a stream of the JSON gateway.
-    pub(super) fn to_message(&self) -> String {
+    pub(crate) fn to_message(&self) -> String {
         let code = self.code as i32;
         json!({ "error": { "grpc_code": code, "code": code, "message": self.text } }).to_string()
     }
 }
 
 /// Returns the HTTP status for a code of gRPC, as etcd's gateway does.
-pub(super) fn http_status(code: Code) -> StatusCode {
+pub(crate) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
@@ -208,7 +208,7 @@ impl From<Refusal> for Fault {
 }
 
 /// Returns the outcome, or an error if the state machine refused the operation.
-pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
+pub(crate) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
     match outcome {
         Outcome::Refused(refusal) => Err(refusal.into()),
         outcome => Ok(outcome),
@@ -217,7 +217,7 @@ pub(super) fn accepted(outcome: Outcome) -> Result<Outcome, Fault> {
 
 /// Returns the error for an outcome that does not fit the operation. There is none, because etcd's
 /// requests have no idempotency keys.
-pub(super) fn unexpected(outcome: &Outcome) -> Fault {
+pub(crate) fn unexpected(outcome: &Outcome) -> Fault {
     log::error!(
         ?outcome,
         "a request to the etcd-compatible API got the outcome of a different request"

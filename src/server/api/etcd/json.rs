@@ -27,7 +27,7 @@ pub(crate) trait Json: Default {
     fn read(value: &Value) -> Result<Self, String>;
 }
 
-pub(super) fn json_response(status: StatusCode, text: Bytes) -> Response<Body> {
+pub(crate) fn json_response(status: StatusCode, text: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(text)));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

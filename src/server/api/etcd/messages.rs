@@ -165,7 +165,7 @@ const COMPARE_TARGETS: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]
 const EVENT_TYPES: &[&str] = &["PUT", "DELETE"];
 const FILTERS: &[&str] = &["NOPUT", "NODELETE"];
 const ALARM_ACTIONS: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
-pub(super) const ALARM_TYPES: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+pub(crate) const ALARM_TYPES: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
 const SERVING_STATES: &[&str] = &["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 
 messages! {

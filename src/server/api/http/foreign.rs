@@ -36,7 +36,7 @@ const PATHS: &[(&[&str], &str)] = &[
 ];
 
 /// Returns advice for a path that does not exist here.
-pub(super) fn for_path(path: &str) -> Option<String> {
+pub(crate) fn for_path(path: &str) -> Option<String> {
     let path = path.replacen("/v3beta/", "/v3/", 1).replacen("/v3alpha/", "/v3/", 1);
     let (_, ours) =
         PATHS.iter().find(|(starts, _)| starts.iter().any(|it| path.starts_with(it)))?;

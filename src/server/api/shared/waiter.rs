@@ -50,7 +50,7 @@ use crate::node::{Clock, Consistency, Topic};
 const SLEEP_MAX: Span = Span::from_secs(3_600);
 /// The reason for a queue entry that is gone while its lease lives. Released clients compare this
 /// text (`client/acquire.rs`), so it must not change.
-const RELEASED: &str = "the place was released";
+pub(super) const RELEASED: &str = "the place was released";
 
 /// The queue entry that a caller requests.
 pub struct QueueRequest {
@@ -350,20 +350,20 @@ fn holder(
 }
 
 /// A queue entry, and the request that waits for it.
-struct Waiting {
-    account: Account,
-    context: Arc<Context>,
+pub(super) struct Waiting {
+    pub(super) account: Account,
+    pub(super) context: Arc<Context>,
     permit: AccessPermit,
-    waiter: Waiter,
+    pub(super) waiter: Waiter,
     /// As in [`QueueRequest`].
-    slots: u32,
+    pub(super) slots: u32,
     /// When the caller requested the queue entry.
-    requested_at: Instant,
+    pub(super) requested_at: Instant,
     timeout: Span,
     /// The process that the lease is bound to.
     process: Option<Arc<Process>>,
     /// True if the queue entry, once it is granted, stays in the queue when the request ends.
-    outlives_request: bool,
+    pub(super) outlives_request: bool,
 }
 
 impl Waiting {
@@ -455,7 +455,7 @@ impl Waiting {
     /// Ends a wait on a node that receives no changes. The queue entry would be granted without its
     /// caller knowing, and block all others until its lease expires. A barrier would open with a
     /// participant that never learns of it.
-    fn check_not_behind(&self) -> Result<(), ApiError> {
+    pub(super) fn check_not_behind(&self) -> Result<(), ApiError> {
         match self.context.node.status().replica.why_behind() {
             Some(error) => Err(error.into()),
             None => Ok(()),
@@ -463,7 +463,7 @@ impl Waiting {
     }
 
     /// Subscribes to `topic`, to the lease, and to everything that ends the request early.
-    fn subscribe(&self, topic: Topic) -> Changes {
+    pub(super) fn subscribe(&self, topic: Topic) -> Changes {
         Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
             .and_queue(&self.context, topic)
             .and_process(self.process.clone())
@@ -506,7 +506,7 @@ impl Waiting {
     /// Leaves the queue because the wait timed out, and returns the error for the caller. Returns
     /// `Ok` if there is nothing to leave: the queue entry was granted a moment ago, or was
     /// released.
-    async fn cancel(&self) -> Result<(), ApiError> {
+    pub(super) async fn cancel(&self) -> Result<(), ApiError> {
         // The error describes the queue at the timeout. The caller is still in it, and does not
         // count itself as a participant.
         let timed_out = match self.waiter.queue.kind {
@@ -529,7 +529,7 @@ impl Waiting {
     }
 
     /// Returns the queue entry as this node's state has it.
-    fn observe(&self) -> Observed {
+    pub(super) fn observe(&self) -> Observed {
         let view = self.context.node.view();
         let now = Clock.instant();
         let standing = self.waiter.standing(&view, now);
@@ -552,7 +552,7 @@ impl Waiting {
         }
     }
 
-    fn holders(&self) -> Vec<Place> {
+    pub(super) fn holders(&self) -> Vec<Place> {
         let status = self.context.node.status();
         let view = self.context.node.view();
         let entries = view.machine.holders(&self.waiter.queue);
@@ -571,15 +571,15 @@ impl Waiting {
 
 /// A queue entry as this node's state has it.
 #[derive(Clone, Copy, Debug)]
-struct Observed {
-    standing: Standing,
+pub(super) struct Observed {
+    pub(super) standing: Standing,
     /// The time to live of the lease.
-    ttl: Span,
+    pub(super) ttl: Span,
     /// The lease deadline on this node.
-    valid_for: Span,
+    pub(super) valid_for: Span,
     /// The time until the caller stops waiting, or `SLEEP_MAX`.
-    wait_left: Span,
-    revision: Revision,
+    pub(super) wait_left: Span,
+    pub(super) revision: Revision,
 }
 
 /// Checks the number of slots of a lock. A lock has one slot unless the caller names another
