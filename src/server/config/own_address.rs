@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use crate::node::saved_ips;
-use crate::peer::own_ips::{is_local, source_for};
+use crate::peer::transport::own_ips::{is_local, source_for};
 
 /// Returns the address at which the voters should dial this host: its last one, or else the IP
 /// address from which it reaches them. Only a host that has never had an address waits for DNS.

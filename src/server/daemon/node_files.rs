@@ -25,7 +25,7 @@ use super::check;
 use super::exit::{ExitCode, Failure, print_line};
 use crate::config::{self, Config};
 use crate::node::Member;
-use crate::peer::own_ips::is_local;
+use crate::peer::transport::own_ips::is_local;
 use crate::pki::Issued;
 
 /// The user that runs the daemon in the packaged units.

@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Member, Membership, Node, Topic};
-use crate::peer::own_ips::{is_local, source_for};
+use crate::peer::transport::own_ips::{is_local, source_for};
 use crate::peer::{AddressHints, Locations, with_ip};
 
 const PEERS: &str = "peer-ips";

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::hello::{self, Accepted};
 use super::links::{LinkContext, Peer};
-use super::outbox::Outbox;
+use super::transport::outbox::Outbox;
 use super::{PeerError, link};
 
 /// Wait after the connection failed.

@@ -15,9 +15,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsStream;
 
-use super::framer::Framer;
 use super::links::LinkContext;
-use super::outbox::Outbox;
+use super::transport::framer::Framer;
+use super::transport::outbox::Outbox;
 use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 
 /// A write buffer that has grown beyond this size is freed after use. A leader has one for each of

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::hello::{self, OpenedConnection};
-use super::jitter::upper_half;
 use super::links::{LinkContext, Peer};
-use super::socket::NEXT_ADDRESS_AFTER;
+use super::transport::jitter::upper_half;
+use super::transport::socket::NEXT_ADDRESS_AFTER;
 use super::{PeerError, Search};
 
 /// The longest waits between failed attempts to dial.

@@ -29,7 +29,8 @@ use super::handshakes::Slot;
 use super::incumbent::{Conflict, Remote};
 use super::ips::with_ip;
 use super::links::{LinkContext, Peer};
-use super::{Options, PeerAuth, PeerError, PeerFault, Search, join, socket};
+use super::transport::socket;
+use super::{Options, PeerAuth, PeerError, PeerFault, Search, join};
 use crate::pki::{
     ALPN, ALPN_JOIN, Identity, Pin, TlsConfigs, TlsFollower, first_key, peer_identity,
 };

@@ -21,7 +21,8 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::hello::{HANDSHAKE_TIMEOUT, first_frame};
 use super::links::LinkContext;
-use super::{JoinRequester, PeerError, PeerFault, socket};
+use super::transport::socket;
+use super::{JoinRequester, PeerError, PeerFault};
 use crate::pki::{ALPN_JOIN, Identity, first_key, not_after, peer_identity};
 
 /// How long a member may take to respond. It may have to ask the leader first.

@@ -16,9 +16,9 @@ use super::connection::Connection;
 use super::dialer::{Dialer, Origin, PAUSES};
 use super::hello::{self, Accepted, OpenedConnection};
 use super::incumbent::Remote;
-use super::jitter::upper_half;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::Renewal;
+use super::transport::jitter::upper_half;
 use super::{Inbound, LinkChange, PeerError, bulk};
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without

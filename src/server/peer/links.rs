@@ -17,9 +17,10 @@ use tokio::time::timeout;
 use super::addresses::AddressHints;
 use super::hello::Accepted;
 use super::incumbent::{Conflict, Incumbent, Remote};
-use super::outbox::Outbox;
 use super::refusals::RefusalLog;
-use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener, window};
+use super::transport::outbox::Outbox;
+use super::transport::window;
+use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener};
 use crate::pki::LiveTls;
 
 /// Timeout for writing the queued messages of a link after its outbox was closed.

@@ -115,29 +115,22 @@ mod addresses;
 mod bulk;
 mod connection;
 mod dialer;
-mod error;
-mod framer;
 mod handshakes;
 mod hello;
 mod incumbent;
 mod ips;
-mod jitter;
 mod join;
-mod join_queue;
+pub(crate) mod join_queue;
 mod link;
 mod links;
 mod listener;
 mod originals;
-mod outbox;
-pub(crate) mod own_ips;
 mod peer_auth;
 mod refusals;
 mod renewal;
 #[cfg(test)]
 mod renewal_test;
-mod resolver;
-mod socket;
-mod window;
+pub(crate) mod transport;
 
 #[cfg(test)]
 mod dialer_test;
@@ -151,7 +144,6 @@ mod refused_test;
 pub use addresses::AddressHints;
 pub(crate) use addresses::{Search, is_member_address};
 pub(crate) use dialer::Origin;
-pub use error::{PeerError, PeerFault};
 pub use hello::introduce;
 pub(crate) use hello::{identify, is_probe};
 pub(crate) use ips::with_ip;
@@ -161,6 +153,9 @@ pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub(crate) use originals::Locations;
 pub use peer_auth::{LinkChange, PeerAuth};
 pub use refusals::Refusal;
-pub(crate) use resolver::resolve;
-pub use socket::listen;
-pub(crate) use socket::{DEAD_WITHIN, NEXT_ADDRESS_AFTER, connect, dial_member, first_success};
+pub use transport::error::{PeerError, PeerFault};
+pub(crate) use transport::resolver::resolve;
+pub use transport::socket::listen;
+pub(crate) use transport::socket::{
+    DEAD_WITHIN, NEXT_ADDRESS_AFTER, connect, dial_member, first_success,
+};

@@ -16,7 +16,8 @@ use quorumd_base::lock;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
-use super::{PeerError, PeerFault, socket};
+use super::transport::socket;
+use super::{PeerError, PeerFault};
 
 /// All dials within this time after a search rely on its result.
 const SEARCH_VALID_FOR: Duration = Duration::from_millis(500);

@@ -12,8 +12,8 @@ use tokio::time::sleep_until;
 
 use super::PeerError;
 use super::hello::{self, OpenedConnection, VerifiedChain};
-use super::jitter::{between, upper_half};
 use super::links::{LinkContext, Peer};
+use super::transport::jitter::{between, upper_half};
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.

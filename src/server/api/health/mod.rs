@@ -16,11 +16,11 @@ use prometheus_client::registry::Registry;
 use quorumd_client::messages::health::HealthProblem;
 use quorumd_engine::replica::{RequestError, UnavailableReason};
 
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::text;
-use super::http::stream::Body;
-use super::shared::context::Context;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::text;
+use crate::api::http::stream::Body;
+use crate::api::shared::context::Context;
 use crate::node::NodeStatus;
 
 /// `GET /healthz`

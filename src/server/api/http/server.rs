@@ -29,11 +29,11 @@ use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, S
 use super::body::RequestBody;
 use super::connection::{CloseCommand, MonitoredSocket, Phase};
 use super::loopback::LoopbackAuth;
-use super::loopback_port;
 use super::problem::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::stream::Body;
-use super::{metrics_port, priority, route};
+use super::{loopback_port, metrics_port, priority, route};
+use crate::api::agents::port::AgentPort;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
 use crate::api::services::behind;
@@ -41,7 +41,7 @@ use crate::api::shared::context::Context;
 use crate::api::shared::counters::RequestMetrics;
 use crate::api::shared::options::Options;
 use crate::api::shared::services::Services;
-use crate::api::{AgentPort, etcd, lead};
+use crate::api::{etcd, lead};
 use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;
 

@@ -7,7 +7,7 @@
 mod agent;
 mod candidate;
 mod handover;
-pub(crate) mod identity;
+pub(super) mod identity;
 mod probe;
 mod step;
 

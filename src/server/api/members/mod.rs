@@ -18,19 +18,19 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::RequestError;
 use tokio::time::{Instant, timeout_at};
 
-use self::change::Change;
-use super::http::body;
-use super::http::params::accepts;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
-use super::http::stream::{Body, Framing};
-use super::shared::context::Context;
-use super::shared::views::{member_views, node_name};
+use crate::api::http::body;
+use crate::api::http::params::accepts;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::http::stream::{Body, Framing};
+use crate::api::shared::context::Context;
+use crate::api::shared::views::{member_views, node_name};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
+use change::Change;
 
 /// `GET /v1/members`: returns the members in this node's log.
 pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {

@@ -31,18 +31,18 @@ use quorumd_client::messages::{
 };
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
-use self::behind::write;
-use self::facts::{queue_of, report_key, report_of};
-use self::room::{Counts, Group};
-use super::http::body;
-use super::http::params::path_bytes;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
-use super::shared::context::Context;
-use super::shared::permit::{read_key, read_prefix, read_queues, use_queue};
+use crate::api::http::body;
+use crate::api::http::params::path_bytes;
+use crate::api::http::problem::{ApiError, ApiResult};
+use crate::api::http::request::ApiRequest;
+use crate::api::http::response::{StoreVersion, json};
+use crate::api::shared::context::Context;
+use crate::api::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::host::RequiredRight;
 use crate::node::Node;
+use behind::write;
+use facts::{queue_of, report_key, report_of};
+use room::{Counts, Group};
 
 /// Returns the locks and elections of all services on which members report.
 pub(super) fn listed_queues(node: &Node) -> Vec<QueueName> {

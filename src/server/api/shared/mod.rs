@@ -14,24 +14,24 @@
 //!   from before a `DELETE`.
 
 pub(super) mod agent;
-pub(super) mod bound;
+mod bound;
 pub(super) mod changes;
 pub(super) mod context;
 pub(super) mod counters;
-pub(super) mod grants;
+mod grants;
 pub(super) mod handovers;
-pub(crate) mod inherited;
+pub(super) mod inherited;
 pub(super) mod long_poll;
 pub(super) mod memory;
 pub(super) mod new_lease;
-pub(super) mod new_records;
+mod new_records;
 pub(super) mod open_steps;
 pub(super) mod options;
 pub(super) mod page;
 pub(super) mod permit;
 pub(super) mod poll_cache;
 pub(super) mod queue;
-pub(super) mod quota;
+mod quota;
 pub(super) mod reboots;
 pub(super) mod reservation;
 pub(super) mod restore_wait;

@@ -14,7 +14,7 @@ use quorumd_base::lock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::PeerError;
+use super::error::PeerError;
 
 /// Timeout for resolving a name. The resolver waits five seconds for a name server before it
 /// queries the next of up to three (resolv.conf(5)).
