@@ -32,7 +32,7 @@ use super::status::status_of;
 use crate::enroll::has_left;
 use crate::enroll::member_status::{self, NoStatus};
 use crate::node::Node;
-use crate::node::agent_names::has_agent_names;
+use crate::node::handle::agent_names::has_agent_names;
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;

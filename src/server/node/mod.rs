@@ -26,71 +26,38 @@
 //! through [`Ended`]: after a failed sync, the page cache may show data that is not on the disk
 //! (Rebello et al., USENIX ATC 2020).
 
-mod addresses;
-pub(crate) mod agent_names;
-mod alarm;
-mod audit;
-mod bootstrap;
-mod clock;
-mod concerns;
-mod consensus_thread;
-mod continuity;
-mod courier;
-mod defragment;
-mod disk;
-mod disk_wait;
-mod diverged_file;
-mod empty_voter;
-mod encounters;
-mod error;
-#[cfg(test)]
-mod failed_disk_test;
-mod former_members;
-mod handle;
-mod heap;
-mod housekeeping;
-mod introduce;
+pub(crate) mod handle;
+mod identity;
 mod ip_file;
 mod last_contact;
 mod listed_addresses;
-mod mailbox;
 #[cfg(test)]
 mod node_test;
-mod options;
 mod original;
-mod pauses;
-mod peer_auth;
-mod restart;
-mod runner;
-mod saver;
+mod process;
 mod start;
-mod starting;
-mod status;
 mod threads;
-mod timings;
-mod wakeups;
-mod writer;
 
 pub use crate::peer::PeerStatus;
 pub use crate::pki::{Expiry, ExpiryKind};
-pub use bootstrap::Past;
-pub use clock::Clock;
-pub use disk::free_bytes;
-pub use diverged_file::refuse_diverged;
-pub use empty_voter::Obstacle;
-pub use error::{Ended, StartError};
+pub(crate) use handle::introduce::Responder;
+pub use handle::introduce::{Introduced, IntroductionError};
+pub use handle::status::{NodeStatus, StorageStatus};
+pub use handle::wakeups::{Subscription, Topic, Watcher};
 pub use handle::{Consistency, Node};
-pub use heap::Allocator;
-pub(crate) use housekeeping::sleep_at_most;
-pub(crate) use introduce::Responder;
-pub use introduce::{Introduced, IntroductionError};
+pub use identity::bootstrap::Past;
+pub use identity::empty_voter::Obstacle;
+pub use identity::starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub(crate) use ip_file::saved_ips;
-pub use options::Options;
+pub use process::clock::Clock;
+pub use process::error::{Ended, StartError};
+pub use process::heap::Allocator;
+pub(crate) use process::housekeeping::sleep_at_most;
+pub use process::options::Options;
+pub use process::timings::{PeerHistograms, Timings, duration_histogram, observe};
 pub(crate) use quorumd_engine::wire::{Concern, ConcernKind};
-pub use starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
-pub use status::{NodeStatus, StorageStatus};
-pub use timings::{PeerHistograms, Timings, duration_histogram, observe};
-pub use wakeups::{Subscription, Topic, Watcher};
+pub use threads::disk::free_bytes;
+pub use threads::diverged_file::refuse_diverged;
 
 /// The types of orders about the members and their replies. The local API and the leader use the
 /// same ones.

@@ -21,7 +21,7 @@ use quorumd_support::os::random_u64;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::error::Ended;
+use super::process::error::Ended;
 use super::{Member, Node};
 use crate::peer::PeerFault::{CertificateExpired, CertificateIssuer};
 use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};

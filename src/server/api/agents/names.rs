@@ -10,7 +10,7 @@ use quorumd_engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
 use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::node::Node;
-use crate::node::agent_names::name_key;
+use crate::node::handle::agent_names::name_key;
 
 /// The newest names of hosts without leases are kept up to this number.
 const UNUSED_MAX: usize = 8_192;

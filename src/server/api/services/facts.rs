@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use super::{applications, behind, rule_records, standby};
 use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::views::{node_name, past_holders};
-use crate::node::agent_names::agent_name;
+use crate::node::handle::agent_names::agent_name;
 use crate::node::{Clock, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.

@@ -20,7 +20,7 @@ use crate::api::shared::context::Context;
 use crate::api::shared::reservation;
 use crate::host::{RequiredRight, Usage};
 use crate::node::Node;
-use crate::node::agent_names::agent_name;
+use crate::node::handle::agent_names::agent_name;
 
 /// The kinds that have records.
 pub(super) const KINDS: [ServiceKind; 3] =

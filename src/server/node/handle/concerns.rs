@@ -7,8 +7,8 @@ use quorumd_base::{NodeId, Priority, Term, lock};
 use quorumd_engine::wire::Concern;
 
 use super::Node;
-use super::encounters::Recent;
 use super::mailbox::Mail;
+use crate::node::identity::encounters::Recent;
 
 type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 

@@ -19,8 +19,8 @@ use quorumd_base::log;
 use quorumd_engine::replica::Event;
 use rustix::fs::FallocateFlags;
 
-use super::mailbox::Mailbox;
 use super::runner::Gauges;
+use crate::node::handle::mailbox::Mailbox;
 
 /// Time between two checks of the free space.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -14,9 +14,10 @@ use quorumd_engine::wire::{Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass}
 use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 
-use super::error::StartError;
 use super::peer_auth::NodePeerAuth;
-use super::{Clock, StartPhase, Starting};
+use super::starting::{StartPhase, Starting};
+use crate::node::process::clock::Clock;
+use crate::node::process::error::StartError;
 use crate::peer::{PeerAuth, PeerError, introduce};
 use crate::pki::LiveTls;
 

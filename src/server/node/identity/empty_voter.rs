@@ -14,8 +14,9 @@ use quorumd_base::Rng;
 use quorumd_engine::replica::{Bootstrap, BootstrapStep};
 use quorumd_engine::wire::{ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
-use super::bootstrap::{BlankNode, LISTEN, PAUSES};
-use super::{Clock, NO_MAJORITY, Past, StartPhase};
+use super::bootstrap::{BlankNode, LISTEN, PAUSES, Past};
+use super::starting::{NO_MAJORITY, StartPhase};
+use crate::node::process::clock::Clock;
 use crate::peer::{Links, PeerAuth, PeerError, PeerFault};
 
 /// A member that has dialed this node does so again within this time, even if DNS is slow.

@@ -11,11 +11,12 @@ use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
+use super::bootstrap::Past;
 use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use super::encounters::Encounters;
-use super::error::Ended;
-use super::{Clock, Past};
+use crate::node::process::clock::Clock;
+use crate::node::process::error::Ended;
 use crate::peer::{LinkChange, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use quorumd_base::{NodeId, log};
 use tokio::sync::watch;
 
-use super::{Obstacle, Past};
+use super::bootstrap::Past;
+use super::empty_voter::Obstacle;
 
 /// A starting node. All clones share its status.
 #[derive(Clone, Debug)]

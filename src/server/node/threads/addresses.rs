@@ -16,6 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorumd_base::{Feature, NodeId, limits, log};
+use quorumd_engine::raft::Member;
 use quorumd_engine::raft::Role;
 use quorumd_engine::replica::{AddressChange, Event, Seed};
 use quorumd_engine::wire::PeerMessage;
@@ -24,7 +25,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::runner::Runner;
-use super::{IntroductionError, Member, Node, Topic};
+use crate::node::handle::Node;
+use crate::node::handle::introduce::IntroductionError;
+use crate::node::handle::wakeups::Topic;
 use crate::peer::with_ip;
 
 /// Shortest time between two checks, so that hosts that start together share one log entry.

@@ -23,15 +23,18 @@ use super::audit::Auditor;
 use super::courier::{self, Responses};
 use super::defragment::Defragmenter;
 use super::disk_wait::DiskWait;
-use super::error::Ended;
-use super::handle::NodeInner;
-use super::mailbox::{Inbox, Mail, MembersResult, RequestResult};
+use super::diverged_file;
 use super::pauses::Pauses;
 use super::saver::Work;
-use super::timings::RoundTrips;
 use super::writer::Write;
-use super::{Clock, NodeStatus, PeerStatus, StorageStatus, diverged_file, heap};
-use crate::peer::{Inbound, Links, Target};
+use crate::node::handle::NodeInner;
+use crate::node::handle::mailbox::{Inbox, Mail, MembersResult, RequestResult};
+use crate::node::handle::status::{NodeStatus, StorageStatus};
+use crate::node::process::clock::Clock;
+use crate::node::process::error::Ended;
+use crate::node::process::heap;
+use crate::node::process::timings::RoundTrips;
+use crate::peer::{Inbound, Links, PeerStatus, Target};
 
 /// Maximum number of events from each queue between two polls of the replica. Large enough that
 /// many requests share one disk write, and small enough that callers do not wait long for each

@@ -15,11 +15,11 @@ use quorumd_engine::storage::{Identity, LogBatch, RaftStore, StateStore, Storage
 use quorumd_testkit::disk::Disk;
 
 use super::disk_wait::DiskWait;
-use super::duration_histogram;
-use super::error::Ended;
-use super::mailbox::{Inbox, Mail, Mailbox};
 use super::saver::{Saver, Work};
 use super::writer::{Write, Writer};
+use crate::node::handle::mailbox::{Inbox, Mail, Mailbox};
+use crate::node::process::error::Ended;
+use crate::node::process::timings::duration_histogram;
 
 fn identity() -> Identity {
     Identity { node: NodeId(7), name: "alpha".to_owned(), cluster_name: "test".to_owned() }

@@ -12,9 +12,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use super::alarm::Alarm;
-use super::error::Ended;
+use super::report_end;
 use super::runner::Runner;
-use super::threads::report_end;
+use crate::node::process::error::Ended;
 
 /// The running thread. If it is dropped before `run`, the thread ends and closes all connections.
 pub(crate) struct ConsensusThread {

@@ -9,7 +9,7 @@ use quorumd_base::{Instant, NodeId, Revision, Span, lock};
 use quorumd_engine::raft::{Body, Member};
 use quorumd_engine::wire::PeerMessage;
 
-use super::Clock;
+use super::clock::Clock;
 
 /// The upper bounds of the buckets of all histograms, in seconds.
 pub const DURATION_BUCKETS: [f64; 14] =
@@ -164,7 +164,7 @@ mod tests {
     use quorumd_engine::wire::PeerMessage;
 
     use super::{PUBLISHED_MAX, RoundTrips, Timings};
-    use crate::node::Clock;
+    use crate::node::process::clock::Clock;
 
     /// Returns the number and the sum of the measured durations.
     fn measured(histogram: &Histogram) -> (u64, f64) {

@@ -8,9 +8,9 @@ use quorumd_engine::replica::{Event, OpenSnapshots, SnapshotJob};
 use quorumd_engine::state::UnsavedRows;
 use quorumd_engine::storage::{Identity, StateStore, StorageError};
 
-use super::error::Ended;
-use super::heap;
-use super::mailbox::Mailbox;
+use crate::node::handle::mailbox::Mailbox;
+use crate::node::process::error::Ended;
+use crate::node::process::heap;
 
 /// Time between two attempts to write on a full disk.
 const FULL_DISK_RETRY: Span = Span::from_millis(500);

@@ -5,7 +5,8 @@ use quorumd_engine::replica::{PlannedRestart, RestartStep, StopReason};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Clock, Node};
+use super::Node;
+use crate::node::process::clock::Clock;
 
 /// After this many election timeouts without a leader, a daemon that stops no longer expects one.
 const LEADERLESS_TIMEOUTS_MAX: u64 = 4;

@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
-use super::encounters::Encounters;
-use super::peer_auth::NodePeerAuth;
+use crate::node::identity::encounters::Encounters;
+use crate::node::identity::peer_auth::NodePeerAuth;
 use crate::peer::{
     AddressHints, JoinCall, Origin, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
     with_ip,

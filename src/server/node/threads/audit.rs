@@ -23,7 +23,8 @@ use quorumd_support::os::{replace_file, time_text};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::{Ended, Node};
+use crate::node::handle::Node;
+use crate::node::process::error::Ended;
 
 const FILE_NAME: &str = "audited";
 /// A line names at most this many of the things that one entry has changed.

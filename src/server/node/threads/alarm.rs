@@ -76,7 +76,7 @@ mod tests {
     use quorumd_base::{Instant, Span};
 
     use super::{Alarm, needs_setting};
-    use crate::node::Clock;
+    use crate::node::process::clock::Clock;
 
     #[test]
     fn an_earlier_deadline_is_always_followed_and_a_later_one_only_in_time() {

@@ -1,5 +1,21 @@
 //! Starts the threads and tasks of a node, and handles the end of each thread.
 
+pub(super) mod addresses;
+mod alarm;
+mod audit;
+pub(super) mod consensus_thread;
+mod courier;
+mod defragment;
+pub(super) mod disk;
+mod disk_wait;
+pub(super) mod diverged_file;
+#[cfg(test)]
+mod failed_disk_test;
+mod pauses;
+mod runner;
+mod saver;
+mod writer;
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc;
@@ -13,22 +29,25 @@ use quorumd_engine::watch::MessageCache;
 use tokio::sync::mpsc::{Receiver, unbounded_channel};
 use tokio::sync::watch;
 
-use super::audit::Auditor;
-use super::consensus_thread::ConsensusThread;
-use super::defragment::Defragmenter;
-use super::disk::DiskMonitor;
-use super::error::Ended;
-use super::handle::NodeInner;
-use super::introduce::Introducer;
-use super::mailbox::Mailbox;
-use super::pauses::Pauses;
-use super::runner::{Facts, Gauges, Runner, collect};
-use super::saver::Saver;
-use super::timings::{RoundTrips, Timings};
-use super::wakeups::Wakeups;
-use super::writer::Writer;
-use super::{Clock, Node, Options, courier, disk, heap, sleep_at_most};
+use crate::node::handle::introduce::Introducer;
+use crate::node::handle::mailbox::Mailbox;
+use crate::node::handle::wakeups::Wakeups;
+use crate::node::handle::{Node, NodeInner};
+use crate::node::process::clock::Clock;
+use crate::node::process::error::Ended;
+use crate::node::process::heap;
+use crate::node::process::housekeeping::sleep_at_most;
+use crate::node::process::options::Options;
+use crate::node::process::timings::{RoundTrips, Timings};
 use crate::peer::{Inbound, Links};
+use audit::Auditor;
+use consensus_thread::ConsensusThread;
+use defragment::Defragmenter;
+use disk::DiskMonitor;
+use pauses::Pauses;
+use runner::{Facts, Gauges, Runner, collect};
+use saver::Saver;
+use writer::Writer;
 
 /// The two open files, and the identity of the node that they belong to.
 pub(super) struct Stores {

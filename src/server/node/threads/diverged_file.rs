@@ -10,7 +10,7 @@ use std::path::Path;
 
 use quorumd_engine::replica::Divergence;
 
-use super::StartError;
+use crate::node::process::error::StartError;
 
 const NAME: &str = "diverged";
 

@@ -14,8 +14,10 @@ use quorumd_engine::state::{Operation, Record, Selection, StateMachine, Txn, Txn
 use quorumd_engine::storage::RecoveredLog;
 use serde::{Deserialize, Serialize};
 
+use super::Node;
 use super::agent_names::agent_name;
-use super::{Node, NodeStatus, Topic};
+use super::status::NodeStatus;
+use super::wakeups::Topic;
 
 /// The number of names that are kept.
 const NAMES_MAX: usize = 1_000;

@@ -1,6 +1,15 @@
 //! The handle of a running node, used by the local API. It is cheap to clone, and its futures may
 //! be dropped at any await.
 
+pub(crate) mod agent_names;
+mod concerns;
+pub(super) mod former_members;
+pub(super) mod introduce;
+pub(super) mod mailbox;
+mod restart;
+pub(super) mod status;
+pub(super) mod wakeups;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
@@ -15,12 +24,13 @@ use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
 use quorumd_engine::wire::{MembersAction, MembersReply};
 use tokio::sync::{oneshot, watch};
 
-use super::error::Ended;
-use super::introduce::Introducer;
-use super::mailbox::{Mail, Mailbox, RequestResult};
-use super::timings::{Timings, observe};
-use super::wakeups::Wakeups;
-use super::{Clock, NodeStatus, Subscription, Topic, Watcher};
+use crate::node::process::clock::Clock;
+use crate::node::process::error::Ended;
+use crate::node::process::timings::{Timings, observe};
+use introduce::Introducer;
+use mailbox::{Mail, Mailbox, RequestResult};
+use status::NodeStatus;
+use wakeups::{Subscription, Topic, Wakeups, Watcher};
 
 /// The state that a read must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +65,7 @@ pub(super) struct NodeInner {
     pub(super) timings: Timings,
     pub(super) draining: AtomicBool,
     pub(super) polls: Mutex<Polls>,
-    pub(super) concerns: super::concerns::ReceivedConcerns,
+    pub(super) concerns: concerns::ReceivedConcerns,
     pub(super) introducer: Introducer,
     pub(super) tickets: AtomicU64,
     pub(super) ended: watch::Sender<Option<Arc<Ended>>>,

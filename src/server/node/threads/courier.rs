@@ -4,7 +4,7 @@
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
-use super::mailbox::RequestResult;
+use crate::node::handle::mailbox::RequestResult;
 
 /// The responses of one poll of the replica, with the callers that wait for them.
 pub(super) type Responses = Vec<(oneshot::Sender<RequestResult>, RequestResult)>;

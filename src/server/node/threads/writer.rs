@@ -17,10 +17,11 @@ use quorumd_engine::storage::{Identity, LogBatch, RaftStore, StorageError};
 use tokio::sync::oneshot;
 
 use super::disk_wait::DiskWait;
-use super::error::Ended;
-use super::mailbox::Mailbox;
-use super::timings::observe;
-use super::{Clock, heap};
+use crate::node::handle::mailbox::Mailbox;
+use crate::node::process::clock::Clock;
+use crate::node::process::error::Ended;
+use crate::node::process::heap;
+use crate::node::process::timings::observe;
 
 /// One item of work for the writer thread.
 pub(super) enum Write {
@@ -235,7 +236,7 @@ mod tests {
     use quorumd_base::NodeId;
 
     use super::*;
-    use crate::node::timings::duration_histogram;
+    use crate::node::process::timings::duration_histogram;
 
     #[test]
     fn steady_work_does_not_postpone_the_retry_on_a_full_disk() {
