@@ -30,7 +30,7 @@ use super::shared::services::Services;
 use super::shared::views::member_views;
 use super::status::status_of;
 use crate::enroll::has_left;
-use crate::enroll::member_status::{self, NoStatus};
+use crate::enroll::members::member_status::{self, NoStatus};
 use crate::node::Node;
 use crate::node::handle::agent_names::has_agent_names;
 

@@ -7,9 +7,10 @@ use quorumd_base::{Feature, NodeId, Span, log};
 use quorumd_engine::wire::FORMAT;
 use tokio::time::timeout;
 
-use super::records::{NODES, NodeRecord, ROTATION, RotationRecord};
-use super::store::{Change, find};
-use super::{ephemeral, rotation};
+use super::certificates::rotation;
+use super::members::ephemeral;
+use super::state::records::{NODES, NodeRecord, ROTATION, RotationRecord};
+use super::state::store::{Change, find};
 use crate::node::Node;
 
 /// Returns true if the member is an ephemeral learner that has stopped cleanly, and if nothing

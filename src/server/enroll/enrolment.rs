@@ -14,16 +14,17 @@ use quorumd_engine::wire::{FORMAT, JoinAnswer, JoinRequest};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, block_in_place};
 
+use super::certificates::issuer::Issuer;
+use super::certificates::keyring::Keyring;
+use super::certificates::{renew, rotation, secret};
 use super::file_notes::FileNotes;
-use super::issuer::Issuer;
-use super::keyring::Keyring;
-use super::options::{EnrollOptions, LiveOptions};
-use super::records::{NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord};
-use super::store::{Change, Stored, find, list};
-use super::{
-    EnrollError, add_members, clean_stop, ephemeral, listed, member_file, member_status, renew,
-    replace_voters, rotation, secret,
+use super::members::{add_members, ephemeral, listed, member_file, member_status, replace_voters};
+use super::state::options::{EnrollOptions, LiveOptions};
+use super::state::records::{
+    NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS, SignerRecord,
 };
+use super::state::store::{Change, Stored, find, list};
+use super::{EnrollError, clean_stop};
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 use crate::peer::JoinRequester;
 
@@ -107,7 +108,7 @@ impl Enrolment {
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
-            tokio::spawn(super::split::watch(node.clone(), undecided, was_split.clone())),
+            tokio::spawn(super::members::split::watch(node.clone(), undecided, was_split.clone())),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
         if options.borrow().secret_file.is_some() {
@@ -150,7 +151,7 @@ impl Enrolment {
         let options = self.options.borrow().clone();
         let status = self.node.status();
         let notes = [
-            ("foreign_peer", super::split::dialed_note(&status)),
+            ("foreign_peer", super::members::split::dialed_note(&status)),
             ("join_waits", add_members::awaited(&self.node)),
             ("members_differ", members_differ(&options, &status)),
             (HealthCode::TwoVoters.kind().name, listed::two_voters(&status.replica)),

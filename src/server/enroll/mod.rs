@@ -59,41 +59,21 @@
 //! `peer/` handles frames and connections, and `pki/` the certificates. The local API decides who
 //! may create tokens.
 
-mod add_members;
+mod certificates;
 mod clean_stop;
-mod clock_steps;
 mod enrolment;
-mod ephemeral;
-mod error;
 mod file_notes;
-mod issuer;
-mod joins;
-mod keyring;
-mod leftovers;
-mod listed;
-mod member_file;
-pub(crate) mod member_status;
-mod membership;
-mod options;
-mod ownership;
-mod records;
-mod renew;
-mod replace_voters;
-mod rotation;
-mod secret;
-mod silence;
-mod split;
-mod store;
-mod tokens;
+pub(crate) mod members;
+mod state;
 
+pub(crate) use certificates::secret::warning as secret_warning;
+pub use certificates::tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};
 pub(crate) use clean_stop::{has_left, record_stop};
 pub use enrolment::{CaMember, CaStatus, Enrolment};
-pub(crate) use ephemeral::record_removals;
-pub use error::EnrollError;
-pub(crate) use joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
-pub use member_file::past;
-pub use options::{AuthorityOptions, EnrollOptions, MemberFile};
-pub use records::{Phase, Role, TokenState};
-pub(crate) use secret::warning as secret_warning;
-pub(crate) use split::split_block;
-pub use tokens::{NewToken, TokenInfo, create_token, list_tokens, revoke_token};
+pub(crate) use members::ephemeral::record_removals;
+pub(crate) use members::joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
+pub use members::member_file::past;
+pub(crate) use members::split::split_block;
+pub use state::error::EnrollError;
+pub use state::options::{AuthorityOptions, EnrollOptions, MemberFile};
+pub use state::records::{Phase, Role, TokenState};

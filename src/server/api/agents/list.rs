@@ -21,7 +21,8 @@ use crate::api::http::request::ApiRequest;
 use crate::api::http::response::{StoreVersion, json};
 use crate::api::shared::context::Context;
 use crate::api::shared::services::Services;
-use crate::enroll::{has_left, member_status};
+use crate::enroll::has_left;
+use crate::enroll::members::member_status;
 
 /// Leaves room for the other fields of a page, and for its frame.
 const ROWS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 2_048;

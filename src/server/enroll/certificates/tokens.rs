@@ -10,9 +10,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorumd_base::{Revision, Span, limits, log};
 use tokio::time::sleep;
 
-use super::records::{Phase, ROTATION, Role, RotationRecord, TOKENS, TokenRecord, TokenState};
-use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
-use super::{EnrollError, joins, rotation};
+use super::rotation;
+use crate::enroll::members::joins;
+use crate::enroll::state::error::EnrollError;
+use crate::enroll::state::records::{
+    Phase, ROTATION, Role, RotationRecord, TOKENS, TokenRecord, TokenState,
+};
+use crate::enroll::state::store::{
+    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
+};
 use crate::node::{Node, NodeStatus};
 use crate::pki::{JoinToken, Pin, is_token_id};
 

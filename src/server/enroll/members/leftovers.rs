@@ -5,8 +5,8 @@ use quorumd_client::messages::{Reboots, ServiceId, ServiceKind};
 use quorumd_engine::replica::RequestError;
 use serde::de::IgnoredAny;
 
-use super::records::{NODES, SIGNERS};
-use super::store::{Change, RECORDS_PER_CHANGE, find, under};
+use crate::enroll::state::records::{NODES, SIGNERS};
+use crate::enroll::state::store::{Change, RECORDS_PER_CHANGE, find, under};
 use crate::node::Node;
 
 /// Returns true if the host has a reboot slot, or may run a service that is unmanaged. Either needs

@@ -16,15 +16,17 @@ use quorumd_support::os::millis_since_1970;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::ephemeral;
 use super::keyring::{Keyring, Signer};
-use super::options::LiveOptions;
-use super::ownership::{self, Owner};
-use super::records::{
+use crate::enroll::members::ephemeral;
+use crate::enroll::state::options::LiveOptions;
+use crate::enroll::state::ownership::{self, Owner};
+use crate::enroll::state::records::{
     JOINS, JoinRecord, NODES, NodeRecord, Role, SIGNERS, SignerRecord, TOKENS, TokenRecord,
     TokenState,
 };
-use super::store::{Change, Stored, find, has_expired, list, now_ms, wait_until_current};
+use crate::enroll::state::store::{
+    Change, Stored, find, has_expired, list, now_ms, wait_until_current,
+};
 use crate::node::{Member, Node, NodeStatus};
 use crate::peer::{JoinRequester, is_member_address};
 use crate::pki::{CheckedRequest, Identity, is_token_id, is_valid_proof, read_pem};
@@ -413,7 +415,7 @@ mod tests {
     use quorumd_engine::wire::{JoinRefusal, JoinWithToken};
 
     use super::check_token;
-    use crate::enroll::records::{Role, TokenRecord, TokenState};
+    use crate::enroll::state::records::{Role, TokenRecord, TokenState};
 
     fn token() -> TokenRecord {
         TokenRecord {

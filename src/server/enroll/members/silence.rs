@@ -6,7 +6,7 @@
 use quorumd_base::{Index, Span, Term};
 use quorumd_engine::raft::Progress;
 
-use super::records::Silence;
+use crate::enroll::state::records::Silence;
 
 /// A silence is recorded each time it has grown by this, or by an eighth of the limit if that is
 /// less. So the restart of a learner costs no write.

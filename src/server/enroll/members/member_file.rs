@@ -17,8 +17,8 @@ use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::options::{EnrollOptions, LiveOptions, MemberFile};
-use super::records::decode;
+use crate::enroll::state::options::{EnrollOptions, LiveOptions, MemberFile};
+use crate::enroll::state::records::decode;
 use crate::node::{Member, Node, NodeStatus, Past, Topic, sleep_at_most};
 use crate::pki::{PkiError, replace_file};
 

@@ -16,11 +16,12 @@ use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
-use super::store::{
+use super::{ephemeral, joins, membership};
+use crate::enroll::state::ownership;
+use crate::enroll::state::records::{JOINS, JoinRecord, Role, TOKENS, TokenRecord};
+use crate::enroll::state::store::{
     Change, RECORDS_PER_CHANGE, Stored, find, has_expired, list, now_ms, wait_until_current,
 };
-use super::{ephemeral, joins, membership, ownership};
 use crate::node::{Member, Node, Responder, Topic, sleep_at_most};
 
 /// Wait between two checks of the joining hosts.

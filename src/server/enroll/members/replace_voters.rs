@@ -18,7 +18,7 @@ use quorumd_engine::wire::ClaimedState;
 use tokio::task::JoinSet;
 
 use super::membership;
-use super::options::LiveOptions;
+use crate::enroll::state::options::LiveOptions;
 use crate::node::{Member, Node, NodeStatus, Responder, WantedMembers, sleep_at_most};
 
 /// Wait between two searches for silent voters.

@@ -22,13 +22,16 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use super::keyring::Keyring;
-use super::options::{EnrollOptions, LiveOptions};
-use super::records::{
+use super::{renew, tokens};
+use crate::enroll::members::joins;
+use crate::enroll::state::error::EnrollError;
+use crate::enroll::state::options::{EnrollOptions, LiveOptions};
+use crate::enroll::state::ownership;
+use crate::enroll::state::records::{
     AUTHORITY, JOINS, JoinRecord, NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS,
     SignerRecord,
 };
-use super::store::{Change, Stored, find, list, wait_until_current};
-use super::{EnrollError, joins, ownership, renew, tokens};
+use crate::enroll::state::store::{Change, Stored, find, list, wait_until_current};
 use crate::node::{Node, NodeStatus, sleep_at_most};
 use crate::pki::{Credentials, Pin, is_signed_successor, read_pem, replace_file};
 

@@ -14,9 +14,9 @@ use quorumd_base::{DRAINED_KEY, Feature, NodeId, Revision, Span, limits, log};
 use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 
-use super::records::{EPHEMERAL, EphemeralRecord, JOINS, JoinRecord};
-use super::store::{Change, Stored, find, list, wait_until_current};
 use super::{leftovers, membership, silence};
+use crate::enroll::state::records::{EPHEMERAL, EphemeralRecord, JOINS, JoinRecord};
+use crate::enroll::state::store::{Change, Stored, find, list, wait_until_current};
 use crate::node::{Node, NodeStatus, WantedMembers, sleep_at_most};
 
 /// Wait between two checks.

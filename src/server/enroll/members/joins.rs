@@ -9,9 +9,12 @@ use std::time::{Duration, Instant};
 use quorumd_base::{NodeId, log};
 use tokio::time::sleep;
 
-use super::records::{JOINS, JoinRecord, TOKENS, TokenRecord, TokenState};
-use super::store::{Change, RECORDS_PER_CHANGE, Stored, find, list, wait_until_current};
-use super::{EnrollError, ephemeral};
+use super::ephemeral;
+use crate::enroll::state::error::EnrollError;
+use crate::enroll::state::records::{JOINS, JoinRecord, TOKENS, TokenRecord, TokenState};
+use crate::enroll::state::store::{
+    Change, RECORDS_PER_CHANGE, Stored, find, list, wait_until_current,
+};
 use crate::node::Node;
 
 /// How long a cancellation waits for the leader to delete the record. A leader that takes longer

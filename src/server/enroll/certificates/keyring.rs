@@ -17,8 +17,8 @@ use quorumd_base::lock;
 use quorumd_support::os::{create_directories, sync_name};
 
 use super::clock_steps::ClockSteps;
-use super::options::{AuthorityOptions, LiveOptions};
 use super::rotation::is_former_ca;
+use crate::enroll::state::options::{AuthorityOptions, LiveOptions};
 use crate::node::{Node, NodeStatus};
 use crate::pki::{Authority, CheckedRequest, Credentials, Pin, PkiError, Validity, replace_file};
 
@@ -177,7 +177,7 @@ mod tests {
     use quorumd_base::Span;
 
     use super::{AuthorityOptions, Keyring};
-    use crate::enroll::{EnrollOptions, MemberFile};
+    use crate::enroll::state::options::{EnrollOptions, MemberFile};
     use crate::pki::Authority;
 
     #[test]

@@ -19,9 +19,9 @@ use quorumd_engine::wire::{JoinAnswer, JoinRefusal, JoinRequest};
 use tokio::task::block_in_place;
 
 use super::keyring::Keyring;
-use super::options::LiveOptions;
-use super::records::{SIGNERS, SignerRecord};
-use super::store::list;
+use crate::enroll::state::options::LiveOptions;
+use crate::enroll::state::records::{SIGNERS, SignerRecord};
+use crate::enroll::state::store::list;
 use crate::node::{Node, NodeStatus, sleep_at_most};
 use crate::pki::{
     CheckedRequest, Credentials, KeyRequest, Pair, PkiError, PreviousCertificates, Renewal,

@@ -21,7 +21,7 @@ use quorumd_engine::wire::Overlap;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::store::{Change, Stored, find, now_ms};
+use crate::enroll::state::store::{Change, Stored, find, now_ms};
 use crate::node::{Node, NodeStatus, sleep_at_most};
 
 /// How long after its first start a cluster can be blocked.
