@@ -16,12 +16,12 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::agent_token;
-use super::descriptors::{Descriptors, raise_descriptor_limit};
-use super::exit::{ExitCode, Failure, report_result};
-use super::run_options::value;
-use super::signals::StopSignals;
-use super::sockets::LocalSocket;
-use super::watchdog::Watchdog;
+use super::files::run_options::value;
+use super::process::descriptors::{Descriptors, raise_descriptor_limit};
+use super::process::exit::{ExitCode, Failure, report_result};
+use super::process::signals::StopSignals;
+use super::process::sockets::LocalSocket;
+use super::process::watchdog::Watchdog;
 use crate::agent::{self, Options, Sockets};
 use crate::config::{SOCKET_MODE, SOCKET_PATH, Socket, uid_or_range};
 use crate::host::{AccessOptions, AccessRuleOptions, AccessRules};

@@ -11,9 +11,9 @@ use clap::Args;
 use quorumd_base::{is_node_name, limits};
 use quorumd_support::yaml::values;
 
-use super::check;
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::run_options::CONFIG;
+use super::files::check;
+use super::files::run_options::CONFIG;
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::pki::{AgentToken, Authority, Pin};
 
 /// The port of a member whose address has none.

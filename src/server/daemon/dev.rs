@@ -20,9 +20,9 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::dev_files::{self, DevCluster, DevNode};
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::signals::StopSignals;
+use super::files::dev_files::{self, DevCluster, DevNode};
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
+use super::process::signals::StopSignals;
 
 /// Time within which the nodes must find a leader and catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 
-use super::check;
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::node_files::{NodeFiles, NodeOptions};
+use super::files::check;
+use super::files::node_files::{NodeFiles, NodeOptions};
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::node::Member;
 use crate::pki::{Authority, Validity, replace_file};
 

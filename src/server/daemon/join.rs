@@ -12,10 +12,10 @@ use quorumd_client::messages::DurationText;
 use quorumd_engine::wire::Admission;
 use quorumd_support::os::decode_text;
 
-use super::admission::{Applicant, OwnAddress, Round, load_or_create_key};
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::node_files::{NodeFiles, NodeOptions};
-use super::prompt::ask_secret;
+use super::files::admission::{Applicant, OwnAddress, Round, load_or_create_key};
+use super::files::node_files::{NodeFiles, NodeOptions};
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
+use super::process::prompt::ask_secret;
 use crate::node::Member;
 use crate::pki::{Issued, JoinToken, Pin, replace_file};
 

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::sleep;
 
-use super::admission::{Applicant, OwnAddress, Round, load_or_create_key};
-use super::check;
-use super::exit::Failure;
+use super::files::admission::{Applicant, OwnAddress, Round, load_or_create_key};
+use super::files::check;
+use super::process::exit::Failure;
 use crate::config::{Config, Declared, has_data};
 use crate::node::{Node, StartPhase, Starting, sleep_at_most};
 use crate::peer::PeerFault;

@@ -16,48 +16,32 @@
 //!   files from a plan that is written only once. Such a daemon differs from others only in that it
 //!   ends with its parent process (`parent`).
 
-mod admission;
 mod agent;
 mod agent_token;
-mod arguments;
-mod check;
-mod daemon_user;
-mod descriptors;
 mod dev;
-mod dev_files;
-mod exit;
+mod files;
 mod init;
 mod join;
 mod learner;
 mod new_authority;
-mod node_files;
-mod parent;
-mod prompt;
+mod process;
 mod recover;
 mod reload;
 mod run;
-mod run_options;
 mod secret;
 mod services;
-mod signals;
-mod sockets;
-mod volume;
-mod watchdog;
-
-#[cfg(test)]
-mod dev_files_test;
 
 pub use crate::node::Allocator;
 pub use agent::{AgentOptions, agent};
 pub use agent_token::{AgentTokenOptions, agent_token};
-pub use arguments::parse_arguments;
-pub use check::check;
 pub use dev::{DevOptions, dev};
-pub use exit::{ExitCode, version, write_manual};
+pub use files::check::check;
+pub use files::run_options::RunOptions;
 pub use init::{InitOptions, init};
 pub use join::{JoinOptions, join};
 pub use new_authority::new_authority;
+pub use process::arguments::parse_arguments;
+pub use process::exit::{ExitCode, version, write_manual};
 pub use recover::{RecoverOptions, recover};
 pub use run::{run, run_with};
-pub use run_options::RunOptions;
 pub use secret::{SecretOptions, secret};

@@ -11,8 +11,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use quorumd_support::os::create_directories;
 
-use super::check;
-use super::exit::{ExitCode, print_line, report_result};
+use super::files::check;
+use super::process::exit::{ExitCode, print_line, report_result};
 use crate::config::{self, Config};
 use crate::pki::{Authority, Pin, is_pipe, read_pem, replace_file};
 

@@ -23,8 +23,8 @@ use quorumd_engine::storage::{
 };
 use quorumd_support::os::{random_u64, since_1970, time_text};
 
-use super::check::read;
-use super::exit::{ExitCode, Failure, print_line, report_result};
+use super::files::check::read;
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use super::run::lock_data_dir;
 use crate::config::Config;
 use crate::node::{Clock, refuse_diverged};

@@ -19,8 +19,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::check::{self, CheckedFiles};
-use super::run_options::{GENERATED, Source};
+use super::files::check::{self, CheckedFiles};
+use super::files::run_options::{GENERATED, Source};
 use crate::api::{self, ReloadRequest};
 use crate::config::{Config, empty_access};
 use crate::enroll::EnrollOptions;

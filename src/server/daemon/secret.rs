@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 
-use super::check;
-use super::exit::{ExitCode, Failure, print_line, report_result};
-use super::run_options::CONFIG;
+use super::files::check;
+use super::files::run_options::CONFIG;
+use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::config::has_data;
 use crate::pki::{Authority, Pin, read_pem};
 

@@ -25,8 +25,8 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
 use super::check;
-use super::exit::{ExitCode, Failure};
 use crate::config::Config;
+use crate::daemon::process::exit::{ExitCode, Failure};
 use crate::pki::{Authority, Validity};
 
 /// The name of every developer's cluster.

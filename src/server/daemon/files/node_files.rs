@@ -22,8 +22,8 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 
 use super::check;
-use super::exit::{ExitCode, Failure, print_line};
 use crate::config::{self, Config};
+use crate::daemon::process::exit::{ExitCode, Failure, print_line};
 use crate::node::Member;
 use crate::peer::transport::own_ips::is_local;
 use crate::pki::Issued;

@@ -19,9 +19,9 @@ use tokio::task::block_in_place;
 
 use super::check;
 use super::dev_files::make_directory;
-use super::exit::{ExitCode, Failure};
 use super::run_options::Source;
 use crate::config::{Config, Declared, has_data};
+use crate::daemon::process::exit::{ExitCode, Failure};
 use crate::enroll::AuthorityOptions;
 use crate::node::sleep_at_most;
 use crate::pki::{Authority, LiveTls, PkiError, Validity, drain_pipe, replace_file};

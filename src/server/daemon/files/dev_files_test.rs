@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::dev_files::{DevCluster, prepare, reserve};
-use super::exit::{ExitCode, Failure};
 use crate::config::MemberRole;
+use crate::daemon::process::exit::{ExitCode, Failure};
 use crate::pki::Credentials;
 
 fn made(directory: &Path, voters: Option<usize>) -> DevCluster {

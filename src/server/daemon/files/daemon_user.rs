@@ -8,10 +8,10 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use nix::unistd::{Uid, User, geteuid, initgroups, setgid, setuid};
 
-use super::exit::{ExitCode, Failure};
 use super::node_files::USER;
 use super::run_options::CONFIG;
 use crate::config::Config;
+use crate::daemon::process::exit::{ExitCode, Failure};
 
 /// Continues this process as the `named` user, or else as the one that runs the daemon with the
 /// configuration in `file`. Returns the name of the user if the user has changed.

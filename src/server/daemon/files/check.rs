@@ -10,10 +10,11 @@ use std::time::SystemTime;
 use anyhow::anyhow;
 use quorumd_engine::replica;
 
-use super::exit::{ExitCode, Failure, print_line, report_result};
 use super::run_options::or_generated;
-use super::{daemon_user, sockets, volume};
+use super::{daemon_user, volume};
 use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
+use crate::daemon::process::exit::{ExitCode, Failure, print_line, report_result};
+use crate::daemon::process::sockets;
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
 use crate::node::{Past, free_bytes};
 use crate::pki::{

@@ -201,7 +201,7 @@ mod tests {
 
     use super::{LocalSocket, bind_local, find_group, read_token};
     use crate::config::Socket;
-    use crate::daemon::exit::ExitCode;
+    use crate::daemon::process::exit::ExitCode;
 
     fn socket(directory: &Path) -> Socket {
         Socket { path: directory.join("run/s"), mode: 0o640, group: None }
