@@ -30,4 +30,5 @@ pub mod host;
 pub mod node;
 pub mod peer;
 pub mod pki;
+mod sidecar;
 pub mod telemetry;

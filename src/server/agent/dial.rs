@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::names::MemberNames;
-use crate::api::for_agent::protocol::{Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER};
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
+use crate::sidecar::protocol::{Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";

@@ -19,9 +19,13 @@ use tokio::time::sleep;
 
 use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
-use crate::api::for_agent::protocol::{GRANTS_PATH, SURVEY_HEADER, write_header};
-use crate::api::for_agent::{ApiError, Body, Params, Relay, Usage, encode, find_route};
+use crate::api::http::route::{Relay, Usage, find as find_route};
 use crate::node::Clock;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::encode;
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::{GRANTS_PATH, SURVEY_HEADER, write_header};
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The longest wait for a member. With the time until a silent one is given up, a long poll ends

@@ -15,7 +15,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep};
 
 use super::forward::Reply;
-use crate::api::for_agent::ApiError;
+use crate::sidecar::http::problem::ApiError;
 
 /// How often a lingering agent looks whether it is still needed.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -26,12 +26,17 @@ use super::forward::{Call, Reply};
 use super::linger::Intent;
 use super::uplink::{Health, Uplink};
 use super::{Grants, locks, steps};
-use crate::api::for_agent::protocol::AGENT_HEADER;
-use crate::api::for_agent::{
-    Activity, ApiError, Body, LoopbackAuth, MonitoredSocket, Params, Phase, Relay, RequestBody,
-    Usage, Workers, read_body, text,
-};
+use crate::api::http::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
+use crate::sidecar::http::body::{RequestBody, read as read_body};
+use crate::sidecar::http::connection::{Activity, MonitoredSocket, Phase};
+use crate::sidecar::http::loopback::LoopbackAuth;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::text;
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::AGENT_HEADER;
+use crate::sidecar::workers::Workers;
 
 /// The time that requests get when the agent stops. No step is served meanwhile.
 const REQUESTS_GRACE: Duration = Duration::from_millis(200);

@@ -18,13 +18,15 @@ use tokio::time::{sleep, timeout};
 use super::Grants;
 use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
 use super::uplink::Uplink;
-use crate::api::for_agent::protocol::{
+use crate::host::Caller;
+use crate::node::Clock;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::protocol::{
     ALIVE_EVERY, ALIVE_PATH, GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER,
     GRANTS_PATH, OWNER_HEADER, Owner, OwnerEnd, read_header, write_header,
 };
-use crate::api::for_agent::{ApiError, NamedPid, Params, Workers};
-use crate::host::Caller;
-use crate::node::Clock;
+use crate::sidecar::workers::{NamedPid, Workers};
 
 /// After a wait or a retry, a member grants only seconds, less a margin for the time of the wait.
 /// If more than this is missing from `for`, the agent extends the lock before it responds.

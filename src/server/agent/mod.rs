@@ -33,13 +33,14 @@ use tokio::sync::Notify;
 
 use self::linger::Linger;
 pub use self::local::Sockets;
-use self::locks::Locks;
-use self::search::Dialer;
-use self::step_files::StepFiles;
-use self::steps::Candidates;
-use self::uplink::Uplink;
-use crate::api::for_agent::{Dependents, inherited};
 use crate::pki::{AgentToken, Urgency};
+use crate::sidecar::inherited;
+use crate::sidecar::workers::Dependents;
+use locks::Locks;
+use search::Dialer;
+use step_files::StepFiles;
+use steps::Candidates;
+use uplink::Uplink;
 
 /// The settings of an agent.
 #[derive(Debug)]

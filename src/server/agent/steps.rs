@@ -20,15 +20,16 @@ use super::Grants;
 use super::forward::{Call, Reply, granted, is_decided, replace_json};
 use super::step_files::{Found, Names, StepFiles};
 use super::uplink::Uplink;
-use crate::api::for_agent::protocol::{
-    OWNER_HEADER, Owner, STEP_HEADER, StepNote, StepOrder, read_header, write_header,
-};
-use crate::api::for_agent::{
-    ApiError, LEAD_PARAMETERS, NamedPid, Params, STEP_WITH_TTL, Workers, identity, inherited,
-    path_bytes, short_hash,
-};
 use crate::host::Caller;
 use crate::node::Clock;
+use crate::sidecar::candidate::{PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity};
+use crate::sidecar::http::params::{Params, path_bytes};
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::inherited;
+use crate::sidecar::protocol::{
+    OWNER_HEADER, Owner, STEP_HEADER, StepNote, StepOrder, read_header, short_hash, write_header,
+};
+use crate::sidecar::workers::{NamedPid, Workers};
 
 /// Bounds the files of a program that draws a new `id` for each request.
 const CANDIDATES_MAX: usize = 4_096;

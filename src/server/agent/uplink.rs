@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::dial::{Fault, Link, Session, jittered};
 use super::search::Dialer;
-use crate::api::for_agent::ApiError;
-use crate::api::for_agent::protocol::BEAT_EVERY;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::protocol::BEAT_EVERY;
 
 /// After so long without a beat, the agent looks for another member.
 const SILENT_AFTER: Duration = BEAT_EVERY.saturating_add(Duration::from_millis(700));

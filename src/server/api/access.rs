@@ -11,16 +11,16 @@ use quorumd_client::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::shared::agent::AgentHost;
 use super::shared::context::Context;
 use super::shared::reservation;
 use crate::host::{
     AccessRuleOptions, AgentRuleOptions, Facts, RequiredRight, Subject, sees_all_users,
 };
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// `GET /v1/access`
 pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {

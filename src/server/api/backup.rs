@@ -23,17 +23,17 @@ use quorumd_engine::state::{
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 use quorumd_support::os::{millis_since_1970, random_u64};
 
-use super::http::body::RequestBody;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json, stamp};
-use super::http::stream::Body;
 use super::shared::context::Context;
-use super::shared::memory::{Account, LARGE_BYTES, NoRoom, Room};
 use super::shared::page::{count_keys, read_page};
 use super::shared::split::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
+use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::memory::{Account, LARGE_BYTES, NoRoom, Room};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json, stamp};
+use crate::sidecar::http::stream::Body;
 
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.

@@ -11,11 +11,6 @@ use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, 
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::json;
-use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -23,6 +18,11 @@ use super::shared::queue::{self, names, requested_queue};
 use super::shared::views::entry_view;
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::json;
+use crate::sidecar::http::room::in_turn;
 
 /// `POST /v1/barriers/{name}`
 pub(crate) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

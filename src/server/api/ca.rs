@@ -5,13 +5,13 @@
 use http::{Response, StatusCode};
 use quorumd_client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
-use super::http::stream::Body;
 use super::shared::context::Context;
 use crate::enroll::{CaMember, CaStatus, Phase};
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::Body;
 
 /// `GET /v1/ca`
 pub(crate) async fn status(context: &Context, request: ApiRequest) -> ApiResult {

@@ -20,9 +20,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::health::symptoms::Observations;
-use super::http::problem::ApiResult;
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::services::{behind, departed};
 use super::shared::context::Context;
 use super::shared::handovers::Handover;
@@ -33,6 +30,9 @@ use crate::enroll::has_left;
 use crate::enroll::members::member_status::{self, NoStatus};
 use crate::node::Node;
 use crate::node::handle::agent_names::has_agent_names;
+use crate::sidecar::http::problem::ApiResult;
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// Leaves room for the frame around a status.
 const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;

@@ -17,21 +17,21 @@ use quorumd_engine::state::{
 use quorumd_engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use tokio::time::Instant;
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json, stamp};
-use super::http::room::in_turn;
-use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::{Context, StreamSlot};
 use super::shared::long_poll::{self, Awaited};
-use super::shared::memory::Account;
 use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
 use super::shared::scans::Extent;
 use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::{NodeStatus, Watcher};
+use crate::sidecar::http::body;
+use crate::sidecar::http::memory::Account;
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json, stamp};
+use crate::sidecar::http::room::in_turn;
+use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 
 const READ_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch"];
 const POLL_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "wait_after", "epoch"];

@@ -2,10 +2,10 @@
 
 use http::HeaderValue;
 
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response;
 use super::shared::context::Context;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response;
 
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 
@@ -26,7 +26,7 @@ fn section(code: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::section;
-    use crate::api::http::problem::CODES;
+    use crate::sidecar::http::problem::CODES;
 
     #[test]
     fn every_error_code_is_explained() {

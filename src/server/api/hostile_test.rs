@@ -10,7 +10,9 @@ use quorumd_client::messages::{
 };
 use quorumd_testkit::fuzz::{mutate, mutate_text, run_cases};
 
-use super::http::params::{IfNoneMatch, Params, condition, idempotency, lease_id, path_bytes};
+use crate::sidecar::http::params::{
+    IfNoneMatch, Params, condition, idempotency, lease_id, path_bytes,
+};
 
 const QUERIES: [&str; 6] = [
     "timeout=5s&consistency=local&min_revision=18446744073709551615",

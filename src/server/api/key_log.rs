@@ -14,17 +14,17 @@ use quorumd_engine::state::{
 };
 use tokio::sync::oneshot;
 
-use super::http::params::Params;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
-use super::http::room::{fit, in_turn};
 use super::kv::check_prefix;
 use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::permit::{read_key, read_prefix};
 use super::shared::scans::Extent;
 use crate::node::{Consistency, Node, NodeStatus};
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::room::{fit, in_turn};
 
 /// The approximate size of a change in JSON, without its key and value.
 const CHANGE_BYTES: usize = 150;

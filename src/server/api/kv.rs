@@ -8,14 +8,7 @@ use quorumd_client::messages::{DeleteAnswer, PutAnswer};
 use quorumd_engine::state::{Condition, Fence, Operation, Outcome, Record, Selection};
 use tokio::time::Instant;
 
-use super::http::body;
 use super::http::fence;
-use super::http::params::{self, Freshness, IfNoneMatch, accepts};
-use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, etag, json, number, stamp};
-use super::http::room::fit;
-use super::http::stream::Body;
 use super::shared::context::Context;
 use super::shared::long_poll::{Awaited, LongPoll, PollEnd};
 use super::shared::page::count_of;
@@ -23,6 +16,13 @@ use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_
 use super::shared::reservation;
 use super::shared::scans::Extent;
 use super::shared::views::record_view;
+use crate::sidecar::http::body;
+use crate::sidecar::http::params::{self, Freshness, IfNoneMatch, accepts};
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, etag, json, number, stamp};
+use crate::sidecar::http::room::fit;
+use crate::sidecar::http::stream::Body;
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("quorumd-create-revision");
 const MOD_REVISION: HeaderName = HeaderName::from_static("quorumd-mod-revision");

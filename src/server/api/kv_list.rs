@@ -7,19 +7,19 @@ use quorumd_base::limits;
 use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
 use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
 
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, encode, encoded_json, json};
-use super::http::room::fit;
 use super::kv::check_prefix;
 use super::shared::context::Context;
 use super::shared::long_poll::{self, Awaited};
-use super::shared::memory::{Account, MANY_RECORDS, json_bytes};
 use super::shared::page::{limit, read_page};
 use super::shared::permit::read_prefix;
 use super::shared::poll_cache::{Encoded, Polled};
 use super::shared::scans::Extent;
 use super::shared::views::record_view;
+use crate::sidecar::http::memory::{Account, MANY_RECORDS, json_bytes};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, encode, encoded_json, json};
+use crate::sidecar::http::room::fit;
 
 const PAGE_PARAMETERS: &[&str] = &[
     "prefix",

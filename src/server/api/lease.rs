@@ -14,12 +14,6 @@ use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
-use super::http::connection::{Activity, Phase};
-use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json, stamp};
-use super::http::stream::{Body, Framing, MessageSender};
-use super::http::{body, params};
 use super::shared::changes::Changes;
 use super::shared::context::Context;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
@@ -29,6 +23,12 @@ use super::shared::timed::extend_renewed;
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use crate::host::RequiredRight;
 use crate::node::Node;
+use crate::sidecar::http::connection::{Activity, Phase};
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json, stamp};
+use crate::sidecar::http::stream::{Body, Framing, MessageSender};
+use crate::sidecar::http::{body, params};
 
 /// `POST /v1/leases`
 pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -8,16 +8,16 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::{Promise, PromiseState};
 use quorumd_engine::state::{Bind, Lease, StateMachine};
 
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
-use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::page::limit;
 use super::shared::scans::Extent;
 use super::shared::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::room::in_turn;
 
 /// `GET /v1/leases/{id}`
 pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {

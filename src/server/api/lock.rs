@@ -7,10 +7,6 @@ use quorumd_client::messages::{AcquireRequest, FullLockView, FullLocksAnswer, Mo
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::room::in_turn;
 use super::shared::context::Context;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
@@ -18,6 +14,10 @@ use super::shared::queue::{names, release_place, requested_queue};
 use super::shared::views::{entry_view, past_holders, with_timed};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::room::in_turn;
 
 /// `POST /v1/locks/{name}`
 pub(crate) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -10,14 +10,14 @@ use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
 
 use super::cluster::name_if_responding;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::services::id_of;
 use super::shared::context::Context;
 use super::shared::permit::use_queue;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// Leaves room for the time in a note.
 const REASON_BYTES_MAX: usize = limits::INFO_BYTES_MAX / 2;

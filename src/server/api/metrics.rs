@@ -6,14 +6,14 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
 use super::health::symptoms::Observations;
-use super::http::problem::ApiResult;
-use super::http::request::ApiRequest;
-use super::http::response::text;
 use super::shared::context::Context;
 use super::status::own_status;
 use super::{headroom, health, services};
 use crate::enroll::has_left;
 use crate::node::NodeStatus;
+use crate::sidecar::http::problem::ApiResult;
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::text;
 use crate::telemetry::{METRICS_CONTENT_TYPE, render, text_format};
 
 /// `GET /metrics`: returns the metrics as text for Prometheus.

@@ -33,7 +33,7 @@ mod help;
 mod holder_notes;
 #[cfg(test)]
 mod hostile_test;
-mod http;
+pub(crate) mod http;
 mod key_log;
 mod kv;
 mod kv_list;
@@ -76,22 +76,3 @@ pub use shared::services::{ReloadRequest, Services};
 
 /// Another path to [`quorumd_client::messages`], which released programs import.
 pub use quorumd_client::messages as types;
-
-/// The parts with which `agent/` serves the same API.
-pub(crate) mod for_agent {
-    pub(crate) use crate::api::agents::protocol;
-    pub(crate) use crate::api::agents::protocol::short_hash;
-    pub(crate) use crate::api::http::body::{RequestBody, read as read_body};
-    pub(crate) use crate::api::http::connection::{Activity, MonitoredSocket, Phase};
-    pub(crate) use crate::api::http::loopback::LoopbackAuth;
-    pub(crate) use crate::api::http::params::{Params, path_bytes};
-    pub(crate) use crate::api::http::problem::ApiError;
-    pub(crate) use crate::api::http::response::{encode, text};
-    pub(crate) use crate::api::http::route::{Relay, Usage, find as find_route};
-    pub(crate) use crate::api::http::stream::Body;
-    pub(crate) use crate::api::lead::identity::{
-        PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity,
-    };
-    pub(crate) use crate::api::shared::inherited;
-    pub(crate) use crate::api::shared::workers::{Dependents, NamedPid, Workers};
-}

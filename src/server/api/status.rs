@@ -19,9 +19,6 @@ use super::health::identity::copied_volume;
 use super::health::symptoms::{self, Observations};
 use super::health::{check_ready, relay};
 use super::holder_notes;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::services::{behind, departed};
 use super::shared::context::Context;
 use super::shared::permit::read_prefix;
@@ -29,6 +26,9 @@ use super::shared::services::Services;
 use super::shared::views::{member_views, node_name};
 use crate::enroll::{has_left, split_block};
 use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// `GET /v1/status`
 pub(crate) async fn status(context: &Context, request: ApiRequest) -> ApiResult {

@@ -14,10 +14,6 @@ use quorumd_engine::state::{
 };
 
 use super::agents::grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::lock::slots_and_mode;
 use super::shared::context::Context;
 use super::shared::new_lease::new_lease;
@@ -25,9 +21,13 @@ use super::shared::permit::{Requester, use_queue};
 use super::shared::split::check_not_split;
 use super::shared::taken_names::name_service;
 use super::shared::timed::serve;
-use super::shared::workers::NamedPid;
 use crate::host::Caller;
 use crate::node::Clock;
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::workers::NamedPid;
 
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let arrived = Clock.moment();

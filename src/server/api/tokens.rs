@@ -9,15 +9,15 @@ use quorumd_client::messages::{
     TokenPhase, TokenRequest, TokenView,
 };
 
-use super::http::body;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::shared::context::Context;
 use crate::enroll::{
     EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
     list_joins, list_tokens, revoke_token,
 };
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// The life of a token if the request contains none.
 const LIFE_DEFAULT: Span = Span::from_secs(60 * 60);

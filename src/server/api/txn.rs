@@ -14,19 +14,19 @@ use quorumd_engine::state::{
 use tokio::time::Instant;
 
 use super::http::fence;
-use super::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use super::http::request::ApiRequest;
-use super::http::response::json;
-use super::http::room::fit;
-use super::http::{body, params};
 use super::shared::context::Context;
-use super::shared::memory::json_bytes;
 use super::shared::page::{count_keys, count_of};
 use super::shared::permit::{Requester, write_key};
 use super::shared::scans::Extent;
 use super::shared::views::record_view;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
+use crate::sidecar::http::memory::json_bytes;
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::json;
+use crate::sidecar::http::room::fit;
+use crate::sidecar::http::{body, params};
 
 /// `POST /v1/txn`
 pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {

@@ -10,13 +10,13 @@ use quorumd_base::{Feature, LeaseId, is_reserved, limits};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, json};
 use super::services::listed_queues;
 use super::shared::context::Context;
 use super::shared::permit::Requester;
 use crate::host::is_agent_uid;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// A supervisor's lease has no key until its next request. Leases are revoked only if they are at
 /// least this old.

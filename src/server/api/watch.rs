@@ -15,18 +15,18 @@ use quorumd_engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchR
 use quorumd_support::when_woken::when_woken;
 use tokio::time::{Duration, Instant};
 
-use super::http::params::Params;
-use super::http::problem::{ApiError, ApiResult};
-use super::http::request::ApiRequest;
-use super::http::response::{StoreVersion, stamp};
-use super::http::stream::{Body, Framing, MessageSender};
 use super::shared::context::Context;
-use super::shared::memory::{Account, Room, json_bytes};
 use super::shared::page::{count_keys, count_of};
 use super::shared::permit::{AccessPermit, read_key, read_prefix};
 use super::shared::scans::Extent;
 use super::shared::views::record_view;
 use crate::node::{Clock, Consistency, Subscription, Topic, Watcher};
+use crate::sidecar::http::memory::{Account, Room, json_bytes};
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, stamp};
+use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 
 /// Size of one part of a snapshot. It is small, so that a thousand readers at the same time need
 /// little memory.

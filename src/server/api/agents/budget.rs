@@ -13,8 +13,8 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quorumd_base::{limits, lock};
 
-use crate::api::http::stream::Body;
 use crate::host::AgentRuleOptions;
+use crate::sidecar::http::stream::Body;
 
 /// How far any agent may get its rule ahead of the rate. An agent within its share may get twice as
 /// far, so a runaway agent does not starve the others of its rule.

@@ -14,19 +14,19 @@ use quorumd_base::{AgentName, NODE_NAME_RULE, Priority, is_node_name, lock};
 
 use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
-use super::protocol::{ALIVE_PATH, HOST_HEADER, SESSION_PATH};
 use super::roster::{Connection, Greeting, Handshake, Rejection, Roster};
 use super::routes::Offer;
 use super::session;
-use crate::api::http::body::RequestBody;
-use crate::api::http::connection::{Activity, CloseCommand, Phase};
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::stream::Body;
 use crate::api::shared::agent::AgentHost;
 use crate::api::shared::context::Context;
 use crate::api::shared::restore_wait;
 use crate::host::{AgentRuleOptions, Caller, Subject};
+use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::{ALIVE_PATH, HOST_HEADER, SESSION_PATH};
 
 /// Largest number of refusals that the agents of a rule may leave unread.
 const UNREAD_REFUSALS_MAX: u64 = 16_384;

@@ -12,16 +12,16 @@ use quorumd_engine::state::{
 };
 
 use super::budget::idempotency_keys_max;
-use super::protocol::{
-    GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER, OWNER_HEADER, SURVEY_HEADER,
-    read_header, short_hash, write_header,
-};
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::stream::Body;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::use_queue;
 use crate::node::Consistency;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::{
+    GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER, OWNER_HEADER, SURVEY_HEADER,
+    read_header, short_hash, write_header,
+};
 
 /// Bounds the writes of one report, each of which a late claim can void.
 const SETTLING_WRITES_MAX: usize = 8;

@@ -19,8 +19,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::{Mutex as Turn, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::api::http::connection::{Activity, CloseCommand};
 use crate::pki::Urgency;
+use crate::sidecar::http::connection::{Activity, CloseCommand};
 
 /// The shortest time between two handshakes.
 const PACE: Duration = Duration::from_millis(1);

@@ -16,13 +16,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::roster::Connection;
-use crate::api::http::problem::ApiResult;
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
 use crate::api::shared::context::Context;
 use crate::api::shared::services::Services;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status;
+use crate::sidecar::http::problem::ApiResult;
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 
 /// Leaves room for the other fields of a page, and for its frame.
 const ROWS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 2_048;

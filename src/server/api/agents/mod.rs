@@ -14,7 +14,6 @@ mod handshakes;
 pub(super) mod list;
 mod names;
 pub(super) mod port;
-pub(super) mod protocol;
 pub(super) mod report;
 pub(super) mod roster;
 mod routes;

@@ -7,10 +7,10 @@ use quorumd_base::{AGENT_PREFIX, Priority, limits};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
 
-use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::node::Node;
 use crate::node::handle::agent_names::name_key;
+use crate::sidecar::http::problem::ApiError;
 
 /// The newest names of hosts without leases are kept up to this number.
 const UNUSED_MAX: usize = 8_192;

@@ -30,10 +30,10 @@ use super::compare::compare_rules;
 use super::handshakes::{Handshakes, Stranger};
 use super::roster::{Handshake, Rejection};
 use super::session::{self, News};
-use crate::api::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
-use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::pki::{Urgency, agent_key};
+use crate::sidecar::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
+use crate::sidecar::http::problem::ApiError;
 
 /// Largest number of connections that have not proved a listed key.
 const STRANGERS_MAX: u64 = 2_048;

@@ -12,8 +12,8 @@ use http::HeaderMap;
 use quorumd_base::lock;
 
 use super::budget::Budgets;
-use super::protocol::{CA_HEADER, VERSION_HEADER};
 use crate::host::AccessRules;
+use crate::sidecar::protocol::{CA_HEADER, VERSION_HEADER};
 
 /// A refusal is a problem for so long.
 const REFUSALS_KEPT_FOR: Duration = Duration::from_secs(60);

@@ -7,17 +7,17 @@ use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
 use super::budget::{Class, idempotency_keys_max};
-use super::protocol::GRANTS_PATH;
 use super::{grants, names, session};
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
 use crate::api::http::route::{self, Route, Usage};
 use crate::api::lead;
 use crate::api::shared::context::Context;
 use crate::api::status::starting_view;
 use crate::host::{AgentRuleOptions, RequiredRight};
 use crate::node::Starting;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::protocol::GRANTS_PATH;
 
 /// Besides `max_bytes`, a rule's queue entries may take so many bytes for each of `max_leases`.
 const QUEUE_BYTES_PER_LEASE: u64 = 4_096;

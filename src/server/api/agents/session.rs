@@ -13,12 +13,12 @@ use quorumd_engine::replica::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::protocol::{BEAT_EVERY, Beat};
 use crate::api::health::check_ready;
-use crate::api::http::stream::{Body, Framing};
 use crate::api::shared::context::Context;
 use crate::enroll::split_block;
 use crate::node::Topic;
+use crate::sidecar::http::stream::{Body, Framing};
+use crate::sidecar::protocol::{BEAT_EVERY, Beat};
 
 /// Keeps a beat far below the size that agents accept, whatever `tls.ca` contains.
 const CAS_MAX: usize = 256;

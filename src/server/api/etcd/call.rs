@@ -12,12 +12,12 @@ use tonic::Streaming;
 
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
-use crate::api::http::connection::Activity;
 use crate::api::shared::context::Context;
-use crate::api::shared::memory::{Account, Allowance};
 use crate::api::shared::permit::{AccessPermit, Requester};
 use crate::host::{Caller, RequiredRight, Subject};
 use crate::node::{Consistency, Topic};
+use crate::sidecar::http::connection::Activity;
+use crate::sidecar::http::memory::{Account, Allowance};
 
 /// The version that clients see. Some decide by it what they may use.
 pub(super) const VERSION: &str = "3.5.13";

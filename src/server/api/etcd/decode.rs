@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 use super::fault::{Fault, TOO_LARGE, TOO_MANY_OPERATIONS};
 use super::json::Json;
 use super::messages::TxnRequest;
-use crate::api::http::json_size::{self, JsonError};
+use crate::sidecar::http::json_size::{self, JsonError};
 
 /// Maximum number of fields in a request and in its nested transactions. A comparison is one field,
 /// and an operation two. Decoded, the two bytes of an empty operation take about 400.

@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 
 use super::fault::{BEYOND_GRPC, Fault, TIMED_OUT};
 use super::json::Json;
-use crate::api::shared::memory::{LARGE_BYTES, Room, VALUE_RESPONSE_BYTES_MAX};
+use crate::sidecar::http::memory::{LARGE_BYTES, Room, VALUE_RESPONSE_BYTES_MAX};
 
 /// The flag for compression, and the length.
 const GRPC_HEAD_BYTES: usize = 5;

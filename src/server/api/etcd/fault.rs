@@ -15,8 +15,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::json::json_response;
-use crate::api::http::problem::ApiError;
-use crate::api::shared::memory::NoRoom;
+use crate::sidecar::http::memory::NoRoom;
+use crate::sidecar::http::problem::ApiError;
 
 /// Maximum length of an error that quotes a part of the request.
 const TEXT_CHARS_MAX: usize = 1_000;

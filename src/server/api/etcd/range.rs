@@ -11,10 +11,10 @@ use super::call::{Call, signed, unsigned};
 use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
 use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
-use crate::api::shared::memory::MANY_RECORDS;
 use crate::api::shared::page::{count_keys, read_page};
 use crate::host::RequiredRight;
 use crate::node::Consistency;
+use crate::sidecar::http::memory::MANY_RECORDS;
 
 /// Maximum size of the keys and values in one response. etcd has no limit, and a client that reads
 /// everything would need as much memory here as the whole store.

@@ -23,13 +23,13 @@ use super::call::{Call, Client, Protocol};
 use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::transport::{failure, stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
-use crate::api::http::body::RequestBody;
-use crate::api::http::connection::Phase;
-use crate::api::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::api::shared::context::Context;
-use crate::api::shared::memory::Account;
 use crate::api::shared::restore_wait;
 use crate::host::Denied;
+use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::connection::Phase;
+use crate::sidecar::http::loopback::{is_from_web_page, is_loopback_name};
+use crate::sidecar::http::memory::Account;
 
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;

@@ -12,9 +12,9 @@ use super::call::{Call, Requests, ResponseSender, signed};
 use super::fault::{Fault, STOPPED};
 use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 use crate::api::backup::{blocks, collect, reserve};
-use crate::api::http::connection::UnreadResponse;
 use crate::host::RequiredRight;
 use crate::node::Node;
+use crate::sidecar::http::connection::UnreadResponse;
 
 /// `etcdctl` accepts a snapshot only if its length is a multiple of this, and a checksum follows.
 const SNAPSHOT_UNIT: usize = 512;

@@ -21,8 +21,8 @@ use super::decode::{from_grpc, from_json};
 use super::encode::{Encoding, Measured};
 use super::fault::{Fault, TIMED_OUT};
 use super::json::{Json, json_response};
-use crate::api::http::body::{self, RequestBody};
-use crate::api::shared::memory::Account;
+use crate::sidecar::http::body::{self, RequestBody};
+use crate::sidecar::http::memory::Account;
 
 /// Maximum size of a message from a client. A transaction may contain a largest request and its
 /// headers.

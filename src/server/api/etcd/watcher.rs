@@ -13,10 +13,10 @@ use super::fault::{COMPACTED, Fault, STOPPED};
 use super::keys::{key_value, selection};
 use super::messages::{Event, WatchCreateRequest, WatchResponse};
 use crate::api::shared::context::StreamSlot;
-use crate::api::shared::memory::MANY_RECORDS;
 use crate::api::shared::permit::AccessPermit;
 use crate::host::RequiredRight;
 use crate::node::Watcher;
+use crate::sidecar::http::memory::MANY_RECORDS;
 
 /// Interval at which a watcher without events receives its revision, if it requested that.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);

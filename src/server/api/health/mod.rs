@@ -16,12 +16,12 @@ use prometheus_client::registry::Registry;
 use quorumd_client::messages::health::HealthProblem;
 use quorumd_engine::replica::{RequestError, UnavailableReason};
 
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::text;
-use crate::api::http::stream::Body;
 use crate::api::shared::context::Context;
 use crate::node::NodeStatus;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::text;
+use crate::sidecar::http::stream::Body;
 
 /// `GET /healthz`
 pub(super) async fn healthz(_context: &Context, _: ApiRequest) -> ApiResult {

@@ -13,8 +13,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{Priority, limits, lock};
 use tokio::sync::Notify;
 
-use super::connection::{Activity, CloseCommand, Phase};
 use crate::api::shared::options::Options;
+use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};
 
 /// Largest number of connections on trial.
 const TRIALS_MAX: usize = 128;

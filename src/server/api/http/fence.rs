@@ -3,11 +3,11 @@
 use quorumd_base::{Feature, Token, limits};
 use quorumd_engine::state::{Fence, QueueKind, QueueName};
 
-use super::params::Params;
-use super::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
 use crate::host::RequiredRight;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::ApiError;
 
 pub const PARAMETERS: &[&str] = &["lock", "election", "token"];
 

@@ -6,12 +6,12 @@ use http::HeaderValue;
 use http::header::CONNECTION;
 use tokio::sync::OnceCell;
 
-use super::loopback::LoopbackAuth;
-use super::problem::{ApiError, ApiResult};
-use super::request::ApiRequest;
 use super::route;
 use crate::api::shared::context::Context;
 use crate::host::{Denied, Subject};
+use crate::sidecar::http::loopback::LoopbackAuth;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
 
 /// Explains why a process may be served on the socket, and yet be refused here.
 const ONLY_THE_USER: &str = "this port knows only the user of a process and the groups that \

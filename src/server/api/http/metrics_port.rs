@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use http::Method;
 
-use super::params::path_bytes;
-use super::problem::{ApiError, ApiResult};
-use super::request::ApiRequest;
 use super::route;
 use crate::api::shared::context::Context;
 use crate::api::{health, lead};
+use crate::sidecar::http::params::path_bytes;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
 
 /// Handles a request for the metrics or a health check, and refuses all others.
 pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {

@@ -9,24 +9,11 @@
 //! - What both may cost: `json_size.rs` and `room.rs`.
 
 pub(super) mod admission;
-pub(super) mod body;
-pub(super) mod connection;
 pub(super) mod fence;
-mod foreign;
-pub(super) mod json_size;
-pub(super) mod loopback;
 mod loopback_port;
 mod metrics_port;
-pub(super) mod params;
-#[cfg(test)]
-mod params_test;
 mod priority;
-pub(super) mod problem;
-pub(super) mod request;
-pub(super) mod response;
-pub(super) mod room;
-pub(super) mod route;
+pub(crate) mod route;
 pub(super) mod server;
 pub(super) mod starting;
-pub(super) mod stream;
 mod trace;

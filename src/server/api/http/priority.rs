@@ -6,10 +6,10 @@
 use http::HeaderName;
 use quorumd_base::{Priority, RESERVE_HEADER};
 
-use super::request::ApiRequest;
 use super::route::{Access, Route};
 use crate::api::shared::context::Context;
 use crate::host::RequiredRight;
+use crate::sidecar::http::request::ApiRequest;
 
 /// Parsed once, because every request looks it up.
 static RESERVE: HeaderName = HeaderName::from_static(RESERVE_HEADER);

@@ -8,13 +8,8 @@ use matchit::Router;
 use quorumd_base::Priority;
 use tokio::time::Instant;
 
-use super::problem::{ApiError, ApiResult};
-use super::request::ApiRequest;
-use super::response::StoreVersion;
-use super::room::within_memory;
-use super::stream::Body;
+use super::priority;
 use super::trace::Trace;
-use super::{foreign, priority};
 use crate::api::shared::context::Context;
 use crate::api::shared::restore_wait;
 use crate::api::shared::views::with_timed;
@@ -24,6 +19,12 @@ use crate::api::{
     user_leases, watch,
 };
 use crate::host::RequiredRight;
+use crate::sidecar::http::foreign;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::StoreVersion;
+use crate::sidecar::http::room::within_memory;
+use crate::sidecar::http::stream::Body;
 
 /// Who may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,12 +26,6 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage};
-use super::body::RequestBody;
-use super::connection::{CloseCommand, MonitoredSocket, Phase};
-use super::loopback::LoopbackAuth;
-use super::problem::{ApiError, ApiResult};
-use super::request::ApiRequest;
-use super::stream::Body;
 use super::{loopback_port, metrics_port, priority, route};
 use crate::api::agents::port::AgentPort;
 use crate::api::health::journal::log_problems;
@@ -44,6 +38,12 @@ use crate::api::shared::services::Services;
 use crate::api::{etcd, lead};
 use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;
+use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::connection::{CloseCommand, MonitoredSocket, Phase};
+use crate::sidecar::http::loopback::LoopbackAuth;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::stream::Body;
 
 /// The sockets on which the API accepts connections.
 pub struct Listeners {

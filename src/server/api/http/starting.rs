@@ -19,13 +19,13 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::body::RequestBody;
-use super::problem::ApiError;
-use super::response::{StoreVersion, json};
-use super::stream::Body;
 use crate::api::health;
 use crate::api::status::starting_view;
 use crate::node::{StartPhase, StartStatus, Starting};
+use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::Body;
 
 /// Largest number of connections that are served at the same time. Further ones wait in the backlog
 /// of the listener.

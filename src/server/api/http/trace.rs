@@ -5,10 +5,10 @@ use quorumd_base::Feature;
 use quorumd_client::messages::Code;
 use tokio::runtime::Handle;
 
-use super::problem::ApiResult;
-use super::request::ApiRequest;
 use super::route::{Access, Route};
 use crate::node::Node;
+use crate::sidecar::http::problem::ApiResult;
+use crate::sidecar::http::request::ApiRequest;
 
 /// Writes the line when it is dropped, as it also is when the caller disconnects.
 pub(super) struct Trace {

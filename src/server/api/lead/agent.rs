@@ -9,13 +9,13 @@ use quorumd_engine::replica::{AgentDeparture, Departure};
 use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
 use crate::api::agents::grants::refuse_pid;
-use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header, write_header};
-use crate::api::http::problem::ApiError;
-use crate::api::http::request::ApiRequest;
-use crate::api::http::stream::Body;
 use crate::api::services::agent_reports::history_if_down;
 use crate::api::services::applications;
 use crate::api::shared::context::Context;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::{STEP_HEADER, StepNote, StepOrder, read_header, write_header};
 
 /// Returns `None` for a local caller, whatever headers it sends.
 pub(super) fn order_of(

@@ -6,18 +6,18 @@ use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
 use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
 
 use super::agent;
-use super::identity::{PARAMETERS, identity};
 use crate::api::agents::grants::{owner_of, settle};
-use crate::api::agents::protocol::StepOrder;
-use crate::api::http::params::Params;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
 use crate::node::{Clock, Consistency};
+use crate::sidecar::candidate::{PARAMETERS, identity};
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::protocol::StepOrder;
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {

@@ -7,7 +7,6 @@
 mod agent;
 mod candidate;
 mod handover;
-pub(super) mod identity;
 mod probe;
 mod step;
 

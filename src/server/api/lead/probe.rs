@@ -7,13 +7,13 @@ use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
 use super::agent::with_note;
 use super::step::{leader, leads};
-use crate::api::agents::protocol::StepNote;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::read_queue;
-use crate::api::shared::workers::NamedPid;
 use crate::node::{Clock, Consistency};
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::protocol::StepNote;
+use crate::sidecar::workers::NamedPid;
 
 /// Shorter than the usual timeouts of health checks, so that they get a response.
 const CONFIRM_WITHIN: Span = Span::from_millis(900);

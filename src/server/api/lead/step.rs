@@ -15,15 +15,7 @@ use tokio::time::sleep;
 
 use super::agent;
 use super::candidate::{NamedCandidate, release_entry};
-use super::identity::{PARAMETERS, STEP_WITH_TTL};
 use crate::api::agents::grants::owner_of;
-use crate::api::agents::protocol::{STEP_HEADER, StepNote, StepOrder, read_header};
-use crate::api::http::body;
-use crate::api::http::params::Params;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
-use crate::api::http::stream::Body;
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::{applications, standby};
 use crate::api::shared::context::Context;
@@ -32,9 +24,17 @@ use crate::api::shared::permit::{AccessPermit, use_queue};
 use crate::api::shared::split::check_not_split;
 use crate::api::shared::taken_names::name_service;
 use crate::api::shared::views::entry_view;
-use crate::api::shared::workers::NamedPid;
 use crate::host::{Caller, Process};
 use crate::node::{Clock, Consistency, Node, Topic};
+use crate::sidecar::candidate::{PARAMETERS, STEP_WITH_TTL};
+use crate::sidecar::http::body;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::protocol::{STEP_HEADER, StepNote, StepOrder, read_header};
+use crate::sidecar::workers::NamedPid;
 
 /// A third of the shortest lease that a candidate can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);

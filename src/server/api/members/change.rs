@@ -8,14 +8,14 @@ use quorumd_client::messages::{ChangeDone, Incarnation, MembersMessage};
 use tokio::time::Instant;
 
 use super::{accepted_report, knows_members_at, newcomer_views, waits_for};
-use crate::api::http::problem::ApiError;
-use crate::api::http::stream::{Framing, MessageSender};
 use crate::api::shared::context::Context;
 use crate::api::shared::views::node_name;
 use crate::enroll::{record_added_hosts, record_removals};
 use crate::node::{
     Goal, MembersAction, MembersReply, Membership, NodeStatus, Topic, WantedMembers,
 };
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::stream::{Framing, MessageSender};
 
 /// Interval between two checks of a change. Some of its progress is visible only on the leader.
 const POLL_INTERVAL: Span = Span::from_millis(500);

@@ -18,18 +18,18 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::RequestError;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::http::body;
-use crate::api::http::params::accepts;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
-use crate::api::http::stream::{Body, Framing};
 use crate::api::shared::context::Context;
 use crate::api::shared::views::{member_views, node_name};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,
 };
+use crate::sidecar::http::body;
+use crate::sidecar::http::params::accepts;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::{Body, Framing};
 use change::Change;
 
 /// `GET /v1/members`: returns the members in this node's log.

@@ -13,13 +13,13 @@ use quorumd_engine::state::{Condition, Operation, Record};
 use super::facts::{Entry, queue_of, report_key};
 use super::rule_records::{self, KINDS, LastRun, RECORDS_MAX, agent_of};
 use super::{changed, departed, id_of};
-use crate::api::http::body;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::use_queue;
 use crate::api::shared::reservation;
 use crate::node::{Consistency, Node};
+use crate::sidecar::http::body;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
 
 /// Longest text in a record. Supervisors send no longer ones.
 const TEXT_BYTES_MAX: usize = 512;

@@ -13,9 +13,9 @@ use quorumd_support::os::{millis_since_1970, time_text};
 
 use super::facts::{self, report_key, report_of};
 use super::room::{Counts, Group};
-use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::node::Node;
+use crate::sidecar::http::problem::ApiError;
 
 /// How soon a pause, a drain or a move is noticed between two requests.
 pub(crate) const CHECK_OBSTACLE_EVERY: Span = Span::from_millis(250);

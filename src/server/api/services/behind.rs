@@ -18,12 +18,12 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::facts::{self, Entry, Hosts, queue_of};
-use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::api::shared::handovers::Handover;
 use crate::api::shared::permit::read_queue;
 use crate::host::Subject;
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
+use crate::sidecar::http::problem::ApiError;
 
 /// Follows the name of the host in the key of its marker.
 const MARKER_SUFFIX: &str = "/behind";

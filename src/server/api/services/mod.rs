@@ -31,15 +31,15 @@ use quorumd_client::messages::{
 };
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
-use crate::api::http::body;
-use crate::api::http::params::path_bytes;
-use crate::api::http::problem::{ApiError, ApiResult};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json};
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::host::RequiredRight;
 use crate::node::Node;
+use crate::sidecar::http::body;
+use crate::sidecar::http::params::path_bytes;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
 use behind::write;
 use facts::{queue_of, report_key, report_of};
 use room::{Counts, Group};
@@ -298,6 +298,9 @@ fn delete(host: &str, id: &ServiceId) -> Operation {
     }
 }
 
-fn changed(context: &Context, hosts: Vec<String>) -> http::Response<super::http::stream::Body> {
+fn changed(
+    context: &Context,
+    hosts: Vec<String>,
+) -> http::Response<crate::sidecar::http::stream::Body> {
     json(StatusCode::OK, &ReportAnswer { hosts }, StoreVersion::of(&context.node.view()))
 }

@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use super::departed;
 use super::facts::{queue_of, records, report_key};
-use crate::api::http::problem::ApiError;
 use crate::api::shared::context::Context;
 use crate::api::shared::reservation;
 use crate::host::{RequiredRight, Usage};
 use crate::node::Node;
 use crate::node::handle::agent_names::agent_name;
+use crate::sidecar::http::problem::ApiError;
 
 /// The kinds that have records.
 pub(super) const KINDS: [ServiceKind; 3] =

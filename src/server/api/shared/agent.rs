@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorumd_base::{AgentName, Instant, NodeId, Span};
 
-use crate::api::agents::protocol::short_hash;
 use crate::node::Clock;
+use crate::sidecar::protocol::short_hash;
 
 /// The host from which an agent connects.
 #[derive(Debug)]

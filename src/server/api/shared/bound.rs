@@ -21,9 +21,9 @@ use quorumd_engine::replica::{Creates, Guarded, Guards, RequestEnd, RequestError
 use quorumd_engine::state::{IdempotencyKey, Operation, Outcome};
 use tokio::runtime::Handle;
 
-use crate::api::http::connection::{Activity, Phase};
 use crate::host::Host;
 use crate::node::Node;
+use crate::sidecar::http::connection::{Activity, Phase};
 
 /// Creates the guards for leases and queue entries that are bound to connections.
 #[derive(Clone)]

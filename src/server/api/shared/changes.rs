@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::context::Context;
 use super::permit::AccessPermit;
-use crate::api::http::problem::ApiError;
 use crate::host::Process;
 use crate::node::{Subscription, Topic};
+use crate::sidecar::http::problem::ApiError;
 
 /// The changes that a waiting request looks at.
 pub struct Changes {

@@ -26,13 +26,13 @@ use super::scans::Scans;
 use super::services::Services;
 use super::usage;
 use super::views::entry_view;
-use super::workers::Workers;
 use crate::api::http::admission::{Connections, Shortage};
-use crate::api::http::params::Freshness;
-use crate::api::http::problem::ApiError;
-use crate::api::http::response::{StoreVersion, json};
-use crate::api::http::stream::Body;
 use crate::node::{Consistency, Node, NodeStatus, Topic};
+use crate::sidecar::http::params::Freshness;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::workers::Workers;
 
 /// How long a stream outlasts a node that is not current. An election must end no stream.
 const OUTDATED_GRACE: Duration = Duration::from_secs(3);

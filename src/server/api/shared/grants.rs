@@ -10,10 +10,10 @@ use quorumd_engine::state::Operation;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::inherited;
 use super::open_steps::OpenSteps;
-use super::workers::Dependents;
 use crate::node::{Clock, Consistency, Node};
+use crate::sidecar::inherited;
+use crate::sidecar::workers::Dependents;
 
 /// The time that an operation gets to reach the leader.
 const SENT_WITHIN: Span = Span::from_millis(500);

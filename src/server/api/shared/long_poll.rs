@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::context::Context;
 use super::permit::AccessPermit;
-use crate::api::http::params::{Freshness, Params};
-use crate::api::http::problem::ApiError;
-use crate::api::http::response::StoreVersion;
 use crate::node::Consistency;
+use crate::sidecar::http::params::{Freshness, Params};
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::StoreVersion;
 
 /// By how much a poll may exceed its timeout, so that it outlasts an election at that moment.
 const CONFIRM_WITHIN: Span = Span::from_secs(4);

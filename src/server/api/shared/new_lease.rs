@@ -9,8 +9,8 @@ use quorumd_engine::state::{Bind, NewLease};
 
 use super::bound::ReleaseGuard;
 use super::context::Context;
-use crate::api::http::problem::ApiError;
 use crate::host::{Caller, Process, ProcessIdentity, TargetError};
+use crate::sidecar::http::problem::ApiError;
 
 /// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
 pub fn target(

@@ -4,9 +4,9 @@ use quorumd_base::{Revision, limits};
 use quorumd_engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
 
 use super::context::Context;
-use crate::api::http::params;
-use crate::api::http::problem::ApiError;
-use crate::api::http::response::StoreVersion;
+use crate::sidecar::http::params;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::StoreVersion;
 
 /// Largest number of restarts for one page. After that, the caller receives `compacted`.
 const PAGE_RESTARTS_MAX: u32 = 10;

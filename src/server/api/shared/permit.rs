@@ -16,9 +16,9 @@ use quorumd_engine::state::{
 use tokio::time::Instant;
 
 use super::context::Context;
-use crate::api::http::problem::ApiError;
 use crate::host::{Denied, RequiredRight, Subject};
 use crate::node::Consistency;
+use crate::sidecar::http::problem::ApiError;
 
 /// The accesses that the rules have allowed to a caller. A stream keeps its permit, and ends when
 /// the rules no longer allow it.

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use quorumd_base::{limits, lock};
 
-use crate::api::http::response::StoreVersion;
+use crate::sidecar::http::response::StoreVersion;
 
 /// The memory of a stored response apart from its prefix and its body.
 const OVERHEAD_BYTES: usize = 256;

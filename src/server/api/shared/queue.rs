@@ -14,10 +14,10 @@ use super::context::Context;
 use super::page::limit;
 use super::permit::{Requester, read_queue, read_queues, use_queue};
 use super::scans::{Extent, ScanTurn};
-use crate::api::http::params::Params;
-use crate::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::json;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::json;
 
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(

@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use super::bound::ReleaseGuard;
 use super::context::Context;
 use super::permit::Requester;
-use crate::api::http::problem::ApiError;
 use crate::host::{Claim, Counted, Quota, Room};
+use crate::sidecar::http::problem::ApiError;
 
 impl Context {
     /// Submits an operation within the requester's quotas and timeout. `author` is recorded for the

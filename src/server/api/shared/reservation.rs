@@ -14,8 +14,8 @@ use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selectio
 use quorumd_support::os::without_byte_order_mark;
 
 use super::context::Context;
-use crate::api::http::problem::ApiError;
 use crate::host::RequiredRight;
+use crate::sidecar::http::problem::ApiError;
 
 const PREFIX: &[u8] = b"_access/";
 

@@ -10,9 +10,9 @@ use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::RequestError;
 
 use super::context::Context;
-use crate::api::http::problem::ApiError;
 use crate::host::{RequiredRight, Subject};
 use crate::node::{Consistency, Node};
+use crate::sidecar::http::problem::ApiError;
 
 pub(crate) const REASON: &str =
     "the cluster was bootstrapped with `bootstrap: restore`, and waits for its backup";

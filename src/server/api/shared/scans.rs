@@ -15,7 +15,7 @@ use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use super::context::Context;
-use crate::api::http::problem::ApiError;
+use crate::sidecar::http::problem::ApiError;
 
 /// A request that looks at no more keys than this is no scan.
 const FREE_KEYS: usize = 256;

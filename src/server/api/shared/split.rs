@@ -5,10 +5,10 @@ use quorumd_client::messages::Drained;
 use quorumd_engine::state::{Condition, Operation};
 
 use super::context::Context;
-use crate::api::http::problem::ApiError;
 use crate::enroll::split_block;
 use crate::host::RequiredRight;
 use crate::node::Node;
+use crate::sidecar::http::problem::ApiError;
 
 /// Refuses access to the keys of applications while this node is blocked, because the other cluster
 /// has the real ones. The daemon's own records stay open, so that an operator can end the block.

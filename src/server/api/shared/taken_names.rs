@@ -4,8 +4,8 @@ use quorumd_base::LeaseId;
 use quorumd_client::messages::Code;
 use quorumd_engine::state::{Mode, QueueName, StateMachine, parse_queue_key};
 
-use crate::api::http::problem::ApiError;
 use crate::node::Node;
+use crate::sidecar::http::problem::ApiError;
 
 const SERVICE_ENTRIES: &[u8] = b"_elections/service%2F";
 

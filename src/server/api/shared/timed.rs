@@ -14,9 +14,9 @@ use tokio::sync::oneshot;
 use super::context::Context;
 use super::permit::{AccessPermit, Requester};
 use super::views::entry_view;
-use super::workers::NamedPid;
-use crate::api::http::problem::ApiError;
 use crate::node::{Clock, Topic};
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::workers::NamedPid;
 
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";

@@ -31,20 +31,20 @@ use tokio::time::Instant;
 use super::bound::ReleaseGuard;
 use super::changes::Changes;
 use super::context::Context;
-use super::memory::Account;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
 use super::taken_names::name_service;
 use super::validity::valid_for;
 use super::views::entry_view;
-use crate::api::http::connection::Activity;
-use crate::api::http::params;
-use crate::api::http::problem::{ApiError, ApiResult, idempotency_conflict};
-use crate::api::http::request::ApiRequest;
-use crate::api::http::response::{StoreVersion, json, stamp};
-use crate::api::http::stream::{Body, Framing};
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};
+use crate::sidecar::http::connection::Activity;
+use crate::sidecar::http::memory::Account;
+use crate::sidecar::http::params;
+use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json, stamp};
+use crate::sidecar::http::stream::{Body, Framing};
 
 /// The longest time for which a request sleeps without looking at its queue entry.
 const SLEEP_MAX: Span = Span::from_secs(3_600);

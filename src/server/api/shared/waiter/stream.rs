@@ -11,15 +11,15 @@ use quorumd_engine::state::QueueKind;
 use tokio::time::{Duration, Instant};
 
 use super::{Observed, RELEASED, Waiting};
-use crate::api::http::connection::Activity;
-use crate::api::http::problem::ApiError;
-use crate::api::http::stream::{Framing, MessageSender};
 use crate::api::shared::bound::ReleaseGuard;
 use crate::api::shared::changes::{Changes, Ending};
 use crate::api::shared::validity::{
     ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline,
 };
 use crate::node::Topic;
+use crate::sidecar::http::connection::Activity;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::stream::{Framing, MessageSender};
 
 /// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
 /// more often than a person or a program can use.

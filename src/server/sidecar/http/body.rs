@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::json_size::{self, CONTAINERS_MAX, ITEMS_MAX, JsonError};
+use super::memory::{Account, NoRoom};
 use super::problem::ApiError;
-use crate::api::shared::memory::{Account, NoRoom};
 
 /// Longest time for reading the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);

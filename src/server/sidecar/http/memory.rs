@@ -5,21 +5,19 @@
 //! (`lane.rs`), so no two requests wait for each other. Small amounts are not counted, because the
 //! limits on connections bound their sum. A turn of `scans.rs` comes between body and records.
 
-mod lane;
-
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::lane::Room;
+pub use super::memory_lane::Room;
 use quorumd_base::{Priority, Span, limits, lock};
 use quorumd_engine::state::Record;
 
-use self::lane::{Consumer, Lane};
-use crate::api::http::connection::{Activity, UnreadResponse};
-use crate::api::http::problem::ApiError;
+use super::connection::{Activity, UnreadResponse};
+use super::memory_lane::{Consumer, Lane};
+use super::problem::ApiError;
 use crate::host::{Caller, is_agent_uid};
 
 /// The size from which memory is counted.

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use ring::digest::{SHA256, digest};
 
-use crate::api::http::problem::ApiError;
+use super::http::problem::ApiError;
 use crate::host::{Caller, ProcessIdentity};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.

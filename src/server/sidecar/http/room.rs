@@ -2,10 +2,10 @@
 
 use http::{Method, Response};
 
+use super::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
 use super::problem::ApiError;
 use super::request::ApiRequest;
 use super::stream::Body;
-use crate::api::shared::memory::{Account, LARGE_BYTES, NoRoom, Room, fits};
 
 /// Marks a response that has its room.
 #[derive(Clone, Copy)]

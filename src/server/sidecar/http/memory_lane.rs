@@ -10,8 +10,8 @@ use quorumd_base::{lock, log};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::LARGE_BYTES;
-use crate::api::http::connection::{Activity, CloseCommand};
+use super::connection::{Activity, CloseCommand};
+use super::memory::LARGE_BYTES;
 use crate::host::is_agent_uid;
 
 /// How long a stream may leave a message unread while another stream waits for its room.

@@ -10,9 +10,9 @@ use quorumd_engine::state::{IdempotencyKey, QueueKind, QueueName};
 
 use super::body::RequestBody;
 use super::connection::Activity;
+use super::memory::Account;
 use super::params::{self, Params, lease_id, path_bytes};
 use super::problem::ApiError;
-use crate::api::shared::memory::Account;
 use crate::host::{Caller, Subject};
 
 /// A request whose body has not been read yet.

@@ -14,7 +14,7 @@ use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::api::agents::protocol::short_hash;
+use super::protocol::short_hash;
 use crate::host::{Found, Process, ProcessIdentity, is_reserved_file};
 use crate::node::Clock;
 

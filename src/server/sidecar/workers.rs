@@ -15,9 +15,9 @@ use quorumd_engine::state::Owner;
 use quorumd_support::os::watch_readable;
 use tokio::io::unix::AsyncFd;
 
+use super::http::params::Params;
+use super::http::problem::ApiError;
 use super::inherited::this_sidecar;
-use crate::api::http::params::Params;
-use crate::api::http::problem::ApiError;
 use crate::host::{Caller, Process, ProcessIdentity, is_reserved_file};
 
 /// How often a watch looks whether it is still needed.
