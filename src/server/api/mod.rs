@@ -57,6 +57,7 @@ mod shared;
 #[cfg(test)]
 mod socket_test;
 mod status;
+mod tables;
 mod timed_lock;
 mod tokens;
 mod txn;
@@ -67,12 +68,12 @@ mod watch;
 
 pub(crate) use agents::list::agents_for_member;
 pub use agents::port::AgentPort;
-pub use agents::roster::Roster;
 pub use cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};
-pub use shared::options::Options;
 pub use shared::services::{ReloadRequest, Services};
+pub use tables::options::Options;
+pub use tables::roster::Roster;
 
 /// Another path to [`quorumd_client::messages`], which released programs import.
 pub use quorumd_client::messages as types;

@@ -12,14 +12,14 @@ use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{AgentName, NODE_NAME_RULE, Priority, is_node_name, lock};
 
-use super::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use super::port::Shared;
-use super::roster::{Connection, Greeting, Handshake, Rejection, Roster};
 use super::routes::Offer;
 use super::session;
-use crate::api::shared::agent::AgentHost;
 use crate::api::shared::context::Context;
 use crate::api::shared::restore_wait;
+use crate::api::tables::agent::AgentHost;
+use crate::api::tables::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
+use crate::api::tables::roster::{Connection, Greeting, Handshake, Rejection, Roster};
 use crate::host::{AgentRuleOptions, Caller, Subject};
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};

@@ -11,9 +11,9 @@ use quorumd_engine::state::{
     IdempotencyKey, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, StateMachine,
 };
 
-use super::budget::idempotency_keys_max;
 use crate::api::shared::context::Context;
 use crate::api::shared::permit::use_queue;
+use crate::api::tables::budget::idempotency_keys_max;
 use crate::node::Consistency;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;

@@ -15,9 +15,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::roster::Connection;
 use crate::api::shared::context::Context;
 use crate::api::shared::services::Services;
+use crate::api::tables::roster::Connection;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status;
 use crate::sidecar::http::problem::ApiResult;

@@ -6,7 +6,6 @@
 //! `roster.rs` knows who is connected. Operators see that through `list.rs`, and the problems
 //! through `report.rs` and `compare.rs`.
 
-mod budget;
 mod client;
 pub(super) mod compare;
 pub(super) mod grants;
@@ -15,6 +14,5 @@ pub(super) mod list;
 mod names;
 pub(super) mod port;
 pub(super) mod report;
-pub(super) mod roster;
 mod routes;
 mod session;

@@ -24,13 +24,13 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
-use super::budget::OPEN_PER_AGENT_MAX;
 use super::client::{Client, RuleUse};
 use super::compare::compare_rules;
 use super::handshakes::{Handshakes, Stranger};
-use super::roster::{Handshake, Rejection};
 use super::session::{self, News};
 use crate::api::shared::context::Context;
+use crate::api::tables::budget::OPEN_PER_AGENT_MAX;
+use crate::api::tables::roster::{Handshake, Rejection};
 use crate::pki::{Urgency, agent_key};
 use crate::sidecar::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use crate::sidecar::http::problem::ApiError;

@@ -6,12 +6,12 @@ use http::{Method, StatusCode};
 use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
-use super::budget::{Class, idempotency_keys_max};
 use super::{grants, names, session};
 use crate::api::http::route::{self, Route, Usage};
 use crate::api::lead;
 use crate::api::shared::context::Context;
 use crate::api::status::starting_view;
+use crate::api::tables::budget::{Class, idempotency_keys_max};
 use crate::host::{AgentRuleOptions, RequiredRight};
 use crate::node::Starting;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -25,16 +25,18 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
-use super::admission::{Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage};
 use super::{loopback_port, metrics_port, priority, route};
 use crate::api::agents::port::AgentPort;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
 use crate::api::services::behind;
 use crate::api::shared::context::Context;
-use crate::api::shared::counters::RequestMetrics;
-use crate::api::shared::options::Options;
 use crate::api::shared::services::Services;
+use crate::api::tables::admission::{
+    Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage,
+};
+use crate::api::tables::counters::RequestMetrics;
+use crate::api::tables::options::Options;
 use crate::api::{etcd, lead};
 use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::facts::{self, Entry, Hosts, queue_of};
 use crate::api::shared::context::Context;
-use crate::api::shared::handovers::Handover;
 use crate::api::shared::permit::read_queue;
+use crate::api::tables::handovers::Handover;
 use crate::host::Subject;
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};
 use crate::sidecar::http::problem::ApiError;

@@ -13,21 +13,12 @@
 //!   `inherited.rs` ends the grants from before a restart, and `open_steps.rs` ends the requests
 //!   from before a `DELETE`.
 
-pub(super) mod agent;
-mod bound;
 pub(super) mod changes;
 pub(super) mod context;
-pub(super) mod counters;
-mod grants;
-pub(super) mod handovers;
 pub(super) mod long_poll;
 pub(super) mod new_lease;
-mod new_records;
-pub(super) mod open_steps;
-pub(super) mod options;
 pub(super) mod page;
 pub(super) mod permit;
-pub(super) mod poll_cache;
 pub(super) mod queue;
 mod quota;
 pub(super) mod reboots;
@@ -38,7 +29,6 @@ pub(super) mod services;
 pub(super) mod split;
 pub(super) mod taken_names;
 pub(super) mod timed;
-mod usage;
 pub(super) mod validity;
 pub(super) mod views;
 pub(super) mod waiter;

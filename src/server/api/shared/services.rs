@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorumd_client::messages::FullReloadAnswer;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::api::agents::roster::Roster;
+use crate::api::tables::roster::Roster;
 use crate::enroll::Enrolment;
 use crate::host::Host;
 

@@ -28,7 +28,6 @@ use quorumd_engine::state::{
 };
 use tokio::time::Instant;
 
-use super::bound::ReleaseGuard;
 use super::changes::Changes;
 use super::context::Context;
 use super::new_lease::{bind, follow_process, new_lease, target};
@@ -36,6 +35,7 @@ use super::permit::{AccessPermit, Requester};
 use super::taken_names::name_service;
 use super::validity::valid_for;
 use super::views::entry_view;
+use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};
 use crate::sidecar::http::connection::Activity;

@@ -11,11 +11,11 @@ use quorumd_engine::state::QueueKind;
 use tokio::time::{Duration, Instant};
 
 use super::{Observed, RELEASED, Waiting};
-use crate::api::shared::bound::ReleaseGuard;
 use crate::api::shared::changes::{Changes, Ending};
 use crate::api::shared::validity::{
     ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline,
 };
+use crate::api::tables::bound::ReleaseGuard;
 use crate::node::Topic;
 use crate::sidecar::http::connection::Activity;
 use crate::sidecar::http::problem::ApiError;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::admission::{Arrival, ConnectionGroup};
 use super::options::Options;
-use crate::api::http::admission::{Arrival, ConnectionGroup};
 use crate::host::{Consumer, Usage};
 
 /// Returns the use of connections, with the user who has most and that user's dominant process.
@@ -60,7 +60,7 @@ mod tests {
     use quorumd_base::Priority::{Application, Supervisor};
 
     use super::*;
-    use crate::api::http::admission::Connections;
+    use crate::api::tables::admission::Connections;
 
     #[test]
     fn only_an_application_that_dominates_is_named() {

@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{Priority, limits, lock};
 use tokio::sync::Notify;
 
-use crate::api::shared::options::Options;
+use super::options::Options;
 use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};
 
 /// Largest number of connections on trial.
