@@ -11,7 +11,7 @@ use quorumd_client::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
 
-use super::shared::context::Context;
+use super::context::Context;
 use super::shared::reservation;
 use super::tables::agent::AgentHost;
 use crate::host::{

@@ -23,8 +23,8 @@ use quorumd_engine::state::{
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 use quorumd_support::os::{millis_since_1970, random_u64};
 
-use super::shared::context::Context;
-use super::shared::page::{count_keys, read_page};
+use super::context::Context;
+use super::context::page::{count_keys, read_page};
 use super::shared::split::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};

@@ -11,11 +11,11 @@ use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, 
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::shared::context::Context;
+use super::context::Context;
+use super::context::views::entry_view;
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
 use super::shared::queue::{self, names, requested_queue};
-use super::shared::views::entry_view;
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 use crate::sidecar::http::body;

@@ -5,7 +5,7 @@
 use http::{Response, StatusCode};
 use quorumd_client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
-use super::shared::context::Context;
+use super::context::Context;
 use crate::enroll::{CaMember, CaStatus, Phase};
 use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

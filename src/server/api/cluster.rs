@@ -19,11 +19,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::context::Context;
+use super::context::services::Services;
+use super::context::views::member_views;
 use super::health::symptoms::Observations;
 use super::services::{behind, departed};
-use super::shared::context::Context;
-use super::shared::services::Services;
-use super::shared::views::member_views;
 use super::status::status_of;
 use super::tables::handovers::Handover;
 use crate::enroll::has_left;

@@ -17,12 +17,12 @@ use quorumd_engine::state::{
 use quorumd_engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use tokio::time::Instant;
 
-use super::shared::context::{Context, StreamSlot};
+use super::context::scans::Extent;
+use super::context::views::{entry_view, past_holders};
+use super::context::{Context, StreamSlot};
 use super::shared::long_poll::{self, Awaited};
 use super::shared::permit::{AccessPermit, Requester, read_queue, use_queue};
 use super::shared::queue::{names, release_place, token};
-use super::shared::scans::Extent;
-use super::shared::views::{entry_view, past_holders};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::{NodeStatus, Watcher};
 use crate::sidecar::http::body;

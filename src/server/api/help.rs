@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 
-use super::shared::context::Context;
+use super::context::Context;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response;

@@ -8,14 +8,14 @@ use quorumd_client::messages::{DeleteAnswer, PutAnswer};
 use quorumd_engine::state::{Condition, Fence, Operation, Outcome, Record, Selection};
 use tokio::time::Instant;
 
+use super::context::Context;
+use super::context::page::count_of;
+use super::context::scans::Extent;
+use super::context::views::record_view;
 use super::http::fence;
-use super::shared::context::Context;
 use super::shared::long_poll::{Awaited, LongPoll, PollEnd};
-use super::shared::page::count_of;
 use super::shared::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use super::shared::reservation;
-use super::shared::scans::Extent;
-use super::shared::views::record_view;
 use crate::sidecar::http::body;
 use crate::sidecar::http::params::{self, Freshness, IfNoneMatch, accepts};
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};

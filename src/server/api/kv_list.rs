@@ -7,13 +7,13 @@ use quorumd_base::limits;
 use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
 use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
 
+use super::context::Context;
+use super::context::page::{limit, read_page};
+use super::context::scans::Extent;
+use super::context::views::record_view;
 use super::kv::check_prefix;
-use super::shared::context::Context;
 use super::shared::long_poll::{self, Awaited};
-use super::shared::page::{limit, read_page};
 use super::shared::permit::read_prefix;
-use super::shared::scans::Extent;
-use super::shared::views::record_view;
 use super::tables::poll_cache::{Encoded, Polled};
 use crate::sidecar::http::memory::{Account, MANY_RECORDS, json_bytes};
 use crate::sidecar::http::problem::{ApiError, ApiResult};

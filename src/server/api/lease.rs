@@ -14,8 +14,8 @@ use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
+use super::context::Context;
 use super::shared::changes::Changes;
-use super::shared::context::Context;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
 use super::shared::permit::{AccessPermit, Requester};
 use super::shared::queue::release_entries;

@@ -8,10 +8,10 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::{Promise, PromiseState};
 use quorumd_engine::state::{Bind, Lease, StateMachine};
 
-use super::shared::context::Context;
-use super::shared::page::limit;
-use super::shared::scans::Extent;
-use super::shared::views::timed_view;
+use super::context::Context;
+use super::context::page::limit;
+use super::context::scans::Extent;
+use super::context::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -7,11 +7,11 @@ use quorumd_client::messages::{AcquireRequest, FullLockView, FullLocksAnswer, Mo
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::shared::context::Context;
+use super::context::Context;
+use super::context::views::{entry_view, past_holders, with_timed};
 use super::shared::new_lease::check_info;
 use super::shared::permit::use_queue;
 use super::shared::queue::{names, release_place, requested_queue};
-use super::shared::views::{entry_view, past_holders, with_timed};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 use crate::sidecar::http::body;

@@ -10,8 +10,8 @@ use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
 
 use super::cluster::name_if_responding;
+use super::context::Context;
 use super::services::id_of;
-use super::shared::context::Context;
 use super::shared::permit::use_queue;
 use crate::host::RequiredRight;
 use crate::node::Consistency;

@@ -5,8 +5,8 @@ use http::header::ACCEPT;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
+use super::context::Context;
 use super::health::symptoms::Observations;
-use super::shared::context::Context;
 use super::status::own_status;
 use super::{headroom, health, services};
 use crate::enroll::has_left;

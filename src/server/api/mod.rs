@@ -25,6 +25,7 @@ mod backup;
 mod barrier;
 mod ca;
 mod cluster;
+mod context;
 mod election;
 mod etcd;
 mod headroom;
@@ -69,9 +70,9 @@ mod watch;
 pub(crate) use agents::list::agents_for_member;
 pub use agents::port::AgentPort;
 pub use cluster::status_for_member;
+pub use context::services::{ReloadRequest, Services};
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};
-pub use shared::services::{ReloadRequest, Services};
 pub use tables::options::Options;
 pub use tables::roster::Roster;
 

@@ -15,15 +15,15 @@ use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
 use super::agents::compare;
+use super::context::Context;
+use super::context::services::Services;
+use super::context::views::{member_views, node_name};
 use super::health::identity::copied_volume;
 use super::health::symptoms::{self, Observations};
 use super::health::{check_ready, relay};
 use super::holder_notes;
 use super::services::{behind, departed};
-use super::shared::context::Context;
 use super::shared::permit::read_prefix;
-use super::shared::services::Services;
-use super::shared::views::{member_views, node_name};
 use crate::enroll::{has_left, split_block};
 use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};

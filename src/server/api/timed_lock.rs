@@ -14,8 +14,8 @@ use quorumd_engine::state::{
 };
 
 use super::agents::grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
+use super::context::Context;
 use super::lock::slots_and_mode;
-use super::shared::context::Context;
 use super::shared::new_lease::new_lease;
 use super::shared::permit::{Requester, use_queue};
 use super::shared::split::check_not_split;

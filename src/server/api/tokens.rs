@@ -9,7 +9,7 @@ use quorumd_client::messages::{
     TokenPhase, TokenRequest, TokenView,
 };
 
-use super::shared::context::Context;
+use super::context::Context;
 use crate::enroll::{
     EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
     list_joins, list_tokens, revoke_token,

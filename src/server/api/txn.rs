@@ -13,12 +13,12 @@ use quorumd_engine::state::{
 };
 use tokio::time::Instant;
 
+use super::context::Context;
+use super::context::page::{count_keys, count_of};
+use super::context::scans::Extent;
+use super::context::views::record_view;
 use super::http::fence;
-use super::shared::context::Context;
-use super::shared::page::{count_keys, count_of};
 use super::shared::permit::{Requester, write_key};
-use super::shared::scans::Extent;
-use super::shared::views::record_view;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::memory::json_bytes;

@@ -10,8 +10,8 @@ use quorumd_base::{Feature, LeaseId, is_reserved, limits};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
+use super::context::Context;
 use super::services::listed_queues;
-use super::shared::context::Context;
 use super::shared::permit::Requester;
 use crate::host::is_agent_uid;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -15,7 +15,7 @@ use quorumd_base::{AgentName, NODE_NAME_RULE, Priority, is_node_name, lock};
 use super::port::Shared;
 use super::routes::Offer;
 use super::session;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::restore_wait;
 use crate::api::tables::agent::AgentHost;
 use crate::api::tables::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};

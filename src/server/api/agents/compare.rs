@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::api::cluster::agent_rules_of;
-use crate::api::shared::services::Services;
+use crate::api::context::services::Services;
 use crate::node::sleep_at_most;
 
 /// The time between two rounds while the rules agree. A reload starts a round at once.

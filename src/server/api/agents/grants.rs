@@ -11,7 +11,7 @@ use quorumd_engine::state::{
     IdempotencyKey, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, StateMachine,
 };
 
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::use_queue;
 use crate::api::tables::budget::idempotency_keys_max;
 use crate::node::Consistency;

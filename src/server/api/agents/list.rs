@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::api::shared::context::Context;
-use crate::api::shared::services::Services;
+use crate::api::context::Context;
+use crate::api::context::services::Services;
 use crate::api::tables::roster::Connection;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status;

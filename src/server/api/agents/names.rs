@@ -7,7 +7,7 @@ use quorumd_base::{AGENT_PREFIX, Priority, limits};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{Condition, Operation, Selection, Txn, TxnOperation};
 
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::node::Node;
 use crate::node::handle::agent_names::name_key;
 use crate::sidecar::http::problem::ApiError;

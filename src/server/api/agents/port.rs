@@ -28,7 +28,7 @@ use super::client::{Client, RuleUse};
 use super::compare::compare_rules;
 use super::handshakes::{Handshakes, Stranger};
 use super::session::{self, News};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::tables::budget::OPEN_PER_AGENT_MAX;
 use crate::api::tables::roster::{Handshake, Rejection};
 use crate::pki::{Urgency, agent_key};

@@ -7,9 +7,9 @@ use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
 use super::{grants, names, session};
+use crate::api::context::Context;
 use crate::api::http::route::{self, Route, Usage};
 use crate::api::lead;
-use crate::api::shared::context::Context;
 use crate::api::status::starting_view;
 use crate::api::tables::budget::{Class, idempotency_keys_max};
 use crate::host::{AgentRuleOptions, RequiredRight};

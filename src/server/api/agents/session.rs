@@ -13,8 +13,8 @@ use quorumd_engine::replica::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::api::context::Context;
 use crate::api::health::check_ready;
-use crate::api::shared::context::Context;
 use crate::enroll::split_block;
 use crate::node::Topic;
 use crate::sidecar::http::stream::{Body, Framing};

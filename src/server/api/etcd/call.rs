@@ -12,7 +12,7 @@ use tonic::Streaming;
 
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::{AccessPermit, Requester};
 use crate::host::{Caller, RequiredRight, Subject};
 use crate::node::{Consistency, Topic};

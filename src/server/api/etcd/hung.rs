@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::call::Call;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 
 /// Time that a member has for its response.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use super::call::{Call, signed, unsigned};
 use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
 use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
-use crate::api::shared::page::{count_keys, read_page};
+use crate::api::context::page::{count_keys, read_page};
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::memory::MANY_RECORDS;

@@ -23,7 +23,7 @@ use super::call::{Call, Client, Protocol};
 use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::transport::{failure, stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::restore_wait;
 use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;

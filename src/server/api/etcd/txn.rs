@@ -24,7 +24,7 @@ use super::keys::{read_delete, read_put, selection};
 use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use super::range::past_revision;
 use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
-use crate::api::shared::page::count_keys;
+use crate::api::context::page::count_keys;
 use crate::api::txn::required_access;
 use crate::host::RequiredRight;
 use crate::node::Consistency;

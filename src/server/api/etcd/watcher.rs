@@ -12,7 +12,7 @@ use super::call::{Call, ResponseSender, signed, unsigned};
 use super::fault::{COMPACTED, Fault, STOPPED};
 use super::keys::{key_value, selection};
 use super::messages::{Event, WatchCreateRequest, WatchResponse};
-use crate::api::shared::context::StreamSlot;
+use crate::api::context::StreamSlot;
 use crate::api::shared::permit::AccessPermit;
 use crate::host::RequiredRight;
 use crate::node::Watcher;

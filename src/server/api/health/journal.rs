@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use super::relay;
 use super::symptoms::Observations;
 use crate::api::agents::compare;
+use crate::api::context::Context;
+use crate::api::context::services::Services;
 use crate::api::services;
-use crate::api::shared::context::Context;
-use crate::api::shared::services::Services;
 use crate::api::status::{own_status, status_of};
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);

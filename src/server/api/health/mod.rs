@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 use quorumd_client::messages::health::HealthProblem;
 use quorumd_engine::replica::{RequestError, UnavailableReason};
 
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::node::NodeStatus;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;

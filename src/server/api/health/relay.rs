@@ -15,8 +15,8 @@ use quorumd_client::messages::{HealthNote, StatusAnswer};
 use quorumd_engine::replica::Role;
 
 use super::{identity, symptoms};
+use crate::api::context::views::node_name;
 use crate::api::members::change_waits;
-use crate::api::shared::views::node_name;
 use crate::api::status::links;
 use crate::node::{Concern, ConcernKind, Node, NodeStatus, sleep_at_most};
 

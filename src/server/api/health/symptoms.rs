@@ -9,13 +9,13 @@ use quorumd_engine::replica::Role;
 
 use super::{identity, supervisors};
 use crate::api::agents::report::AgentReport;
+use crate::api::context::services::Services;
+use crate::api::context::views::node_name;
 use crate::api::etcd::alarm_note;
 use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
 use crate::api::shared::reboots::RebootReport;
 use crate::api::shared::restore_wait;
-use crate::api::shared::services::Services;
-use crate::api::shared::views::node_name;
 use crate::api::status::links;
 use crate::enroll::split_block;
 use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};

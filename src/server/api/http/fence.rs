@@ -3,7 +3,7 @@
 use quorumd_base::{Feature, Token, limits};
 use quorumd_engine::state::{Fence, QueueKind, QueueName};
 
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
 use crate::host::RequiredRight;
 use crate::sidecar::http::params::Params;

@@ -7,7 +7,7 @@ use http::header::CONNECTION;
 use tokio::sync::OnceCell;
 
 use super::route;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::host::{Denied, Subject};
 use crate::sidecar::http::loopback::LoopbackAuth;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

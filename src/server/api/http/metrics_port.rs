@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 
 use super::route;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::{health, lead};
 use crate::sidecar::http::params::path_bytes;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

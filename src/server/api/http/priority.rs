@@ -7,7 +7,7 @@ use http::HeaderName;
 use quorumd_base::{Priority, RESERVE_HEADER};
 
 use super::route::{Access, Route};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::host::RequiredRight;
 use crate::sidecar::http::request::ApiRequest;
 

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::priority;
 use super::trace::Trace;
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
+use crate::api::context::views::with_timed;
 use crate::api::shared::restore_wait;
-use crate::api::shared::views::with_timed;
 use crate::api::{
     access, agents, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list,
     lead, lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,

@@ -27,11 +27,11 @@ use tokio::sync::{OnceCell, Semaphore, watch};
 
 use super::{loopback_port, metrics_port, priority, route};
 use crate::api::agents::port::AgentPort;
+use crate::api::context::Context;
+use crate::api::context::services::Services;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
 use crate::api::services::behind;
-use crate::api::shared::context::Context;
-use crate::api::shared::services::Services;
 use crate::api::tables::admission::{
     Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage,
 };

@@ -9,9 +9,9 @@ use quorumd_engine::replica::{AgentDeparture, Departure};
 use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
 use crate::api::agents::grants::refuse_pid;
+use crate::api::context::Context;
 use crate::api::services::agent_reports::history_if_down;
 use crate::api::services::applications;
-use crate::api::shared::context::Context;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::stream::Body;

@@ -7,9 +7,9 @@ use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
 
 use super::agent;
 use crate::api::agents::grants::{owner_of, settle};
+use crate::api::context::Context;
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;
-use crate::api::shared::context::Context;
 use crate::api::shared::permit::{Requester, use_queue};
 use crate::node::{Clock, Consistency};
 use crate::sidecar::candidate::{PARAMETERS, identity};

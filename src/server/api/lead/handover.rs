@@ -9,8 +9,8 @@ use quorumd_client::messages::{ServiceId, ServiceKind};
 use quorumd_engine::replica::Handover;
 use quorumd_engine::state::Operation;
 
+use crate::api::context::Context;
 use crate::api::services::applications::{self, CHECK_OBSTACLE_EVERY};
-use crate::api::shared::context::Context;
 use crate::node::{Clock, sleep_at_most};
 
 /// A host without candidates can still get one, from a request that has timed out.

@@ -7,7 +7,7 @@ use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
 use super::agent::with_note;
 use super::step::{leader, leads};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::read_queue;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -8,8 +8,8 @@ use quorumd_client::messages::{ChangeDone, Incarnation, MembersMessage};
 use tokio::time::Instant;
 
 use super::{accepted_report, knows_members_at, newcomer_views, waits_for};
-use crate::api::shared::context::Context;
-use crate::api::shared::views::node_name;
+use crate::api::context::Context;
+use crate::api::context::views::node_name;
 use crate::enroll::{record_added_hosts, record_removals};
 use crate::node::{
     Goal, MembersAction, MembersReply, Membership, NodeStatus, Topic, WantedMembers,

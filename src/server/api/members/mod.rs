@@ -18,8 +18,8 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::RequestError;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::shared::context::Context;
-use crate::api::shared::views::{member_views, node_name};
+use crate::api::context::Context;
+use crate::api::context::views::{member_views, node_name};
 use crate::node::{
     ChangeReport, Goal, Member, MembersAction, MembersRefusal, MembersReply, Membership, Newcomer,
     NodeStatus, Topic, WantedMembers,

@@ -13,7 +13,7 @@ use quorumd_engine::state::{Condition, Operation, Record};
 use super::facts::{Entry, queue_of, report_key};
 use super::rule_records::{self, KINDS, LastRun, RECORDS_MAX, agent_of};
 use super::{changed, departed, id_of};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::use_queue;
 use crate::api::shared::reservation;
 use crate::node::{Consistency, Node};

@@ -13,7 +13,7 @@ use quorumd_support::os::{millis_since_1970, time_text};
 
 use super::facts::{self, report_key, report_of};
 use super::room::{Counts, Group};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::node::Node;
 use crate::sidecar::http::problem::ApiError;
 

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::facts::{self, Entry, Hosts, queue_of};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::permit::read_queue;
 use crate::api::tables::handovers::Handover;
 use crate::host::Subject;

@@ -20,8 +20,8 @@ use quorumd_support::os::millis_since_1970;
 use serde::de::DeserializeOwned;
 
 use super::{applications, behind, rule_records, standby};
+use crate::api::context::views::{node_name, past_holders};
 use crate::api::shared::reboots::RebootReport;
-use crate::api::shared::views::{node_name, past_holders};
 use crate::node::handle::agent_names::agent_name;
 use crate::node::{Clock, Node, NodeStatus};
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::departed;
 use super::facts::{queue_of, records, report_key};
-use crate::api::shared::context::Context;
+use crate::api::context::Context;
 use crate::api::shared::reservation;
 use crate::host::{RequiredRight, Usage};
 use crate::node::Node;

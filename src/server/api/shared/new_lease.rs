@@ -7,7 +7,7 @@ use quorumd_client::messages::Bind as BindView;
 use quorumd_engine::replica::RequestEnd;
 use quorumd_engine::state::{Bind, NewLease};
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, ProcessIdentity, TargetError};
 use crate::sidecar::http::problem::ApiError;

@@ -15,7 +15,7 @@ use quorumd_engine::state::{
 };
 use tokio::time::Instant;
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::host::{Denied, RequiredRight, Subject};
 use crate::node::Consistency;
 use crate::sidecar::http::problem::ApiError;

@@ -6,8 +6,8 @@ use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{Fence, Operation, Outcome, Txn};
 use tokio::time::{Instant, timeout_at};
 
-use super::context::Context;
 use super::permit::Requester;
+use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Claim, Counted, Quota, Room};
 use crate::sidecar::http::problem::ApiError;

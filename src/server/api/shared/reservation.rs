@@ -13,7 +13,7 @@ use quorumd_engine::replica::{Origin, Reservations};
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 use quorumd_support::os::without_byte_order_mark;
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::host::RequiredRight;
 use crate::sidecar::http::problem::ApiError;
 

@@ -9,7 +9,7 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::RequestError;
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::host::{RequiredRight, Subject};
 use crate::node::{Consistency, Node};
 use crate::sidecar::http::problem::ApiError;

@@ -4,7 +4,7 @@ use quorumd_base::{DRAINED_KEY, KeyRange, Span, is_activity_record};
 use quorumd_client::messages::Drained;
 use quorumd_engine::state::{Condition, Operation};
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::enroll::split_block;
 use crate::host::RequiredRight;
 use crate::node::Node;

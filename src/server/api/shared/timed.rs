@@ -11,9 +11,9 @@ use quorumd_engine::state::{
 };
 use tokio::sync::oneshot;
 
-use super::context::Context;
 use super::permit::{AccessPermit, Requester};
-use super::views::entry_view;
+use crate::api::context::Context;
+use crate::api::context::views::entry_view;
 use crate::node::{Clock, Topic};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::workers::NamedPid;

@@ -29,12 +29,12 @@ use quorumd_engine::state::{
 use tokio::time::Instant;
 
 use super::changes::Changes;
-use super::context::Context;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::permit::{AccessPermit, Requester};
 use super::taken_names::name_service;
 use super::validity::valid_for;
-use super::views::entry_view;
+use crate::api::context::Context;
+use crate::api::context::views::entry_view;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};

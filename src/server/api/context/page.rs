@@ -3,7 +3,7 @@
 use quorumd_base::{Revision, limits};
 use quorumd_engine::state::{Page, PageReader, QueryError, RangeContent, RangeQuery, Selection};
 
-use super::context::Context;
+use super::Context;
 use crate::sidecar::http::params;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::StoreVersion;

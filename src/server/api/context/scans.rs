@@ -14,7 +14,7 @@ use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName, RangeQuery, 
 use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
-use super::context::Context;
+use super::Context;
 use crate::sidecar::http::problem::ApiError;
 
 /// A request that looks at no more keys than this is no scan.

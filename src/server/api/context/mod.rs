@@ -1,6 +1,11 @@
 //! The state that all handlers share: the services, the limits, the number of streams, and the
 //! signal to stop.
 
+pub(super) mod page;
+pub(super) mod scans;
+pub(super) mod services;
+pub(super) mod views;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -14,9 +19,6 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::scans::Scans;
-use super::services::Services;
-use super::views::entry_view;
 use crate::api::tables::admission::{Connections, Shortage};
 use crate::api::tables::agent::AgentHost;
 use crate::api::tables::bound::ReleaseGuards;
@@ -33,6 +35,9 @@ use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::stream::Body;
 use crate::sidecar::workers::Workers;
+use scans::Scans;
+use services::Services;
+use views::entry_view;
 
 /// How long a stream outlasts a node that is not current. An election must end no stream.
 const OUTDATED_GRACE: Duration = Duration::from_secs(3);
