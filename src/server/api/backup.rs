@@ -25,7 +25,7 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 
 use super::context::Context;
 use super::context::page::{count_keys, read_page};
-use super::shared::split::end_split_block;
+use super::rights::split::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::body::RequestBody;
@@ -87,7 +87,7 @@ pub(super) async fn collect(
     context: &Context,
 ) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
     // An empty backup would push a good one out of its directory.
-    super::shared::restore_wait::check(&context.node).await?;
+    super::rights::restore_wait::check(&context.node).await?;
 
     let mut query = RangeQuery {
         selection: Selection::Prefix(Bytes::new()),

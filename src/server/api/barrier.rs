@@ -13,8 +13,8 @@ use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use super::context::Context;
 use super::context::views::entry_view;
+use super::rights::permit::use_queue;
 use super::shared::new_lease::check_info;
-use super::shared::permit::use_queue;
 use super::shared::queue::{self, names, requested_queue};
 use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;

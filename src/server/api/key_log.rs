@@ -18,7 +18,7 @@ use super::context::Context;
 use super::context::page::limit;
 use super::context::scans::Extent;
 use super::kv::check_prefix;
-use super::shared::permit::{read_key, read_prefix};
+use super::rights::permit::{read_key, read_prefix};
 use crate::node::{Consistency, Node, NodeStatus};
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -15,9 +15,9 @@ use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::context::Context;
+use super::rights::permit::{AccessPermit, Requester};
 use super::shared::changes::Changes;
 use super::shared::new_lease::{bind, follow_process, new_lease, target};
-use super::shared::permit::{AccessPermit, Requester};
 use super::shared::queue::release_entries;
 use super::shared::timed::extend_renewed;
 use super::shared::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};

@@ -11,8 +11,8 @@ use quorumd_support::os::time_text;
 
 use super::cluster::name_if_responding;
 use super::context::Context;
+use super::rights::permit::use_queue;
 use super::services::id_of;
-use super::shared::permit::use_queue;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -19,7 +19,6 @@
 //!
 //! `etcd/` serves the etcd-compatible API on a separate port.
 
-mod access;
 mod agents;
 mod backup;
 mod barrier;
@@ -53,6 +52,7 @@ mod openapi_test;
 mod permit_test;
 #[cfg(test)]
 mod quota_test;
+mod rights;
 mod services;
 mod shared;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Options;
-use super::shared::permit::Requester;
+use super::rights::permit::Requester;
 use super::socket_test::{Server, refused};
 use crate::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller, Counted, Room, Subject};
 

@@ -16,9 +16,9 @@ use quorumd_engine::state::{
 use super::agents::grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
 use super::context::Context;
 use super::lock::slots_and_mode;
+use super::rights::permit::{Requester, use_queue};
+use super::rights::split::check_not_split;
 use super::shared::new_lease::new_lease;
-use super::shared::permit::{Requester, use_queue};
-use super::shared::split::check_not_split;
 use super::shared::taken_names::name_service;
 use super::shared::timed::serve;
 use crate::host::Caller;

@@ -57,7 +57,7 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         }
         context.require(Feature::EphemeralLearners, "an ephemeral token", timeout).await?;
     }
-    super::shared::split::check_not_split(context).await?;
+    super::rights::split::check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;
     let role = if order.role == Role::Voter { "voter" } else { "learner" };
     let purpose = match &order.name {

@@ -18,7 +18,7 @@ use super::context::page::{count_keys, count_of};
 use super::context::scans::Extent;
 use super::context::views::record_view;
 use super::http::fence;
-use super::shared::permit::{Requester, write_key};
+use super::rights::permit::{Requester, write_key};
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::memory::json_bytes;

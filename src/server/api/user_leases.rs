@@ -11,8 +11,8 @@ use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
 use super::context::Context;
+use super::rights::permit::Requester;
 use super::services::listed_queues;
-use super::shared::permit::Requester;
 use crate::host::is_agent_uid;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;

@@ -19,7 +19,7 @@ use super::context::Context;
 use super::context::page::{count_keys, count_of};
 use super::context::scans::Extent;
 use super::context::views::record_view;
-use super::shared::permit::{AccessPermit, read_key, read_prefix};
+use super::rights::permit::{AccessPermit, read_key, read_prefix};
 use crate::node::{Clock, Consistency, Subscription, Topic, Watcher};
 use crate::sidecar::http::memory::{Account, Room, json_bytes};
 use crate::sidecar::http::params::Params;

@@ -16,7 +16,7 @@ use super::port::Shared;
 use super::routes::Offer;
 use super::session;
 use crate::api::context::Context;
-use crate::api::shared::restore_wait;
+use crate::api::rights::restore_wait;
 use crate::api::tables::agent::AgentHost;
 use crate::api::tables::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use crate::api::tables::roster::{Connection, Greeting, Handshake, Rejection, Roster};

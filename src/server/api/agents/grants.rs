@@ -12,7 +12,7 @@ use quorumd_engine::state::{
 };
 
 use crate::api::context::Context;
-use crate::api::shared::permit::use_queue;
+use crate::api::rights::permit::use_queue;
 use crate::api::tables::budget::idempotency_keys_max;
 use crate::node::Consistency;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::fault::{Fault, NO_LEADER, accepted};
 use super::messages::ResponseHeader;
 use crate::api::context::Context;
-use crate::api::shared::permit::{AccessPermit, Requester};
+use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::host::{Caller, RequiredRight, Subject};
 use crate::node::{Consistency, Topic};
 use crate::sidecar::http::connection::Activity;

@@ -13,7 +13,7 @@ use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::fault::{Fault, STOPPED};
 use super::json::json_response;
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
-use crate::api::shared::restore_wait;
+use crate::api::rights::restore_wait;
 use crate::node::Topic;
 
 const SERVING: i32 = 1;

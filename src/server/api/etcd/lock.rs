@@ -19,7 +19,7 @@ use super::messages::{
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,
 };
-use crate::api::shared::permit::{read_queue, use_queue};
+use crate::api::rights::permit::{read_queue, use_queue};
 use crate::api::shared::waiter::{Contender, QueueRequest, hold};
 use crate::node::{Consistency, Topic};
 

@@ -24,7 +24,7 @@ use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http
 use super::transport::{failure, stream, unary};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::api::context::Context;
-use crate::api::shared::restore_wait;
+use crate::api::rights::restore_wait;
 use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::Phase;

@@ -13,7 +13,7 @@ use super::fault::{COMPACTED, Fault, STOPPED};
 use super::keys::{key_value, selection};
 use super::messages::{Event, WatchCreateRequest, WatchResponse};
 use crate::api::context::StreamSlot;
-use crate::api::shared::permit::AccessPermit;
+use crate::api::rights::permit::AccessPermit;
 use crate::host::RequiredRight;
 use crate::node::Watcher;
 use crate::sidecar::http::memory::MANY_RECORDS;

@@ -36,8 +36,8 @@ pub(super) fn alive() -> Response<Body> {
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     check_ready(&context.node.status())?;
-    super::shared::split::check_not_split(context).await?;
-    super::shared::restore_wait::check(&context.node).await?;
+    crate::api::rights::split::check_not_split(context).await?;
+    crate::api::rights::restore_wait::check(&context.node).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }
 

@@ -4,7 +4,7 @@ use quorumd_base::{Feature, Token, limits};
 use quorumd_engine::state::{Fence, QueueKind, QueueName};
 
 use crate::api::context::Context;
-use crate::api::shared::permit::{Requester, use_queue};
+use crate::api::rights::permit::{Requester, use_queue};
 use crate::host::RequiredRight;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;

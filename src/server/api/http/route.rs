@@ -12,10 +12,10 @@ use super::priority;
 use super::trace::Trace;
 use crate::api::context::Context;
 use crate::api::context::views::with_timed;
-use crate::api::shared::restore_wait;
+use crate::api::rights::{access, restore_wait};
 use crate::api::{
-    access, agents, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list,
-    lead, lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,
+    agents, backup, barrier, ca, cluster, election, health, help, key_log, kv, kv_list, lead,
+    lease, lease_list, lock, management, members, metrics, services, status, tokens, txn,
     user_leases, watch,
 };
 use crate::host::RequiredRight;

@@ -8,7 +8,7 @@ use quorumd_engine::state::{Bind, QueueKind, QueueName};
 use super::agent::with_note;
 use super::step::{leader, leads};
 use crate::api::context::Context;
-use crate::api::shared::permit::read_queue;
+use crate::api::rights::permit::read_queue;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::facts::{self, Entry, Hosts, queue_of};
 use crate::api::context::Context;
-use crate::api::shared::permit::read_queue;
+use crate::api::rights::permit::read_queue;
 use crate::api::tables::handovers::Handover;
 use crate::host::Subject;
 use crate::node::{Node, NodeStatus, Topic, sleep_at_most};

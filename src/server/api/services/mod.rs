@@ -32,7 +32,7 @@ use quorumd_client::messages::{
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
 use crate::api::context::Context;
-use crate::api::shared::permit::{read_key, read_prefix, read_queues, use_queue};
+use crate::api::rights::permit::{read_key, read_prefix, read_queues, use_queue};
 use crate::host::RequiredRight;
 use crate::node::Node;
 use crate::sidecar::http::body;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::departed;
 use super::facts::{queue_of, records, report_key};
 use crate::api::context::Context;
-use crate::api::shared::reservation;
+use crate::api::rights::reservation;
 use crate::host::{RequiredRight, Usage};
 use crate::node::Node;
 use crate::node::handle::agent_names::agent_name;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorumd_base::LeaseId;
 use tokio::time::Instant;
 
-use super::permit::AccessPermit;
 use crate::api::context::Context;
+use crate::api::rights::permit::AccessPermit;
 use crate::host::Process;
 use crate::node::{Subscription, Topic};
 use crate::sidecar::http::problem::ApiError;

@@ -10,8 +10,8 @@ use quorumd_engine::state::{Event, QueueName, queue_prefix};
 use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 use tokio::time::{Instant, sleep_until};
 
-use super::permit::AccessPermit;
 use crate::api::context::Context;
+use crate::api::rights::permit::AccessPermit;
 use crate::node::Consistency;
 use crate::sidecar::http::params::{Freshness, Params};
 use crate::sidecar::http::problem::ApiError;

@@ -16,13 +16,8 @@
 pub(super) mod changes;
 pub(super) mod long_poll;
 pub(super) mod new_lease;
-pub(super) mod permit;
 pub(super) mod queue;
-mod quota;
 pub(super) mod reboots;
-pub(super) mod reservation;
-pub(super) mod restore_wait;
-pub(super) mod split;
 pub(super) mod taken_names;
 pub(super) mod timed;
 pub(super) mod validity;

@@ -10,10 +10,10 @@ use quorumd_engine::state::{Operation, Outcome, QueueKind, QueueName, parse_queu
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::permit::{Requester, read_queue, read_queues, use_queue};
 use crate::api::context::Context;
 use crate::api::context::page::limit;
 use crate::api::context::scans::{Extent, ScanTurn};
+use crate::api::rights::permit::{Requester, read_queue, read_queues, use_queue};
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::sidecar::http::request::ApiRequest;

@@ -11,9 +11,9 @@ use quorumd_engine::state::{
 };
 use tokio::sync::oneshot;
 
-use super::permit::{AccessPermit, Requester};
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
+use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::node::{Clock, Topic};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::workers::NamedPid;

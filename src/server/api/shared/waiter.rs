@@ -30,11 +30,11 @@ use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::new_lease::{bind, follow_process, new_lease, target};
-use super::permit::{AccessPermit, Requester};
 use super::taken_names::name_service;
 use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
+use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};
@@ -212,7 +212,7 @@ async fn enter(
         idempotency: head.idempotency.as_ref(),
         timeout: head.timeout,
     };
-    super::split::check_not_split(context).await?;
+    crate::api::rights::split::check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     let (holder, process) = holder(context, &head, &request)?;

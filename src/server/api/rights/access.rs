@@ -11,9 +11,9 @@ use quorumd_client::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView, AccessSubject,
 };
 
-use super::context::Context;
-use super::shared::reservation;
-use super::tables::agent::AgentHost;
+use super::reservation;
+use crate::api::context::Context;
+use crate::api::tables::agent::AgentHost;
 use crate::host::{
     AccessRuleOptions, AgentRuleOptions, Facts, RequiredRight, Subject, sees_all_users,
 };
