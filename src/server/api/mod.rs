@@ -34,9 +34,7 @@ mod holder_notes;
 #[cfg(test)]
 mod hostile_test;
 pub(crate) mod http;
-mod key_log;
-mod kv;
-mod kv_list;
+mod keys;
 mod lead;
 mod lease;
 mod lease_list;
@@ -61,11 +59,9 @@ mod status;
 mod tables;
 mod timed_lock;
 mod tokens;
-mod txn;
 mod user_leases;
 #[cfg(test)]
 mod waiter_test;
-mod watch;
 
 pub(crate) use agents::list::agents_for_member;
 pub use agents::port::AgentPort;

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::Options;
 use super::http::route::{Access, ROUTES, Route};
+use super::keys::txn::required_access;
 use super::socket_test::{Reply, Server};
-use super::txn::required_access;
 use crate::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 
 /// Returns rules with a single one, which applies to the user of this test.

@@ -25,7 +25,7 @@ use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnReque
 use super::range::past_revision;
 use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
 use crate::api::context::page::count_keys;
-use crate::api::txn::required_access;
+use crate::api::keys::txn::required_access;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 

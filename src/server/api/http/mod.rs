@@ -8,7 +8,6 @@
 //! - What it returns: `response.rs`, `stream.rs` or `problem.rs`.
 //! - What both may cost: `json_size.rs` and `room.rs`.
 
-pub(super) mod fence;
 mod loopback_port;
 mod metrics_port;
 mod priority;

@@ -14,7 +14,6 @@
 //!   from before a `DELETE`.
 
 pub(super) mod changes;
-pub(super) mod long_poll;
 pub(super) mod new_lease;
 pub(super) mod queue;
 pub(super) mod reboots;

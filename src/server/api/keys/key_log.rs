@@ -14,11 +14,11 @@ use quorumd_engine::state::{
 };
 use tokio::sync::oneshot;
 
-use super::context::Context;
-use super::context::page::limit;
-use super::context::scans::Extent;
 use super::kv::check_prefix;
-use super::rights::permit::{read_key, read_prefix};
+use crate::api::context::Context;
+use crate::api::context::page::limit;
+use crate::api::context::scans::Extent;
+use crate::api::rights::permit::{read_key, read_prefix};
 use crate::node::{Consistency, Node, NodeStatus};
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -13,12 +13,12 @@ use quorumd_engine::state::{
 };
 use tokio::time::Instant;
 
-use super::context::Context;
-use super::context::page::{count_keys, count_of};
-use super::context::scans::Extent;
-use super::context::views::record_view;
-use super::http::fence;
-use super::rights::permit::{Requester, write_key};
+use super::fence;
+use crate::api::context::Context;
+use crate::api::context::page::{count_keys, count_of};
+use crate::api::context::scans::Extent;
+use crate::api::context::views::record_view;
+use crate::api::rights::permit::{Requester, write_key};
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::memory::json_bytes;

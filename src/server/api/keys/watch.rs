@@ -15,11 +15,11 @@ use quorumd_engine::watch::{Delivery, Filter, Format, Selected, WatchEnd, WatchR
 use quorumd_support::when_woken::when_woken;
 use tokio::time::{Duration, Instant};
 
-use super::context::Context;
-use super::context::page::{count_keys, count_of};
-use super::context::scans::Extent;
-use super::context::views::record_view;
-use super::rights::permit::{AccessPermit, read_key, read_prefix};
+use crate::api::context::Context;
+use crate::api::context::page::{count_keys, count_of};
+use crate::api::context::scans::Extent;
+use crate::api::context::views::record_view;
+use crate::api::rights::permit::{AccessPermit, read_key, read_prefix};
 use crate::node::{Clock, Consistency, Subscription, Topic, Watcher};
 use crate::sidecar::http::memory::{Account, Room, json_bytes};
 use crate::sidecar::http::params::Params;
