@@ -9,10 +9,10 @@ use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use super::context::Context;
 use super::context::views::{entry_view, past_holders, with_timed};
+use super::queues::new_lease::check_info;
+use super::queues::queue::{names, release_place, requested_queue};
+use super::queues::waiter::{self, Head, QueueRequest};
 use super::rights::permit::use_queue;
-use super::shared::new_lease::check_info;
-use super::shared::queue::{names, release_place, requested_queue};
-use super::shared::waiter::{self, Head, QueueRequest};
 use crate::node::NodeStatus;
 use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -48,6 +48,7 @@ mod metrics;
 mod openapi_test;
 #[cfg(test)]
 mod permit_test;
+mod queues;
 #[cfg(test)]
 mod quota_test;
 mod rights;

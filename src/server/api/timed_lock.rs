@@ -13,13 +13,13 @@ use quorumd_engine::state::{
     Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
 
-use super::agents::grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
 use super::context::Context;
 use super::lock::slots_and_mode;
+use super::queues::agent_grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
+use super::queues::new_lease::new_lease;
+use super::queues::taken_names::name_service;
 use super::rights::permit::{Requester, use_queue};
 use super::rights::split::check_not_split;
-use super::shared::new_lease::new_lease;
-use super::shared::taken_names::name_service;
 use super::shared::timed::serve;
 use crate::host::Caller;
 use crate::node::Clock;

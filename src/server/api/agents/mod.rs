@@ -8,7 +8,6 @@
 
 mod client;
 pub(super) mod compare;
-pub(super) mod grants;
 mod handshakes;
 pub(super) mod list;
 mod names;

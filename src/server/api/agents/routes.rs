@@ -6,10 +6,11 @@ use http::{Method, StatusCode};
 use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
-use super::{grants, names, session};
+use super::{names, session};
 use crate::api::context::Context;
 use crate::api::http::route::{self, Route, Usage};
 use crate::api::lead;
+use crate::api::queues::agent_grants;
 use crate::api::status::starting_view;
 use crate::api::tables::budget::{Class, idempotency_keys_max};
 use crate::host::{AgentRuleOptions, RequiredRight};
@@ -112,7 +113,7 @@ impl Offer {
     pub(super) async fn serve(self, context: &Arc<Context>, request: ApiRequest) -> ApiResult {
         context.require(Feature::Agents, "an agent", limits::TIMEOUT_DEFAULT).await?;
         match self {
-            Self::EndGrant => return grants::end(context, request).await,
+            Self::EndGrant => return agent_grants::end(context, request).await,
             Self::Status => return status(context, &request),
             Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
                 names::record(context).await?;

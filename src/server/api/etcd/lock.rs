@@ -19,8 +19,8 @@ use super::messages::{
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,
 };
+use crate::api::queues::waiter::{Contender, QueueRequest, hold};
 use crate::api::rights::permit::{read_queue, use_queue};
-use crate::api::shared::waiter::{Contender, QueueRequest, hold};
 use crate::node::{Consistency, Topic};
 
 /// The time to live of a lease that the daemon grants because the request names none. Nobody renews

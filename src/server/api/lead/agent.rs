@@ -8,8 +8,8 @@ use quorumd_client::messages::{EndReason, ServiceId};
 use quorumd_engine::replica::{AgentDeparture, Departure};
 use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
-use crate::api::agents::grants::refuse_pid;
 use crate::api::context::Context;
+use crate::api::queues::agent_grants::refuse_pid;
 use crate::api::services::agent_reports::history_if_down;
 use crate::api::services::applications;
 use crate::sidecar::http::problem::ApiError;

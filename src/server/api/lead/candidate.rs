@@ -6,8 +6,8 @@ use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
 use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
 
 use super::agent;
-use crate::api::agents::grants::{owner_of, settle};
 use crate::api::context::Context;
+use crate::api::queues::agent_grants::{owner_of, settle};
 use crate::api::rights::permit::{Requester, use_queue};
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;

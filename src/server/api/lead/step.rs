@@ -15,14 +15,14 @@ use tokio::time::sleep;
 
 use super::agent;
 use super::candidate::{NamedCandidate, release_entry};
-use crate::api::agents::grants::owner_of;
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
+use crate::api::queues::agent_grants::owner_of;
+use crate::api::queues::taken_names::name_service;
 use crate::api::rights::permit::{AccessPermit, use_queue};
 use crate::api::rights::split::check_not_split;
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::{applications, standby};
-use crate::api::shared::taken_names::name_service;
 use crate::api::tables::open_steps::OpenStep;
 use crate::host::{Caller, Process};
 use crate::node::{Clock, Consistency, Node, Topic};

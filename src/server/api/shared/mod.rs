@@ -13,11 +13,5 @@
 //!   `inherited.rs` ends the grants from before a restart, and `open_steps.rs` ends the requests
 //!   from before a `DELETE`.
 
-pub(super) mod changes;
-pub(super) mod new_lease;
-pub(super) mod queue;
 pub(super) mod reboots;
-pub(super) mod taken_names;
 pub(super) mod timed;
-pub(super) mod validity;
-pub(super) mod waiter;

@@ -10,11 +10,9 @@ use quorumd_engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
 use quorumd_engine::state::QueueKind;
 use tokio::time::{Duration, Instant};
 
-use super::{Observed, RELEASED, Waiting};
-use crate::api::shared::changes::{Changes, Ending};
-use crate::api::shared::validity::{
-    ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline,
-};
+use super::changes::{Changes, Ending};
+use super::validity::{ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline};
+use super::waiter::{Observed, RELEASED, Waiting};
 use crate::api::tables::bound::ReleaseGuard;
 use crate::node::Topic;
 use crate::sidecar::http::connection::Activity;

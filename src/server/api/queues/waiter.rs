@@ -9,8 +9,6 @@
 //! | names a lease, as the supervisor does | one response, or a stream by `Accept` | outlives it |
 //! | names a lease, with `detach` | one response at once | outlives it, as does a waiting one |
 
-mod stream;
-
 use std::sync::Arc;
 
 use bytes::Bytes;

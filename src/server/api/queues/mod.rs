@@ -1,0 +1,13 @@
+//! Waiting and holding, which are the same for locks, elections and barriers.
+//!
+//! Start at `waiter.rs`, which joins a queue with a lease from `new_lease.rs`. `waiter_stream.rs`
+//! reports on the entry: `changes.rs` wakes the stream, and `validity.rs` decides what it says.
+
+pub(super) mod agent_grants;
+pub(super) mod changes;
+pub(super) mod new_lease;
+pub(super) mod queue;
+pub(super) mod taken_names;
+pub(super) mod validity;
+pub(super) mod waiter;
+mod waiter_stream;
