@@ -15,12 +15,12 @@ use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::context::Context;
+use super::locks::timed::extend_renewed;
 use super::queues::changes::Changes;
 use super::queues::new_lease::{bind, follow_process, new_lease, target};
 use super::queues::queue::release_entries;
 use super::queues::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use super::rights::permit::{AccessPermit, Requester};
-use super::shared::timed::extend_renewed;
 use crate::host::RequiredRight;
 use crate::node::Node;
 use crate::sidecar::http::connection::{Activity, Phase};

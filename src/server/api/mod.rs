@@ -21,7 +21,6 @@
 
 mod agents;
 mod backup;
-mod barrier;
 mod ca;
 mod cluster;
 mod context;
@@ -40,7 +39,7 @@ mod lease;
 mod lease_list;
 #[cfg(test)]
 mod load_test;
-mod lock;
+mod locks;
 mod management;
 mod members;
 mod metrics;
@@ -58,7 +57,6 @@ mod shared;
 mod socket_test;
 mod status;
 mod tables;
-mod timed_lock;
 mod tokens;
 mod user_leases;
 #[cfg(test)]

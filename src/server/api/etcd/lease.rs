@@ -18,9 +18,9 @@ use super::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::new_lease::new_lease;
 use crate::api::rights::split::check_not_split;
-use crate::api::shared::timed::extend_renewed;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 

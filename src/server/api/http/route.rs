@@ -13,10 +13,11 @@ use super::trace::Trace;
 use crate::api::context::Context;
 use crate::api::context::views::with_timed;
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
+use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, restore_wait};
 use crate::api::{
-    agents, backup, barrier, ca, cluster, election, health, help, lead, lease, lease_list, lock,
-    management, members, metrics, services, status, tokens, user_leases,
+    agents, backup, ca, cluster, election, health, help, lead, lease, lease_list, management,
+    members, metrics, services, status, tokens, user_leases,
 };
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;

@@ -14,4 +14,3 @@
 //!   from before a `DELETE`.
 
 pub(super) mod reboots;
-pub(super) mod timed;

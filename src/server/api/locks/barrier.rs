@@ -11,12 +11,12 @@ use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, 
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
-use super::context::Context;
-use super::context::views::entry_view;
-use super::queues::new_lease::check_info;
-use super::queues::queue::{self, names, requested_queue};
-use super::queues::waiter::{self, Head, QueueRequest};
-use super::rights::permit::use_queue;
+use crate::api::context::Context;
+use crate::api::context::views::entry_view;
+use crate::api::queues::new_lease::check_info;
+use crate::api::queues::queue::{self, names, requested_queue};
+use crate::api::queues::waiter::{self, Head, QueueRequest};
+use crate::api::rights::permit::use_queue;
 use crate::node::NodeStatus;
 use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

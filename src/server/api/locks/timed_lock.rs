@@ -13,14 +13,16 @@ use quorumd_engine::state::{
     Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
 };
 
-use super::context::Context;
 use super::lock::slots_and_mode;
-use super::queues::agent_grants::{entry_gone, owner_of, refuse_pid, with_generation, worker_of};
-use super::queues::new_lease::new_lease;
-use super::queues::taken_names::name_service;
-use super::rights::permit::{Requester, use_queue};
-use super::rights::split::check_not_split;
-use super::shared::timed::serve;
+use super::timed::serve;
+use crate::api::context::Context;
+use crate::api::queues::agent_grants::{
+    entry_gone, owner_of, refuse_pid, with_generation, worker_of,
+};
+use crate::api::queues::new_lease::new_lease;
+use crate::api::queues::taken_names::name_service;
+use crate::api::rights::permit::{Requester, use_queue};
+use crate::api::rights::split::check_not_split;
 use crate::host::Caller;
 use crate::node::Clock;
 use crate::sidecar::http::body;
