@@ -52,7 +52,6 @@ mod queues;
 mod quota_test;
 mod rights;
 mod services;
-mod shared;
 #[cfg(test)]
 mod socket_test;
 mod status;

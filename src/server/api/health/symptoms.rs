@@ -15,7 +15,7 @@ use crate::api::etcd::alarm_note;
 use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
 use crate::api::rights::restore_wait;
-use crate::api::shared::reboots::RebootReport;
+use crate::api::services::reboots::RebootReport;
 use crate::api::status::links;
 use crate::enroll::split_block;
 use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};

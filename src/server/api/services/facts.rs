@@ -19,9 +19,9 @@ use quorumd_engine::state::{
 use quorumd_support::os::millis_since_1970;
 use serde::de::DeserializeOwned;
 
+use super::reboots::RebootReport;
 use super::{applications, behind, rule_records, standby};
 use crate::api::context::views::{node_name, past_holders};
-use crate::api::shared::reboots::RebootReport;
 use crate::node::handle::agent_names::agent_name;
 use crate::node::{Clock, Node, NodeStatus};
 
