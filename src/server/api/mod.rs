@@ -24,7 +24,7 @@ mod backup;
 mod ca;
 mod cluster;
 mod context;
-mod election;
+mod elections;
 mod etcd;
 mod headroom;
 mod health;
@@ -34,7 +34,6 @@ mod holder_notes;
 mod hostile_test;
 pub(crate) mod http;
 mod keys;
-mod lead;
 mod lease;
 mod lease_list;
 #[cfg(test)]

@@ -8,8 +8,8 @@ use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
 use super::{names, session};
 use crate::api::context::Context;
+use crate::api::elections;
 use crate::api::http::route::{self, Route, Usage};
-use crate::api::lead;
 use crate::api::queues::agent_grants;
 use crate::api::status::starting_view;
 use crate::api::tables::budget::{Class, idempotency_keys_max};
@@ -58,7 +58,7 @@ impl Offer {
             Usage::Write => Self::Write,
             Usage::Hold => Self::Hold,
             Usage::Lock if request.has_param("token") => Self::Hold,
-            Usage::Step if lead::is_queued(context, request) => Self::Hold,
+            Usage::Step if elections::is_queued(context, request) => Self::Hold,
             Usage::Enter | Usage::Lock | Usage::Step => Self::Enter,
             Usage::Report => Self::Report,
             Usage::Status => Self::Status,

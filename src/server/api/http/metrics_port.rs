@@ -6,7 +6,7 @@ use http::Method;
 
 use super::route;
 use crate::api::context::Context;
-use crate::api::{health, lead};
+use crate::api::{elections, health};
 use crate::sidecar::http::params::path_bytes;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
@@ -33,7 +33,7 @@ pub async fn respond(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
         && let Ok(name) = path_bytes(encoded_name, "name")
         && context.options.metrics_elections.iter().any(|listed| name == listed.as_bytes())
     {
-        return lead::check(context, name).await;
+        return elections::check(context, name).await;
     }
 
     Err(ApiError::forbidden(

@@ -12,12 +12,13 @@ use super::priority;
 use super::trace::Trace;
 use crate::api::context::Context;
 use crate::api::context::views::with_timed;
+use crate::api::elections::{self, election};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
 use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, restore_wait};
 use crate::api::{
-    agents, backup, ca, cluster, election, health, help, lead, lease, lease_list, management,
-    members, metrics, services, status, tokens, user_leases,
+    agents, backup, ca, cluster, health, help, lease, lease_list, management, members, metrics,
+    services, status, tokens, user_leases,
 };
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;
@@ -148,9 +149,9 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/elections/{*rest}"        Rules         Enter  Once   election::campaign;
     PUT    "/v1/elections/{*rest}"        Rules         Write  Once   election::proclaim;
     DELETE "/v1/elections/{*rest}"        Rules         Hold   Once   election::resign;
-    GET    "/v1/lead/{*rest}"             Rules         Read   Probe  lead::get;
-    POST   "/v1/lead/{*rest}"             Rules         Step   Step   lead::request_step;
-    DELETE "/v1/lead/{*rest}"             Rules         Hold   Step   lead::leave;
+    GET    "/v1/lead/{*rest}"             Rules         Read   Probe  elections::get;
+    POST   "/v1/lead/{*rest}"             Rules         Step   Step   elections::request_step;
+    DELETE "/v1/lead/{*rest}"             Rules         Hold   Step   elections::leave;
     GET    "/v1/barriers"                 Rules         Read   Again  barrier::list;
     GET    "/v1/barriers/{*rest}"         Rules         Read   Again  barrier::get;
     POST   "/v1/barriers/{*rest}"         Rules         Enter  Once   barrier::enter;

@@ -37,7 +37,7 @@ use crate::api::tables::admission::{
 };
 use crate::api::tables::counters::RequestMetrics;
 use crate::api::tables::options::Options;
-use crate::api::{etcd, lead};
+use crate::api::{elections, etcd};
 use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;
 use crate::sidecar::http::body::RequestBody;
@@ -195,7 +195,7 @@ pub async fn serve(
             never = relay_concerns(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
             never = context.grants.clone().end_inherited() => match never {},
-            never = lead::hand_over(context.clone()) => match never {},
+            never = elections::hand_over(context.clone()) => match never {},
         }
     }
 

@@ -17,13 +17,13 @@ use quorumd_engine::state::{
 use quorumd_engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use tokio::time::Instant;
 
-use super::context::scans::Extent;
-use super::context::views::{entry_view, past_holders};
-use super::context::{Context, StreamSlot};
-use super::keys::long_poll::{self, Awaited};
-use super::queues::queue::{names, release_place, token};
-use super::queues::waiter::{self, Head, QueueRequest};
-use super::rights::permit::{AccessPermit, Requester, read_queue, use_queue};
+use crate::api::context::scans::Extent;
+use crate::api::context::views::{entry_view, past_holders};
+use crate::api::context::{Context, StreamSlot};
+use crate::api::keys::long_poll::{self, Awaited};
+use crate::api::queues::queue::{names, release_place, token};
+use crate::api::queues::waiter::{self, Head, QueueRequest};
+use crate::api::rights::permit::{AccessPermit, Requester, read_queue, use_queue};
 use crate::node::{NodeStatus, Watcher};
 use crate::sidecar::http::body;
 use crate::sidecar::http::memory::Account;

@@ -6,6 +6,7 @@
 
 mod agent;
 mod candidate;
+pub(super) mod election;
 mod handover;
 mod probe;
 mod step;
