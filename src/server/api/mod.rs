@@ -34,8 +34,7 @@ mod holder_notes;
 mod hostile_test;
 pub(crate) mod http;
 mod keys;
-mod lease;
-mod lease_list;
+mod leases;
 #[cfg(test)]
 mod load_test;
 mod locks;
@@ -56,7 +55,6 @@ mod socket_test;
 mod status;
 mod tables;
 mod tokens;
-mod user_leases;
 #[cfg(test)]
 mod waiter_test;
 

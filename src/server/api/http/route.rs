@@ -14,11 +14,12 @@ use crate::api::context::Context;
 use crate::api::context::views::with_timed;
 use crate::api::elections::{self, election};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
+use crate::api::leases::{lease, lease_list, user_leases};
 use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, restore_wait};
 use crate::api::{
-    agents, backup, ca, cluster, health, help, lease, lease_list, management, members, metrics,
-    services, status, tokens, user_leases,
+    agents, backup, ca, cluster, health, help, management, members, metrics, services, status,
+    tokens,
 };
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;

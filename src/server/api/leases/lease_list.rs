@@ -8,10 +8,10 @@ use quorumd_client::messages::{
 use quorumd_engine::replica::{Promise, PromiseState};
 use quorumd_engine::state::{Bind, Lease, StateMachine};
 
-use super::context::Context;
-use super::context::page::limit;
-use super::context::scans::Extent;
-use super::context::views::timed_view;
+use crate::api::context::Context;
+use crate::api::context::page::limit;
+use crate::api::context::scans::Extent;
+use crate::api::context::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};

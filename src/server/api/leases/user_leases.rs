@@ -10,9 +10,9 @@ use quorumd_base::{Feature, LeaseId, is_reserved, limits};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
-use super::context::Context;
-use super::rights::permit::Requester;
-use super::services::listed_queues;
+use crate::api::context::Context;
+use crate::api::rights::permit::Requester;
+use crate::api::services::listed_queues;
 use crate::host::is_agent_uid;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
