@@ -23,9 +23,9 @@ use quorumd_engine::state::{
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
 use quorumd_support::os::{millis_since_1970, random_u64};
 
-use super::context::Context;
-use super::context::page::{count_keys, read_page};
-use super::rights::split::end_split_block;
+use crate::api::context::Context;
+use crate::api::context::page::{count_keys, read_page};
+use crate::api::rights::split::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::body::RequestBody;
