@@ -8,8 +8,8 @@ use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::{Condition, Operation, Outcome, Selection};
 
 use super::call::Call;
-use super::fault::{CORRUPT, Fault, STORE_FULL};
-use super::messages::{ALARM_TYPES, AlarmMember, AlarmRequest, AlarmResponse};
+use super::wire::fault::{CORRUPT, Fault, STORE_FULL};
+use super::wire::messages::{ALARM_TYPES, AlarmMember, AlarmRequest, AlarmResponse};
 use crate::host::RequiredRight;
 use crate::node::Node;
 

@@ -16,7 +16,7 @@ use quorumd_engine::state::Record;
 use quorumd_engine::wire::{BOLT_MAGIC, BOLT_PAGE_BYTES};
 
 use super::keys::key_value;
-use super::messages::StoredLease;
+use super::wire::messages::StoredLease;
 
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, timeout};
 use tonic::Streaming;
 
-use super::fault::{Fault, NO_LEADER, accepted};
-use super::messages::ResponseHeader;
+use super::wire::fault::{Fault, NO_LEADER, accepted};
+use super::wire::messages::ResponseHeader;
 use crate::api::context::Context;
 use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::host::{Caller, RequiredRight, Subject};

@@ -9,11 +9,11 @@ use quorumd_engine::replica::MemberStatus;
 
 use super::alarm;
 use super::call::{Call, Protocol, VERSION, signed, unsigned};
-use super::fault::{
+use super::hung::hung_members;
+use super::wire::fault::{
     FUTURE_REVISION, Fault, MEMBER_NOT_FOUND, NOT_LEARNER, URL_EXISTS, URL_INVALID,
 };
-use super::hung::hung_members;
-use super::messages::{
+use super::wire::messages::{
     AuthStatusResponse, EmptyRequest, EmptyResponse, HashKVRequest, HashKVResponse, HashResponse,
     Member, MemberAddRequest, MemberListRequest, MemberRequest, MemberUpdateRequest,
     MembersResponse, MoveLeaderRequest, StatusResponse,

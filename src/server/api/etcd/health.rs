@@ -10,9 +10,9 @@ use tonic::body::Body;
 
 use super::alarm;
 use super::call::{Call, Requests, ResponseSender, VERSION};
-use super::fault::{Fault, STOPPED};
-use super::json::json_response;
-use super::messages::{HealthCheckRequest, HealthCheckResponse};
+use super::wire::fault::{Fault, STOPPED};
+use super::wire::json::json_response;
+use super::wire::messages::{HealthCheckRequest, HealthCheckResponse};
 use crate::api::rights::restore_wait;
 use crate::node::Topic;
 

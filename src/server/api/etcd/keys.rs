@@ -6,8 +6,8 @@ use quorumd_engine::state::{Record, Selection};
 
 use super::alarm;
 use super::call::{Call, lease_id, signed};
-use super::fault::{Fault, KEY_EMPTY, PERMISSION_DENIED, TOO_LARGE};
-use super::messages::{DeleteRangeRequest, KeyValue, PutRequest};
+use super::wire::fault::{Fault, KEY_EMPTY, PERMISSION_DENIED, TOO_LARGE};
+use super::wire::messages::{DeleteRangeRequest, KeyValue, PutRequest};
 
 /// Returns the keys from `key` up to `range_end`. An empty end means only `key`, and a zero byte
 /// means no end.

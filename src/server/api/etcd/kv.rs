@@ -6,14 +6,14 @@ use quorumd_engine::state::{Condition, Operation, Outcome};
 
 use super::alarm;
 use super::call::{Call, signed, unsigned};
-use super::fault::{Fault, TOO_LARGE, unexpected};
 use super::keys::{read_delete, read_put};
-use super::messages::{
+use super::range::range;
+use super::txn::txn;
+use super::wire::fault::{Fault, TOO_LARGE, unexpected};
+use super::wire::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use super::range::range;
-use super::txn::txn;
 use crate::host::RequiredRight;
 
 /// Runs operations in one revision.

@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 
 use super::alarm;
 use super::call::{Call, Requests, ResponseSender, lease_id, signed, unsigned};
-use super::fault::{
+use super::wire::fault::{
     Fault, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_LEADER, PERMISSION_DENIED, unexpected,
 };
-use super::messages::{
+use super::wire::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -56,7 +56,7 @@ pub(super) async fn grant_lease(
     alarm::check_growth(call)?;
 
     // Clients make their locks from leases and transactions.
-    check_not_split(&call.context).await.map_err(|_| super::fault::SPLIT_CLUSTER)?;
+    check_not_split(&call.context).await.map_err(|_| super::wire::fault::SPLIT_CLUSTER)?;
 
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
     let operation = match (chosen, is_upgraded) {

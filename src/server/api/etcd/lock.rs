@@ -8,13 +8,13 @@ use quorumd_engine::state::{
 };
 
 use super::call::{Call, Requests, ResponseSender, lease_id, signed, unsigned};
-use super::fault::{
+use super::keys::key_value;
+use super::lease::grant_lease;
+use super::wire::fault::{
     Fault, KEY_EMPTY, LEADER_MISSING, NOBODY_ELECTED, NOT_ELECTED, PERMISSION_DENIED, TOO_LARGE,
     unexpected,
 };
-use super::keys::key_value;
-use super::lease::grant_lease;
-use super::messages::{
+use super::wire::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LockRequest,
     LockResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse, UnlockRequest,
     UnlockResponse,

@@ -14,21 +14,15 @@
 //! - `messages.rs` has the messages, `json.rs` their JSON, and `fault.rs` the errors.
 
 mod alarm;
-mod authority;
 mod bolt;
 mod call;
 mod cluster;
-mod decode;
-mod encode;
-mod fault;
 mod health;
 mod hung;
-mod json;
 mod keys;
 mod kv;
 mod lease;
 mod lock;
-mod messages;
 mod range;
 mod server;
 mod snapshot;
@@ -37,6 +31,7 @@ mod txn;
 mod txn_response;
 mod watch;
 mod watcher;
+mod wire;
 
 pub(super) use alarm::alarm_note;
 pub(super) use call::Client;

@@ -8,9 +8,9 @@ use quorumd_base::{Revision, limits};
 use quorumd_engine::state::{Event, RangeContent, RangeQuery, Record};
 
 use super::call::{Call, signed, unsigned};
-use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
-use super::messages::{RangeRequest, RangeResponse, ResponseHeader};
+use super::wire::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
+use super::wire::messages::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::api::context::page::{count_keys, read_page};
 use crate::host::RequiredRight;
 use crate::node::Consistency;

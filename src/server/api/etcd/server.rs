@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::authority::AnyAuthority;
 use super::call::{Call, Client, Protocol};
-use super::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::transport::{failure, stream, unary};
+use super::wire::authority::AnyAuthority;
+use super::wire::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::api::context::Context;
 use crate::api::rights::restore_wait;

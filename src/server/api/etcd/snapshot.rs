@@ -9,8 +9,8 @@ use ring::digest::{Context as Digest, SHA256};
 
 use super::bolt;
 use super::call::{Call, Requests, ResponseSender, signed};
-use super::fault::{Fault, STOPPED};
-use super::messages::{EmptyRequest, SnapshotResponse, StoredLease};
+use super::wire::fault::{Fault, STOPPED};
+use super::wire::messages::{EmptyRequest, SnapshotResponse, StoredLease};
 use crate::api::backup::{blocks, collect, reserve};
 use crate::host::RequiredRight;
 use crate::node::Node;

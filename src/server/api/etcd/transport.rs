@@ -17,10 +17,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, Protocol, Requests, ResponseSender};
-use super::decode::{from_grpc, from_json};
-use super::encode::{Encoding, Measured};
-use super::fault::{Fault, TIMED_OUT};
-use super::json::{Json, json_response};
+use super::wire::decode::{from_grpc, from_json};
+use super::wire::encode::{Encoding, Measured};
+use super::wire::fault::{Fault, TIMED_OUT};
+use super::wire::json::{Json, json_response};
 use crate::sidecar::http::body::{self, RequestBody};
 use crate::sidecar::http::memory::Account;
 

@@ -16,14 +16,16 @@ use quorumd_engine::state::{
 };
 
 use super::call::{Call, lease_id, unsigned};
-use super::fault::{
+use super::keys::{read_delete, read_put, selection};
+use super::range::past_revision;
+use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
+use super::wire::fault::{
     COMPACTED, FUTURE_REVISION, Fault, KEY_EMPTY, KEY_NOT_FOUND, LEASE_GIVEN, TIMED_OUT, TOO_LARGE,
     TOO_MANY_OPERATIONS, VALUE_GIVEN, unexpected,
 };
-use super::keys::{read_delete, read_put, selection};
-use super::messages::{Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
-use super::range::past_revision;
-use super::txn_response::{RECORDS_MAX, Ran, Reads, respond};
+use super::wire::messages::{
+    Compare as CompareRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
 use crate::api::context::page::count_keys;
 use crate::api::keys::txn::required_access;
 use crate::host::RequiredRight;

@@ -11,13 +11,13 @@ use quorumd_base::Revision;
 use quorumd_engine::state::{Event, RevisionEvents, Selection, TxnResult};
 
 use super::call::{Call, signed};
-use super::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
 use super::keys::{key_value, selection};
-use super::messages::{
+use super::range::{self, Found, RESPONSE_BYTES_MAX, past_revision};
+use super::wire::fault::{COMPACTED, Fault, RESPONSE_TOO_LARGE};
+use super::wire::messages::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use super::range::{self, Found, RESPONSE_BYTES_MAX, past_revision};
 
 /// Number of returned keys after which a transaction reads no further range. Their size is no
 /// bound, because a short key needs far more memory than it has bytes.

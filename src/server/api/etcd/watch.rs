@@ -10,9 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::call::{Call, Requests, ResponseSender};
-use super::fault::{COMPACTED, Fault, STOPPED};
-use super::messages::{Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::watcher::{Halt, Watch, compacted};
+use super::wire::fault::{COMPACTED, Fault, STOPPED};
+use super::wire::messages::{
+    Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use crate::node::Consistency;
 
 /// The id in responses that concern no single watcher.

@@ -9,9 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::call::{Call, ResponseSender, signed, unsigned};
-use super::fault::{COMPACTED, Fault, STOPPED};
 use super::keys::{key_value, selection};
-use super::messages::{Event, WatchCreateRequest, WatchResponse};
+use super::wire::fault::{COMPACTED, Fault, STOPPED};
+use super::wire::messages::{Event, WatchCreateRequest, WatchResponse};
 use crate::api::context::StreamSlot;
 use crate::api::rights::permit::AccessPermit;
 use crate::host::RequiredRight;
