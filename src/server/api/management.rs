@@ -9,8 +9,8 @@ use quorumd_client::messages::ServiceKind;
 use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
 
-use super::cluster::name_if_responding;
 use super::context::Context;
+use super::health::cluster::name_if_responding;
 use super::rights::permit::use_queue;
 use super::services::id_of;
 use crate::host::RequiredRight;

@@ -22,14 +22,11 @@
 mod agents;
 mod backup;
 mod ca;
-mod cluster;
 mod context;
 mod elections;
 mod etcd;
-mod headroom;
 mod health;
 mod help;
-mod holder_notes;
 #[cfg(test)]
 mod hostile_test;
 pub(crate) mod http;
@@ -40,7 +37,6 @@ mod load_test;
 mod locks;
 mod management;
 mod members;
-mod metrics;
 #[cfg(test)]
 mod openapi_test;
 #[cfg(test)]
@@ -52,16 +48,15 @@ mod rights;
 mod services;
 #[cfg(test)]
 mod socket_test;
-mod status;
 mod tables;
 mod tokens;
 #[cfg(test)]
 mod waiter_test;
 
-pub(crate) use agents::list::agents_for_member;
 pub use agents::port::AgentPort;
-pub use cluster::status_for_member;
 pub use context::services::{ReloadRequest, Services};
+pub(crate) use health::agent_list::agents_for_member;
+pub use health::cluster::status_for_member;
 pub use http::server::{Listeners, serve};
 pub use http::starting::{answer_not_ready, fail_health_checks};
 pub use tables::options::Options;

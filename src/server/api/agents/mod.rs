@@ -7,11 +7,8 @@
 //! through `report.rs` and `compare.rs`.
 
 mod client;
-pub(super) mod compare;
 mod handshakes;
-pub(super) mod list;
 mod names;
 pub(super) mod port;
-pub(super) mod report;
 mod routes;
 mod session;

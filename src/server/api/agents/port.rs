@@ -25,10 +25,10 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::client::{Client, RuleUse};
-use super::compare::compare_rules;
 use super::handshakes::{Handshakes, Stranger};
 use super::session::{self, News};
 use crate::api::context::Context;
+use crate::api::health::agent_rules::compare_rules;
 use crate::api::tables::budget::OPEN_PER_AGENT_MAX;
 use crate::api::tables::roster::{Handshake, Rejection};
 use crate::pki::{Urgency, agent_key};

@@ -14,13 +14,12 @@ use quorumd_support::os::millis_since_1970;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::relay;
+use super::status::{own_status, status_of};
 use super::symptoms::Observations;
-use crate::api::agents::compare;
+use super::{agent_rules, relay};
 use crate::api::context::Context;
 use crate::api::context::services::Services;
 use crate::api::services;
-use crate::api::status::{own_status, status_of};
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// A restart, an election or a move is over before so many checks in a row have seen it.
@@ -58,7 +57,7 @@ impl Journal {
         let node = services.host.node();
         if node.status().replica.role != Role::Leader {
             let mut status = status_of(services, observations);
-            status.health.extend(compare::note(services));
+            status.health.extend(agent_rules::note(services));
             relay::add_to(&mut status, node);
             self.logged_until_ms = status.time_ms;
             self.seen.retain(|(code, service, _), _| {
@@ -130,7 +129,7 @@ mod tests {
 
     use super::*;
     use crate::api::health::register_metrics;
-    use crate::api::status::starting_view;
+    use crate::api::health::status::starting_view;
     use crate::node::Starting;
 
     /// `ctl/commands/diagnosis/views_test.rs` checks the other views.

@@ -3,11 +3,19 @@
 //! `symptoms.rs` observes this host, `relay.rs` adds the faults of other members, and
 //! `client/messages/health/` makes the list of problems.
 
-pub(super) mod identity;
+pub(super) mod agent_list;
+mod agent_report;
+pub(super) mod agent_rules;
+pub(super) mod cluster;
+mod headroom;
+mod holder_notes;
+mod identity;
 pub(super) mod journal;
+pub(super) mod metrics;
 pub(super) mod relay;
+pub(super) mod status;
 mod supervisors;
-pub(super) mod symptoms;
+mod symptoms;
 
 use http::{HeaderValue, Response};
 use prometheus_client::metrics::family::Family;

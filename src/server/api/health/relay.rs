@@ -14,10 +14,10 @@ use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{HealthNote, StatusAnswer};
 use quorumd_engine::replica::Role;
 
+use super::status::links;
 use super::{identity, symptoms};
 use crate::api::context::views::node_name;
 use crate::api::members::change_waits;
-use crate::api::status::links;
 use crate::node::{Concern, ConcernKind, Node, NodeStatus, sleep_at_most};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);

@@ -7,16 +7,16 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::Role;
 
+use super::agent_report::AgentReport;
+use super::headroom::{self, Reading};
+use super::status::links;
 use super::{identity, supervisors};
-use crate::api::agents::report::AgentReport;
 use crate::api::context::services::Services;
 use crate::api::context::views::node_name;
 use crate::api::etcd::alarm_note;
-use crate::api::headroom::{self, Reading};
 use crate::api::members::change_waits;
 use crate::api::rights::restore_wait;
 use crate::api::services::reboots::RebootReport;
-use crate::api::status::links;
 use crate::enroll::split_block;
 use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};
 

@@ -13,14 +13,12 @@ use super::trace::Trace;
 use crate::api::context::Context;
 use crate::api::context::views::with_timed;
 use crate::api::elections::{self, election};
+use crate::api::health::{self, cluster, metrics, status};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
 use crate::api::leases::{lease, lease_list, user_leases};
 use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, restore_wait};
-use crate::api::{
-    agents, backup, ca, cluster, health, help, management, members, metrics, services, status,
-    tokens,
-};
+use crate::api::{backup, ca, help, management, members, services, tokens};
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -164,7 +162,7 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/reports/{*rest}"          Rules         Report Again  services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
     GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
-    GET    "/v1/agents"                   Administrator Closed Again  agents::list::list;
+    GET    "/v1/agents"                   Administrator Closed Again  health::agent_list::list;
     GET    "/v1/members"                  Anyone        Closed Again  members::list;
     PUT    "/v1/members"                  Administrator Closed Once   members::put;
     POST   "/v1/members/cancel"           Administrator Closed Once   members::cancel;

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::api::health;
-use crate::api::status::starting_view;
+use crate::api::health::status::starting_view;
 use crate::node::{StartPhase, StartStatus, Starting};
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::problem::ApiError;

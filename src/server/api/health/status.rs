@@ -14,16 +14,14 @@ use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
-use super::agents::compare;
-use super::context::Context;
-use super::context::services::Services;
-use super::context::views::{member_views, node_name};
-use super::health::identity::copied_volume;
-use super::health::symptoms::{self, Observations};
-use super::health::{check_ready, relay};
-use super::holder_notes;
-use super::rights::permit::read_prefix;
-use super::services::{behind, departed};
+use super::identity::copied_volume;
+use super::symptoms::{self, Observations};
+use super::{agent_rules, check_ready, holder_notes, relay};
+use crate::api::context::Context;
+use crate::api::context::services::Services;
+use crate::api::context::views::{member_views, node_name};
+use crate::api::rights::permit::read_prefix;
+use crate::api::services::{behind, departed};
 use crate::enroll::{has_left, split_block};
 use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -71,7 +69,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
 pub(super) fn own_status(services: &Services, observations: &Observations) -> StatusAnswer {
     let mut view = status_of(services, observations);
     view.notes.extend(departed::notes(services.host.node()));
-    view.health.extend(compare::note(services));
+    view.health.extend(agent_rules::note(services));
     relay::add_to(&mut view, services.host.node());
     view
 }

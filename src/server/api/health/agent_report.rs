@@ -9,8 +9,8 @@ use prometheus_client::registry::Registry;
 use quorumd_client::messages::StatusAnswer;
 use quorumd_client::messages::health::HealthCode;
 
+use super::headroom::{NOTES_MAX, Reading, is_nearly_reached};
 use crate::api::context::services::Services;
-use crate::api::headroom::{NOTES_MAX, Reading, is_nearly_reached};
 use crate::api::tables::budget::Class;
 use crate::api::tables::roster::{Rejection, Roster};
 use crate::host::Usage;

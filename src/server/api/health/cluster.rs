@@ -19,13 +19,13 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::context::Context;
-use super::context::services::Services;
-use super::context::views::member_views;
-use super::health::symptoms::Observations;
-use super::services::{behind, departed};
 use super::status::status_of;
-use super::tables::handovers::Handover;
+use super::symptoms::Observations;
+use crate::api::context::Context;
+use crate::api::context::services::Services;
+use crate::api::context::views::member_views;
+use crate::api::services::{behind, departed};
+use crate::api::tables::handovers::Handover;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status::{self, NoStatus};
 use crate::node::Node;
@@ -273,7 +273,7 @@ mod tests {
     use quorumd_client::messages::{HealthNote, LinkView};
 
     use super::{clock_difference, shorten};
-    use crate::api::status::starting_view;
+    use crate::api::health::status::starting_view;
     use crate::node::Starting;
 
     #[test]

@@ -5,10 +5,11 @@ use http::header::ACCEPT;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
-use super::context::Context;
-use super::health::symptoms::Observations;
+use super::headroom;
 use super::status::own_status;
-use super::{headroom, health, services};
+use super::symptoms::Observations;
+use crate::api::context::Context;
+use crate::api::{health, services};
 use crate::enroll::has_left;
 use crate::node::NodeStatus;
 use crate::sidecar::http::problem::ApiResult;

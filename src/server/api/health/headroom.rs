@@ -12,8 +12,8 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::state::StateMachine;
 
-use super::context::services::Services;
-use super::services::{room, rule_records};
+use crate::api::context::services::Services;
+use crate::api::services::{room, rule_records};
 use crate::host::{AccessRules, Consumer, Counted, Quota, Usage};
 
 /// From this share of a limit on, the status shows a problem.

@@ -16,7 +16,7 @@ use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::api::cluster::agent_rules_of;
+use super::cluster::agent_rules_of;
 use crate::api::context::services::Services;
 use crate::node::sleep_at_most;
 
