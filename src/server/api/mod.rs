@@ -19,9 +19,9 @@
 //!
 //! `etcd/` serves the etcd-compatible API on a separate port.
 
+mod admin;
 mod agents;
 mod backup;
-mod ca;
 mod context;
 mod elections;
 mod etcd;
@@ -35,7 +35,6 @@ mod leases;
 #[cfg(test)]
 mod load_test;
 mod locks;
-mod management;
 mod members;
 #[cfg(test)]
 mod openapi_test;
@@ -49,7 +48,6 @@ mod services;
 #[cfg(test)]
 mod socket_test;
 mod tables;
-mod tokens;
 #[cfg(test)]
 mod waiter_test;
 

@@ -5,7 +5,7 @@
 use http::{Response, StatusCode};
 use quorumd_client::messages::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::enroll::{CaMember, CaStatus, Phase};
 use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -25,7 +25,7 @@ pub(crate) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult 
     let is_forced = params.flag("force")?;
     let time_limit = params.timeout()?.as_duration() / 2;
     body::json::<EmptyBody>(request.body, context.options.request_bytes_max).await?;
-    if !is_forced && super::health::cluster::serves_agents(context, time_limit).await {
+    if !is_forced && crate::api::health::cluster::serves_agents(context, time_limit).await {
         return Err(ApiError::precondition_unmet(
             "the tokens of agents name the current CA, so after a rotation no agent can start with \
              them, and agents of 0.5.0 cannot reconnect: run `quorumctl ca rotate --force`, and \

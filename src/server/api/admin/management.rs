@@ -9,10 +9,10 @@ use quorumd_client::messages::ServiceKind;
 use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
 
-use super::context::Context;
-use super::health::cluster::name_if_responding;
-use super::rights::permit::use_queue;
-use super::services::id_of;
+use crate::api::context::Context;
+use crate::api::health::cluster::name_if_responding;
+use crate::api::rights::permit::use_queue;
+use crate::api::services::id_of;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

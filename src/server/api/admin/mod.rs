@@ -1,0 +1,7 @@
+//! Handlers for operators: the CA, join tokens, and unmanaged services.
+//!
+//! `enroll/` and `services/` do the work. Start at `tokens.rs`.
+
+pub(super) mod ca;
+pub(super) mod management;
+pub(super) mod tokens;
