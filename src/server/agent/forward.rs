@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
-use crate::api::http::route::{Relay, Usage, find as find_route};
+use crate::api::routes::route::{Relay, Usage, find as find_route};
 use crate::node::Clock;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;

@@ -26,7 +26,7 @@ use super::forward::{Call, Reply};
 use super::linger::Intent;
 use super::uplink::{Health, Uplink};
 use super::{Grants, locks, steps};
-use crate::api::http::route::{Relay, Usage};
+use crate::api::routes::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
 use crate::sidecar::http::body::{RequestBody, read as read_body};
 use crate::sidecar::http::connection::{Activity, MonitoredSocket, Phase};

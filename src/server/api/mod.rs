@@ -26,10 +26,9 @@ mod context;
 mod elections;
 mod etcd;
 mod health;
-mod help;
 #[cfg(test)]
 mod hostile_test;
-pub(crate) mod http;
+mod http;
 mod keys;
 mod leases;
 #[cfg(test)]
@@ -44,6 +43,7 @@ mod queues;
 #[cfg(test)]
 mod quota_test;
 mod rights;
+pub(crate) mod routes;
 mod services;
 #[cfg(test)]
 mod socket_test;

@@ -8,8 +8,8 @@ use quorumd_engine::state::{Compare, CompareField, CompareOp, Selection, Txn, Tx
 use serde_json::{Value, json};
 
 use super::Options;
-use super::http::route::{Access, ROUTES, Route};
 use super::keys::txn::required_access;
+use super::routes::route::{Access, ROUTES, Route};
 use super::socket_test::{Reply, Server};
 use crate::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 

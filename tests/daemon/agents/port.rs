@@ -17,7 +17,7 @@ pub fn one_voter(rules: &[(&str, &str)]) -> AgentCluster {
 
 /// Returns the method and the pattern of each row of `ROUTES`.
 fn routes() -> Vec<(String, String)> {
-    let source = fs::read_to_string(repository("src/server/api/http/route.rs")).unwrap();
+    let source = fs::read_to_string(repository("src/server/api/routes/route.rs")).unwrap();
     let rows = source.split_once("= routes! {\n").unwrap().1.lines().take_while(|it| *it != "};");
     let route = |row: &str| {
         let mut parts = row.split('"').map(|part| part.trim().to_owned());

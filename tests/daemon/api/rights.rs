@@ -37,7 +37,7 @@ fn the_table_has_every_route_and_every_method() {
         let entries = table.lines().filter(|line| line.ends_with(';'));
         entries.map(|line| line.split('"').map(str::trim).collect()).collect()
     };
-    for route in entries(include_str!("../../../src/server/api/http/route.rs"), "= routes! {") {
+    for route in entries(include_str!("../../../src/server/api/routes/route.rs"), "= routes! {") {
         let mut router = matchit::Router::new();
         router.insert(route[1], ()).unwrap();
         let matches = |target: &str| router.at(target.split('?').next().unwrap()).is_ok();

@@ -6,8 +6,8 @@ use http::HeaderValue;
 use http::header::CONNECTION;
 use tokio::sync::OnceCell;
 
-use super::route;
 use crate::api::context::Context;
+use crate::api::routes::route;
 use crate::host::{Denied, Subject};
 use crate::sidecar::http::loopback::LoopbackAuth;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

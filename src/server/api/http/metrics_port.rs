@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::Method;
 
-use super::route;
 use crate::api::context::Context;
+use crate::api::routes::route;
 use crate::api::{elections, health};
 use crate::sidecar::http::params::path_bytes;
 use crate::sidecar::http::problem::{ApiError, ApiResult};

@@ -10,8 +10,5 @@
 
 mod loopback_port;
 mod metrics_port;
-mod priority;
-pub(crate) mod route;
 pub(super) mod server;
 pub(super) mod starting;
-mod trace;

@@ -25,12 +25,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
-use super::{loopback_port, metrics_port, priority, route};
+use super::{loopback_port, metrics_port};
 use crate::api::agents::port::AgentPort;
 use crate::api::context::Context;
 use crate::api::context::services::Services;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
+use crate::api::routes::{priority, route};
 use crate::api::services::behind;
 use crate::api::tables::admission::{
     Arrival, ConnectionEntry, ConnectionGroup, Connections, Shortage,

@@ -2,12 +2,12 @@
 
 use http::HeaderValue;
 
-use super::context::Context;
+use crate::api::context::Context;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response;
 
-const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
+const TROUBLESHOOTING: &str = include_str!("../../../../docs/troubleshooting.md");
 
 /// `GET /problems/{code}`
 pub(super) async fn problem(_: &Context, request: ApiRequest) -> ApiResult {

@@ -8,8 +8,8 @@ use matchit::Router;
 use quorumd_base::Priority;
 use tokio::time::Instant;
 
-use super::priority;
 use super::trace::Trace;
+use super::{help, priority};
 use crate::api::admin::{ca, management, tokens};
 use crate::api::context::Context;
 use crate::api::context::views::with_timed;
@@ -19,7 +19,7 @@ use crate::api::keys::{key_log, kv, kv_list, txn, watch};
 use crate::api::leases::{lease, lease_list, user_leases};
 use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, restore_wait};
-use crate::api::{backup, help, members, services};
+use crate::api::{backup, members, services};
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
