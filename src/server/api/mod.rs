@@ -28,9 +28,9 @@ mod etcd;
 mod health;
 #[cfg(test)]
 mod hostile_test;
-mod http;
 mod keys;
 mod leases;
+mod listeners;
 #[cfg(test)]
 mod load_test;
 mod locks;
@@ -55,8 +55,8 @@ pub use agents::port::AgentPort;
 pub use context::services::{ReloadRequest, Services};
 pub(crate) use health::agent_list::agents_for_member;
 pub use health::cluster::status_for_member;
-pub use http::server::{Listeners, serve};
-pub use http::starting::{answer_not_ready, fail_health_checks};
+pub use listeners::server::{Listeners, serve};
+pub use listeners::starting::{answer_not_ready, fail_health_checks};
 pub use tables::options::Options;
 pub use tables::roster::Roster;
 
