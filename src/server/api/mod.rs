@@ -26,30 +26,18 @@ mod context;
 mod elections;
 mod etcd;
 mod health;
-#[cfg(test)]
-mod hostile_test;
 mod keys;
 mod leases;
 mod listeners;
-#[cfg(test)]
-mod load_test;
 mod locks;
 mod members;
-#[cfg(test)]
-mod openapi_test;
-#[cfg(test)]
-mod permit_test;
 mod queues;
-#[cfg(test)]
-mod quota_test;
 mod rights;
 pub(crate) mod routes;
 mod services;
-#[cfg(test)]
-mod socket_test;
 mod tables;
 #[cfg(test)]
-mod waiter_test;
+mod tests;
 
 pub use agents::port::AgentPort;
 pub use context::services::{ReloadRequest, Services};

@@ -19,7 +19,7 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::{Listeners, Options, Services, serve};
+use crate::api::{Listeners, Options, Services, serve};
 use crate::enroll::{EnrollOptions, Enrolment, MemberFile};
 use crate::host::{AccessOptions, AccessRules, Host};
 use crate::node::{Node, Topic};

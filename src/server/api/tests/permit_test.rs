@@ -7,10 +7,10 @@ use quorumd_base::{KeyRange, LeaseId, Revision, Rng};
 use quorumd_engine::state::{Compare, CompareField, CompareOp, Selection, Txn, TxnOperation};
 use serde_json::{Value, json};
 
-use super::Options;
-use super::keys::txn::required_access;
-use super::routes::route::{Access, ROUTES, Route};
 use super::socket_test::{Reply, Server};
+use crate::api::Options;
+use crate::api::keys::txn::required_access;
+use crate::api::routes::route::{Access, ROUTES, Route};
 use crate::host::{AccessRuleOptions, AccessRules, Caller, Facts, Subject};
 
 /// Returns rules with a single one, which applies to the user of this test.

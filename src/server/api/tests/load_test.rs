@@ -7,8 +7,8 @@ use std::time::Instant;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use super::Options;
 use super::socket_test::{Server, refused};
+use crate::api::Options;
 
 const KEYS: usize = 100_000;
 

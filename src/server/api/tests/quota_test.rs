@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::Options;
-use super::rights::permit::Requester;
 use super::socket_test::{Server, refused};
+use crate::api::Options;
+use crate::api::rights::permit::Requester;
 use crate::host::{AccessOptions, AccessRuleOptions, AccessRules, Caller, Counted, Room, Subject};
 
 /// The bytes of a key such as `t/a` with a value of one byte.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::routes::route::{Access, ROUTES};
+use crate::api::routes::route::{Access, ROUTES};
 
 /// Returns the description as JSON.
 fn description() -> Value {
@@ -40,7 +40,7 @@ fn the_description_has_exactly_the_routes_of_the_daemon() {
             described.insert((without_names(path), method.to_uppercase(), access));
         }
     }
-    let route = |route: &super::routes::route::Route| {
+    let route = |route: &crate::api::routes::route::Route| {
         let access = match route.access {
             Access::Administrator => "administrator",
             Access::Anyone => "anyone",

@@ -5,8 +5,8 @@ use quorumd_client::messages::HexId;
 use quorumd_engine::state::{Bind, NewLease, Operation, Outcome};
 use serde_json::json;
 
-use super::Options;
 use super::socket_test::Server;
+use crate::api::Options;
 use crate::host::{AccessRuleOptions, AccessRules, Caller};
 
 const STREAM: &[(&str, &str)] = &[("accept", "application/x-ndjson")];
