@@ -147,7 +147,11 @@ fn with_groups(directives: &str) -> String {
             directives = directives.replace(&format!("quorumd::{module}"), &path);
         }
     }
-    directives
+
+    // Released filters for the API also select its HTTP connections, which `sidecar` serves.
+    let of_api = directives.split(',').filter_map(|it| it.strip_prefix("quorumd::server::api"));
+    let of_sidecar = of_api.map(|rest| format!("quorumd::server::sidecar{rest},"));
+    of_sidecar.collect::<String>() + &directives
 }
 
 fn level_filter(level: LogLevel) -> LevelFilter {
@@ -212,7 +216,16 @@ mod tests {
 
     use tracing_subscriber::layer::SubscriberExt;
 
-    use super::{LogLevel, level_filter, names_stream};
+    use super::{LogLevel, level_filter, names_stream, with_groups};
+
+    #[test]
+    fn a_filter_for_a_top_folder_covers_all_that_was_ever_in_it() {
+        assert_eq!(with_groups("quorumd::peer=debug"), "quorumd::server::peer=debug");
+        assert_eq!(
+            with_groups("info,quorumd::api=off"),
+            "quorumd::server::sidecar=off,info,quorumd::server::api=off"
+        );
+    }
 
     #[test]
     fn the_journal_is_used_only_if_it_reads_this_stream() {
