@@ -2,16 +2,16 @@
  * steps of 64 KiB or more, so such code would take memory wherever it lies between code that runs.
  *
  * The patterns match mangled names, in which each part follows its length. Each line stays
- * together, so using one feature maps little of the others. A pattern that matches too much or
- * nothing costs only memory. */
+ * together, so using one feature maps little of the others. A pattern that matches too much costs
+ * only memory, and `.ci/cold-code` finds one that matches nothing. */
 SECTIONS {
     .text.cold : {
         /* Of these, a few functions do run. So they come first, next to the other code. */
         *(.text.*api4etcd5alarm* .text.*api7members* .text.*replica9snapshots*)
 
         /* Requests of applications. */
-        *(.text.*api5lease* .text.*api4lead* .text.*api4lock* .text.*shared6waiter*)
-        *(.text.*api3txn* .text.*api5watch* .text.*api7barrier* .text.*host5quota*)
+        *(.text.*api6leases* .text.*api9elections* .text.*api5locks* .text.*queues*waiter*)
+        *(.text.*api4keys3txn* .text.*api4keys5watch* .text.*host5quota*)
 
         /* Saved rows, and collections that have grown large. */
         *(.text.*wire4rows* .text.*wire7outcome* .text.*state7restore*)
@@ -23,8 +23,8 @@ SECTIONS {
         *(.text.*hyper_util* .text.*http_body_util* .text.*miniz_oxide7inflate*)
 
         /* Administration. */
-        *(.text.*api7metrics* .text.*api6access* .text.*api7key_log* .text.*user_leases*)
-        *(.text.*api*backup* .text.*api*cluster* .text.*api2ca* .text.*jiff*)
+        *(.text.*health7metrics* .text.*rights6access* .text.*keys7key_log*)
+        *(.text.*api*backup* .text.*api*cluster* .text.*admin2ca* .text.*jiff*)
         *(.text.*clap_mangen* .text.*daemon*dev* .text.*daemon*recover* .text.*last_member*)
 
         /* Options of libraries that are rarely chosen. */
