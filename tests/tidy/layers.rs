@@ -1,7 +1,10 @@
 //! Checks which folder inside a package may import which. Cargo checks this between the packages.
 //!
 //! The table `LAYERS` is ordered bottom-up: a folder may import only folders that are listed before
-//! it. A new entry is a commit of its own, with its reason.
+//! it. `SERVER_FOLDERS` continues that order to every depth of the server. A new entry is a commit
+//! of its own, with its reason.
+
+use std::collections::BTreeMap;
 
 use crate::Violation;
 use crate::paths::{NamedPath, named};
@@ -32,12 +35,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/host", "support::os support::socket_owner support::systemd engine::state \
         engine::watch engine::replica server::node"),
     ("server/telemetry", "support::logging engine::raft engine::replica server::node"),
+    ("server/sidecar", "support client::messages engine::state engine::replica \
+        server::node server::host"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
         server::pki::agent_key server::pki::Urgency \
-        server::node server::enroll server::host server::telemetry"),
+        server::node server::enroll server::host server::telemetry server::sidecar"),
+    // Of a member's API, an agent needs only the table of routes.
     ("server/agent", "support client::messages engine::replica server::pki server::peer::resolve \
-        server::node::Clock server::host server::api::for_agent"),
+        server::node::Clock server::host server::sidecar server::api::routes::route"),
     // A file that is the same on all hosts leaves names and addresses to the node's other files.
     ("server/config", "support::secrets support::yaml engine::*::*Options server::*::*Options \
         server::telemetry::Log* server::pki server::enroll::MemberFile server::node::saved_ips \
@@ -46,6 +52,27 @@ const LAYERS: &[(&str, &str)] = &[
     ("ctl", "support client supervisor engine::wire::Backup*"),
     ("server/daemon", "support engine client server"),
 ];
+
+/// All folders of the server. A folder follows its subfolders, so they cannot import it.
+#[rustfmt::skip]
+const SERVER_FOLDERS: &[&str] = &[
+    "pki",
+    "peer/transport", "peer",
+    "node/process", "node/identity", "node/handle", "node/threads", "node",
+    "enroll/state", "enroll/members", "enroll/certificates", "enroll",
+    "host",
+    "telemetry",
+    "sidecar/http", "sidecar",
+    "api/tables", "api/context", "api/rights",
+    "api/keys", "api/queues", "api/locks", "api/services", "api/elections", "api/leases",
+    "api/members", "api/backup", "api/etcd/wire", "api/etcd", "api/health", "api/admin",
+    "api/routes", "api/agents", "api/listeners", "api",
+    "agent",
+    "config",
+    "daemon/process", "daemon/files", "daemon",
+];
+/// Largest number of files in a folder of the server, without tests and `mod.rs`.
+const FOLDER_FILES_MAX: usize = 20;
 
 /// The code that may not use clocks, threads, files, sockets, floats, unordered maps or unseeded
 /// randomness, because the simulator or golden scripts run it.
@@ -100,13 +127,53 @@ pub fn check(source: &Source) -> Vec<Violation> {
     let forbidden =
         forbidden.map(|it| (it.position, format!("may not import `{}`", it.segments.join("::"))));
     // The table does not cover paths that leave the folder through `super`.
-    let is_top = layer.is_some_and(|(folder, _)| *path == format!("src/{folder}/mod.rs"));
+    let is_top = layer.is_some_and(|(folder, _)| *path == format!("src/{folder}/mod.rs"))
+        || (path.starts_with("src/server/") && path.ends_with("/mod.rs"));
     let escapes = code.match_indices(if is_top { "super::" } else { "super::super::" });
     let escapes = escapes.map(|(at, _)| (at, "write this path from `crate`".to_owned()));
     forbidden
+        .chain(upward_imports(code, path))
         .chain(escapes)
         .map(|(at, text)| Violation::new(path, line_of(code, at), text))
         .collect()
+}
+
+/// Returns the imports of a file of the server that name a later folder of `SERVER_FOLDERS`. A
+/// re-export belongs to the folder that makes it, so it hides nothing.
+fn upward_imports(code: &str, file: &str) -> Vec<(usize, String)> {
+    let Some(folder) = server_folder(file) else { return Vec::new() };
+    let Some(own) = SERVER_FOLDERS.iter().position(|it| *it == folder) else {
+        return vec![(0, "its folder is not in `SERVER_FOLDERS`".to_owned())];
+    };
+
+    let upward = |import: NamedPath| {
+        let path = import.segments.join("/") + "/";
+        let rank = SERVER_FOLDERS.iter().position(|it| path.starts_with(&format!("{it}/")))?;
+        let is_visibility = code[..import.position].ends_with("pub(in ");
+        let text = format!("`{folder}/` may not import `{}/`, a later layer", SERVER_FOLDERS[rank]);
+        (rank > own && !is_visibility).then_some((import.position, text))
+    };
+    named(code, "crate").into_iter().filter_map(upward).collect()
+}
+
+fn server_folder(file: &str) -> Option<&str> {
+    Some(file.strip_prefix("src/server/")?.rsplit_once('/')?.0)
+}
+
+/// Checks that the listing of each folder of the server fits on a screen.
+pub fn check_folder_sizes(sources: &[Source]) -> Vec<Violation> {
+    let files = sources.iter().filter(|it| !it.is_test && !it.path.ends_with("/mod.rs"));
+    let mut counts = BTreeMap::new();
+    for folder in files.filter_map(|it| server_folder(&it.path)) {
+        *counts.entry(folder).or_insert(0) += 1;
+    }
+    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
+
+    let violation = |(folder, count)| {
+        let text = format!("{count} files, at most {FOLDER_FILES_MAX}: make a subfolder");
+        Violation::new(&format!("src/server/{folder}/mod.rs"), 1, text)
+    };
+    counts.into_iter().map(violation).collect()
 }
 
 /// Returns our own paths that the code of `file` names, each beginning with its package's folder. A
@@ -162,10 +229,32 @@ fn only_the_imports_of_the_table_are_allowed() {
         ("src/server/config/x.rs", "use quorumd_engine::raft; fn f(x: raft::Raft) {}", 1),
         ("src/engine/raft/x.rs", "use super::super::state::A;", 1),
         ("src/engine/raft/mod.rs", "use super::state::A;", 1),
+        ("src/server/api/locks/x.rs", "use crate::api::queues::waiter;", 0),
+        ("src/server/api/queues/x.rs", "use crate::api::{context, locks::lock};", 1),
+        ("src/server/api/queues/x.rs", "use crate::api::Roster;", 1),
+        ("src/server/api/queues/x.rs", "pub(in crate::api) fn f() {}", 0),
+        ("src/server/api/queues/mod.rs", "use super::locks;", 1),
+        ("src/server/api/etcd/wire/x.rs", "fn f(x: crate::api::etcd::call::Call) {}", 1),
+        ("src/server/api/utils/x.rs", "", 1),
         ("src/bin/quorumd.rs", "quorumd_server::node::run();", 1),
         ("src/bin/quorumctl.rs", "quorumd_server::daemon::run();", 1),
         ("examples/a.rs", "use quorumd::{client::Client, base::Span};", 1),
     ] {
         assert_eq!(check(&Source::new(path, code)).len(), violations, "{path}: {code}");
     }
+}
+
+#[test]
+fn each_folder_of_the_server_follows_its_subfolders() {
+    for (rank, folder) in SERVER_FOLDERS.iter().enumerate() {
+        let is_inside = |it: &&&str| it.starts_with(&format!("{folder}/"));
+        assert_eq!(SERVER_FOLDERS[rank..].iter().find(is_inside), None);
+    }
+}
+
+#[test]
+fn a_folder_with_too_many_files_is_found() {
+    let file = |number| Source::new(&format!("src/server/host/f{number}.rs"), "");
+    let files = Vec::from_iter((0..=FOLDER_FILES_MAX).map(file));
+    assert_eq!([&files[1..], &files].map(|it| check_folder_sizes(it).len()), [0, 1]);
 }

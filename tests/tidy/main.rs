@@ -106,6 +106,11 @@ fn folders_import_only_lower_layers() {
 }
 
 #[test]
+fn folders_of_the_server_are_small() {
+    report(layers::check_folder_sizes(&rust_sources(&root(), &["src/server"])));
+}
+
+#[test]
 fn files_have_the_agreed_shape() {
     let root = root();
     let sources = rust_sources(&root, &["src", "tests", "examples", "benches"]);

@@ -14,7 +14,7 @@ const IMPURE_WORDS: &[&str] = &["HashMap", "HashSet", "f32", "f64", "rand::", "t
 const CRATE_FOLDERS: &[(&str, &[&str])] = &[
     ("anyhow", &["ctl", "server/daemon", "supervisor/exit.rs", "bin"]),
     ("clap", &["ctl", "server/daemon", "bin"]),
-    ("hyper", &["server/agent", "server/api", "ctl", "client"]),
+    ("hyper", &["server/agent", "server/api", "server/sidecar", "ctl", "client"]),
     ("prometheus_client", &["server/api", "server/node", "server/telemetry"]),
     ("rcgen", &["server/pki"]),
     ("redb", &["engine/storage"]),
