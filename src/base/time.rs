@@ -1,7 +1,7 @@
 //! Time as plain numbers. Code below `node/` cannot read a clock; it receives the time as an
 //! argument.
 //!
-//! `node/clock.rs` reads the clocks of a real process. The simulator has simulated clocks.
+//! `node/process/clock.rs` reads the clocks of a real process. The simulator has simulated clocks.
 
 use core::time::Duration;
 use std::fmt;

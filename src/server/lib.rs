@@ -10,12 +10,13 @@
 //! | [`enroll`] | join tokens, certificate renewal and CA rotation |
 //! | [`host`] | local processes: their identity, their access rights and their leases |
 //! | [`telemetry`] | logs and metrics |
+//! | `sidecar` | HTTP and grants, as far as members and agents share them |
 //! | [`api`] | the HTTP API and the etcd-compatible API |
 //! | [`agent`] | the sidecar that forwards to a member |
 //! | [`config`] | the configuration file |
 //! | [`daemon`] | starts, reloads and stops the process |
 //!
-//! Start at `daemon/run.rs`, and at `api/http/route.rs`, which lists the whole API.
+//! Start at `daemon/run.rs`, and at `api/routes/route.rs`, which lists the whole API.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 

@@ -122,7 +122,7 @@ impl Cluster {
         }
     }
 
-    /// Reports the free space, as `node/disk.rs` does again and again.
+    /// Reports the free space, as `node/threads/disk.rs` does again and again.
     fn keep_damages(&mut self, damages: &BTreeMap<usize, Damage>, elapsed: u64) {
         if !elapsed.is_multiple_of(12 * STEP) {
             return;

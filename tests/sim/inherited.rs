@@ -1,4 +1,4 @@
-//! Ends the grants from before a sidecar's restart, as `server/api/shared/inherited.rs` does.
+//! Ends the grants from before a sidecar's restart, as `server/sidecar/inherited.rs` does.
 
 use quorumd_base::NodeId;
 use quorumd_engine::replica::{Survey, Worker};

@@ -1,4 +1,4 @@
-//! Serves `/v1/lead` as `server/api/lead/` does. The daemon's own `Steps` makes all decisions.
+//! Serves `/v1/lead` as `server/api/elections/` does. The daemon's `Steps` makes all decisions.
 
 use quorumd_base::{Feature, Instant, LeaseId, Priority, WallMillis};
 use quorumd_engine::replica::{

@@ -11,7 +11,7 @@ use quorumd_engine::wire::PeerMessage;
 use crate::run::Lean;
 
 /// The longest wait of an urgent message behind bulky ones on a slow link, in microseconds: the
-/// queue that the windows of `peer/window.rs` allow for up to twenty peers.
+/// queue that the windows of `peer/transport/window.rs` allow for up to twenty peers.
 const URGENT_WAIT_MAX: u64 = 100_000;
 
 /// The link of a host with limited bandwidth.

@@ -1,4 +1,4 @@
-//! Simulates programs that take timed locks, and serves them as `server/api/shared/timed.rs` does.
+//! Simulates programs that take timed locks, and serves them as `server/api/locks/timed.rs` does.
 //!
 //! They share the queues of `lockers.rs`. They wait or do not, disconnect, repeat requests and
 //! extend locks through any host, fork, exit, and often never release.

@@ -1,5 +1,5 @@
 //! Picks out the applied entries with which a user has stopped or taken over the work of others,
-//! or has changed the whole cluster. `server/node/audit.rs` writes them to the journal.
+//! or has changed the whole cluster. `server/node/threads/audit.rs` writes them to the journal.
 
 use quorumd_base::{
     DRAINED_KEY, Feature, Index, LeaseId, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX,

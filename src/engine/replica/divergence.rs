@@ -8,7 +8,7 @@
 //!
 //! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
 //! transfers leadership if it leads, and then stops. It never starts again with this state
-//! (`node/diverged_file.rs`), so an operator has to replace the member.
+//! (`node/threads/diverged_file.rs`), so an operator has to replace the member.
 //!
 //! If no quorum has the same digest, nobody can tell which state is right. Then no member stops,
 //! and all log an error.

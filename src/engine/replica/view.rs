@@ -27,7 +27,7 @@ pub struct View {
 impl View {
     /// Fails if this cluster has blocked itself, because another one grants the same names.
     pub fn check_not_blocked(&self) -> Result<(), RequestError> {
-        /// The part of the record that `server/enroll/split.rs` sets.
+        /// The part of the record that `server/enroll/members/split.rs` sets.
         #[derive(serde::Deserialize)]
         struct Drained {
             split: Option<String>,

@@ -1,9 +1,9 @@
 //! Restores a backup: collects its keys alongside the current ones, and then replaces the current
 //! keys in one step.
 //!
-//! `wire/backup.rs` defines the file, and `api/backup.rs` reads it and submits the entries. Backups
-//! contain keys that are neither reserved nor attached to a lease, and only such keys are replaced.
-//! So a restore never ends a lease, moves a lock or changes a member.
+//! `wire/backup.rs` defines the file, and `api/backup/mod.rs` reads it and submits the entries.
+//! Backups contain keys that are neither reserved nor attached to a lease, and only such keys are
+//! replaced. So a restore never ends a lease, moves a lock or changes a member.
 //!
 //! From format 3 on, the *activity records* stay too: the keys that say which jobs have run and
 //! which hosts reboot. A restore cannot undo a run or a reboot, so it must not forget one. A backup

@@ -13,7 +13,7 @@ use crate::raft::{Member, Message};
 /// A message from one replica to another. The transport knows the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Where members can be dialed; see `server/node/addresses.rs`. Format 4.
+    /// Where members can be dialed; see `server/node/threads/addresses.rs`. Format 4.
     Addresses {
         /// The sender's address in its own configuration file.
         own: String,

@@ -1,7 +1,7 @@
 //! The frames with which a connection keeps bulky messages from delaying urgent ones: fragments of
 //! a message, and receipts for them. New in format 3.
 //!
-//! `peer/framer.rs` decides when they are sent.
+//! `peer/transport/framer.rs` decides when they are sent.
 
 use bytes::{Bytes, BytesMut};
 use quorumd_base::limits::FRAME_BYTES_MAX;

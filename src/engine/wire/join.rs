@@ -25,7 +25,7 @@ pub enum JoinRequest {
     Status,
     /// Requests a page of that node's agents, which comes as a [`JoinAnswer::Status`]. Format 7.
     Agents {
-        /// Where the page begins, as JSON. `api/agents/list.rs` writes and reads it.
+        /// Where the page begins, as JSON. `api/health/agent_list.rs` writes and reads it.
         cursor: Bytes,
     },
 }
@@ -81,7 +81,8 @@ pub enum JoinAnswer {
     Refused(JoinRefusal),
     /// The status of the node.
     Status {
-        /// The JSON of `GET /v1/status`, without the members. `api/cluster.rs` writes and reads it.
+        /// The JSON of `GET /v1/status`, without the members. `api/health/cluster.rs` writes and
+        /// reads it.
         json: Bytes,
     },
 }

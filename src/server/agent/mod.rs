@@ -1,7 +1,7 @@
 //! The agent: a sidecar that serves the local API by forwarding each request to a member.
 //!
 //! It has no copy of the store, and checks no rights: `api/agents/` does that on the member. It
-//! does only what needs its callers' kernel.
+//! does only what needs its callers' kernel. Start at `local.rs`.
 //!
 //! | file | job |
 //! |---|---|

@@ -3,21 +3,18 @@
 //!
 //! `docs/reference/api.md` describes all requests and responses. This folder turns requests into
 //! operations and reads of `node/`, and their outcomes into responses and streams. It contains no
-//! rules about keys, leases or queues.
+//! rules about keys, leases or queues. Start at `routes/route.rs`, which lists the whole API.
 //!
-//! Each file here has the handlers of one resource. A request passes through:
-//!
-//! - `http/server.rs`, which accepts the connection, and `http/route.rs`, which finds the handler;
-//! - the handler, such as `kv::put`, which parses the request with `http/`, then checks the access
-//!   rules and calls the node with `shared/`;
-//! - `http/problem.rs` if it fails. Only that file chooses between 503 (not applied) and 504
-//!   (unknown).
+//! 1. `listeners/` accepts the connection, and `routes/` finds the handler.
+//! 2. The handler is in the folder of its resource, such as `keys/`, `locks/` or `elections/`. It
+//!    parses the request with `sidecar/http/`, checks it with `rights/`, and calls the node through
+//!    its `context/`.
 //!
 //! A stream is a future in the body of its response, which hyper drops when the peer disconnects.
-//! The guards of `shared/bound.rs` are dropped with it, and end the leases and queue entries that
+//! The guards of `tables/bound.rs` are dropped with it, and end the leases and queue entries that
 //! were bound to the connection.
 //!
-//! `etcd/` serves the etcd-compatible API on a separate port.
+//! `etcd/` and `agents/` serve the etcd-compatible API and the agents, each on a port of its own.
 
 mod admin;
 mod agents;

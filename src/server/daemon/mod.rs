@@ -1,9 +1,9 @@
 //! Assembles the process: start order, signals, systemd notifications, exit codes, and clusters for
 //! developers.
 //!
-//! - `run` is `quorumd run`. The order of its steps is: configuration, logging, certificates, data
-//!   directory, sockets, node. It checks everything that it can before it changes anything. A stop
-//!   goes through the steps in reverse.
+//! - Start at `run`, which is `quorumd run`. The order of its steps is: configuration, logging,
+//!   certificates, data directory, sockets, node. It checks everything that it can before it
+//!   changes anything. A stop goes through the steps in reverse.
 //! - A node with `voters` or `token_file` sets itself up at its start (`volume`, `learner`), from
 //!   the file of `secret` or from a join token.
 //! - `agent` is `quorumd agent`, which starts no node.

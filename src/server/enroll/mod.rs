@@ -1,5 +1,7 @@
 //! Makes hosts members of the cluster: join tokens, certificates, and the change of the membership.
 //!
+//! Start at `enrolment.rs`, which runs the tasks of `members/` and `certificates/`.
+//!
 //! # How a host joins
 //!
 //! 1. An administrator creates a *token* through any member ([`create_token`]). The store keeps the
@@ -9,30 +11,31 @@
 //!    token pins. The host sends a request for a certificate, with a proof that it knows the
 //!    secret.
 //! 3. A voter that holds the CA key (a *signer*; `_ca/signers/<name>`) checks the request
-//!    (`issuer.rs`). One transaction marks the token as used and writes `_joins/<name>`. If two
-//!    members receive the request at the same time, only one transaction succeeds. The certificate
-//!    is signed after that. If the response was lost, the host can repeat the request with the same
-//!    key until the token expires.
+//!    (`certificates/issuer.rs`). One transaction marks the token as used and writes
+//!    `_joins/<name>`. If two members receive the request at the same time, only one transaction
+//!    succeeds. The certificate is signed after that. If the response was lost, the host can repeat
+//!    the request with the same key until the token expires.
 //! 4. The host starts with an empty data directory, and waits to be added. The leader reads
-//!    `_joins/<name>`, dials the host, and adds it as a learner (`add_members.rs`). If requested,
-//!    the host becomes a voter when it has caught up. Until the host is added, an administrator can
-//!    cancel the join (`joins.rs`).
+//!    `_joins/<name>`, dials the host, and adds it as a learner (`members/add_members.rs`). If
+//!    requested, the host becomes a voter when it has caught up. Until the host is added, an
+//!    administrator can cancel the join (`members/joins.rs`).
 //!
 //! # Renewal
 //!
 //! A node whose certificate was made by `init` or `join` requests its next certificate after two
 //! thirds of the current one's life. It uses the same protocol, and authenticates with the current
-//! certificate (`renew.rs`). After an outage this may have expired: a signer accepts the newest
-//! certificate of a member while it has no leader, and for a day after its own start or a step of
-//! its clock.
+//! certificate (`certificates/renew.rs`). After an outage this may have expired: a signer accepts
+//! the newest certificate of a member while it has no leader, and for a day after its own start or
+//! a step of its clock.
 //!
 //! A certificate is renewed only for the member that owns it, not for a removed host whose name is
-//! in use again (`ownership.rs`).
+//! in use again (`state/ownership.rs`).
 //!
 //! # Status of other members
 //!
-//! A member uses the same protocol to request the status of any other member (`member_status.rs`).
-//! Learners have no links with each other, and a node may respond even if its links are down.
+//! A member uses the same protocol to request the status of any other member
+//! (`members/member_status.rs`). Learners have no links with each other, and a node may respond
+//! even if its links are down.
 //!
 //! # Time
 //!
@@ -50,7 +53,7 @@
 //! - *ephemeral* removes silent ephemeral learners, while this node leads.
 //! - *member_file* records this node's cluster outside of its data directory.
 //! - *signer* announces in the store whether this node can sign.
-//! - *rotation* does this node's part when the CA is replaced (`rotation.rs`).
+//! - *rotation* does this node's part when the CA is replaced (`certificates/rotation.rs`).
 //! - *split* blocks a new node that another cluster takes for its member.
 //! - *renewal* renews this node's certificate, unless certificates are issued by hand.
 //!

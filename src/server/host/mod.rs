@@ -1,7 +1,7 @@
 //! Identity, access rights and leases of the processes on this host.
 //!
 //! The kernel tells the daemon which process sends a request, and when a process ends. The state of
-//! this folder is not replicated: the daemon finds it again after a restart.
+//! this folder is not replicated: the daemon finds it again after a restart. Start at `handle.rs`.
 //!
 //! - [`AccessRules`]: the rights of a [`Subject`] by its user, groups, unit and control group.
 //! - [`Bindings`]: the leases that end with a process. One task watches these processes, and

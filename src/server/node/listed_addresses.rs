@@ -2,7 +2,8 @@
 //!
 //! Links stay with the hosts that they have reached, but names and IP addresses can move to new
 //! hosts. An empty node there bootstraps no second cluster while a member dials it
-//! (`empty_voter.rs`). If it has done so already, both clusters learn of that (`enroll/split.rs`).
+//! (`identity/empty_voter.rs`). If it has done so already, both clusters learn of that
+//! (`enroll/members/split.rs`).
 //!
 //! Lookups and dials do not wait for each other, so a slow name server leaves no gap in the dials.
 

@@ -1,7 +1,8 @@
 //! The running daemon around one replica: its threads, tasks, files and clocks.
 //!
 //! This folder moves bytes and wakes tasks. It decides nothing that could lose, duplicate or
-//! mislabel a request.
+//! mislabel a request. Start at `start.rs`, which finds the node's cluster (`identity/`), starts
+//! the `threads/` of this table, and returns a `handle/`.
 //!
 //! | thread or task | owns | input | ends |
 //! |---|---|---|---|
@@ -15,12 +16,12 @@
 //! | `audit` thread (`audit.rs`) | `audited` | logged actions | after the replica thread |
 //! | `disk` thread (`disk.rs`) | nothing | a timer | after the replica thread |
 //! | courier task (`courier.rs`) | nothing | responses | after the replica thread |
-//! | callers' tasks (`handle.rs`) | nothing | their own requests | at any time |
+//! | callers' tasks (`handle/`) | nothing | their own requests | at any time |
 //!
 //! Only the replica thread changes the view. All others read it under a read lock, which they never
 //! hold over an await. The replica thread handles all waiting events, polls the replica once, and
 //! carries out the actions in order. It also runs the connections to other members, so that a frame
-//! and the replica need no other thread (`consensus_thread.rs`).
+//! and the replica need no other thread (`threads/consensus_thread.rs`).
 //!
 //! Writes and saves run in parallel to the replica thread. A fatal error of either ends the process
 //! through [`Ended`]: after a failed sync, the page cache may show data that is not on the disk

@@ -1,6 +1,6 @@
 //! [`Connection`]: a TLS connection that carries frames in both directions.
 //!
-//! `link.rs` decides which connection is used, and `framer.rs` what is written next.
+//! `link.rs` decides which connection is used, and `transport/framer.rs` what is written next.
 
 use std::io;
 use std::sync::Mutex;

@@ -2,6 +2,7 @@
 //!
 //! Two nodes have one connection, which both use in both directions. This folder authenticates
 //! peers and moves frames. It does not know what the messages mean, nor which node leads.
+//! Start at `links.rs`, and at `link.rs` for the life of one link.
 //!
 //! # Which nodes are connected
 //!
@@ -52,11 +53,12 @@
 //! Leases and leadership must not depend on how much clients write. So heartbeats, votes,
 //! keepalives and all other messages overtake the *bulky* ones (`PeerMessage::is_bulky`):
 //!
-//! - The outbox has a queue for each kind (`outbox.rs`).
-//! - A large message is sent in fragments, and urgent messages pass between them (`framer.rs`).
+//! - The outbox has a queue for each kind (`transport/outbox.rs`).
+//! - A large message is sent in fragments, and urgent messages pass between them
+//!   (`transport/framer.rs`).
 //! - The peer sends receipts, and only a window of bulky bytes is without one. The window shrinks
 //!   when receipts are late, which keeps the queues of the kernel and of routers short
-//!   (`window.rs`).
+//!   (`transport/window.rs`).
 //!
 //! A peer that cannot read format 3 gets whole messages, without a window.
 //!

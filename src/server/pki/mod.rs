@@ -1,4 +1,4 @@
-//! Certificates, private keys, and the TLS settings made from them.
+//! Certificates, private keys, and the TLS settings made from them. Start at `tls.rs`.
 //!
 //! The certificate of a node carries one URI name, `spiffe://<cluster>/node/<name>`. TLS proves
 //! that the peer holds a certificate signed by the cluster's CA. TLS does *not* prove which node

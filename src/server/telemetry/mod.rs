@@ -1,4 +1,4 @@
-//! Log lines and metrics: what operators see of a running daemon.
+//! Log lines and metrics: what operators see of a running daemon. Start at `metrics.rs`.
 //!
 //! Any folder may log, and [`init_logging`] decides once where the lines are written. Metrics are
 //! not counted here: they are rendered from a status that the caller passes in.

@@ -1,6 +1,6 @@
 //! Records the new addresses of members, without changing who is a member or who votes.
 //!
-//! `server/node/addresses.rs` finds and verifies the addresses.
+//! `server/node/threads/addresses.rs` finds and verifies the addresses.
 
 use std::collections::BTreeSet;
 

@@ -33,7 +33,7 @@ use crate::state::{
 pub(crate) const PREFIX: &[u8] = b"_access/";
 /// Prefixes of the keys of queue entries. Only the state machine writes these keys.
 const PLACES: [&[u8]; 3] = [b"_barriers/", b"_elections/", b"_locks/"];
-/// Prefixes under which each node writes one key with its own name (`enroll/records.rs`).
+/// Prefixes under which each node writes one key with its own name (`enroll/state/records.rs`).
 const REPORTS: [&[u8]; 2] = [CERTIFICATE_PREFIX.as_bytes(), SIGNER_PREFIX.as_bytes()];
 
 /// All reservations of the cluster.

@@ -105,7 +105,7 @@ fn refused(outcome: &Outcome) -> Limit {
 }
 
 /// A transaction with 128 reads of the empty prefix once returned 12,800,000 records on every
-/// member. `api/load_test.rs` measures how long the refusal takes.
+/// member. `api/tests/load_test.rs` measures how long the refusal takes.
 #[test]
 fn a_transaction_that_reads_or_deletes_too_much_is_refused_as_a_whole() {
     let mut log = Log::with_keys(100_000);

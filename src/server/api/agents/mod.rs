@@ -1,10 +1,8 @@
 //! Serves agents, which nobody trusts: the member checks everything.
 //!
-//! `port.rs` accepts a connection within the limits of `handshakes.rs`. `client.rs` checks each
-//! request against `routes.rs` and `budget.rs`, and the usual handlers then check its rights.
-//!
-//! `roster.rs` knows who is connected. Operators see that through `list.rs`, and the problems
-//! through `report.rs` and `compare.rs`.
+//! Start at `port.rs`, which accepts a connection within the limits of `handshakes.rs`. `client.rs`
+//! checks each request against `routes.rs` and `tables/budget.rs`, and the usual handlers then
+//! check its rights. `tables/roster.rs` knows who is connected.
 
 mod client;
 mod handshakes;

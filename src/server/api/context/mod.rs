@@ -1,5 +1,8 @@
-//! The state that all handlers share: the services, the limits, the number of streams, and the
-//! signal to stop.
+//! What every handler receives: the services, the limits, the number of streams, and the signal to
+//! stop.
+//!
+//! Start at [`Context`]. `page.rs` and `scans.rs` read long lists, and `views.rs` makes the JSON
+//! that several resources show.
 
 pub(super) mod page;
 pub(super) mod scans;

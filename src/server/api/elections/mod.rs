@@ -1,8 +1,8 @@
-//! Handles `/v1/lead`, with which an application leads an election in steps.
+//! Leader election: in steps with `/v1/lead`, and on a stream with `/v1/elections` (`election.rs`).
 //!
-//! `replica/leases/steps.rs` makes the decisions, and these files carry them out: `step.rs` for a
-//! request, and `handover.rs` between requests. `services/applications.rs` lists the candidates.
-//! `agent.rs` has what differs for a candidate behind an agent.
+//! `replica/leases/steps.rs` decides about steps. Start at `step.rs`, which carries that out for a
+//! request, as `handover.rs` does between requests. `agent.rs` has what differs for a candidate
+//! behind an agent, and `services/applications.rs` lists the candidates.
 
 mod agent;
 mod candidate;

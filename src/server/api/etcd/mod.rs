@@ -4,14 +4,12 @@
 //! translates each request to a request of the local API. Both APIs check and wait with the same
 //! code. Nothing here decides about keys, leases or queues.
 //!
-//! - `server.rs` finds the method of a request, `transport.rs` runs it for both protocols,
-//!   `decode.rs` and `encode.rs` convert its messages, and `authority.rs` repairs a header of old
-//!   clients.
+//! - Start at `server.rs`, which finds the method of a request. `transport.rs` runs it for both
+//!   protocols, with the messages and errors of `wire/`.
 //! - `range.rs`, `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs`, `alarm.rs`,
 //!   `snapshot.rs` and `health.rs` contain the methods, which share `call.rs` and `keys.rs`.
 //! - `watcher.rs` sends the events of one watch, `bolt.rs` writes etcd's database file, and
 //!   `hung.rs` finds members that do not respond.
-//! - `messages.rs` has the messages, `json.rs` their JSON, and `fault.rs` the errors.
 
 mod alarm;
 mod bolt;

@@ -150,7 +150,7 @@ pub(crate) async fn serve_connection<S>(
 
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
-    // A copy of a large response would no longer occupy its room (`shared/memory/`).
+    // A copy of a large response would no longer occupy its room (`sidecar/http/memory.rs`).
     builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     builder.http2().max_send_buf_size(UNSENT_BYTES_MAX);

@@ -1,7 +1,8 @@
-//! Handles `/healthz` and `/readyz`, and shows problems in the metrics and in the journal.
+//! Shows how this host and the cluster are: `/healthz`, `/readyz`, the status, the metrics, the
+//! list of agents, and warnings in the journal.
 //!
-//! `symptoms.rs` observes this host, `relay.rs` adds the faults of other members, and
-//! `client/messages/health/` makes the list of problems.
+//! Start at `status.rs`. `symptoms.rs` observes this host, `relay.rs` adds the faults of other
+//! members, and `client/messages/health/` makes the list of problems.
 
 pub(super) mod agent_list;
 mod agent_report;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `serve` | the listeners | after `stop`, at the latest after the grace period |
 //! | one for each connection | its socket and its current request | with the connection |
-//! | one for each abandoned request (`shared/bound.rs`) | that request | with its response |
+//! | one for each abandoned request (`tables/bound.rs`) | that request | with its response |
 
 use std::convert::Infallible;
 use std::io;

@@ -1,6 +1,6 @@
 //! `/v1/barriers`: participants wait until their number is complete.
 //!
-//! `state/` decides when a barrier opens. `shared/waiter.rs` waits for it.
+//! `state/` decides when a barrier opens. `queues/waiter.rs` waits for it.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Handles `POST /v1/locks/{name}?for=DURATION`: a lock in one request, which ends by itself.
 //!
-//! `shared/timed.rs` serves the request once it is parsed.
+//! `timed.rs` serves the request once it is parsed.
 
 use std::sync::Arc;
 

@@ -2,7 +2,8 @@
 //! leadership.
 //!
 //! `replica/members/mod.rs` on the leader decides about each change. This file finds the
-//! incarnation for each name, and connects to new nodes to identify them.
+//! incarnation for each name, and connects to new nodes to identify them. `change.rs` then follows
+//! the change until it is complete.
 
 mod change;
 

@@ -1,6 +1,6 @@
 //! Handles `/v1/access`: shows the access rules, and explains what they allow to a process.
 //!
-//! `shared/permit.rs` applies the same rules to each request.
+//! `permit.rs` applies the same rules to each request.
 
 use std::sync::Arc;
 

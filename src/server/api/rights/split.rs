@@ -1,4 +1,5 @@
-//! Reads and ends the block of a node that has started a second cluster (`enroll/split.rs`).
+//! Reads and ends the block of a node that has started a second cluster
+//! (`enroll/members/split.rs`).
 
 use quorumd_base::{DRAINED_KEY, KeyRange, Span, is_activity_record};
 use quorumd_client::messages::Drained;

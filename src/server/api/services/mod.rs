@@ -2,8 +2,8 @@
 //!
 //! Each supervisor reports on its own host. The reports are keys without a lease, so an entry stays
 //! while all its hosts are down. They only explain: who runs a service and who waits for it is read
-//! from its queue. `facts.rs` collects both from the store, and `verdict.rs` judges them.
-//! `rule_records.rs` says what takes the place of reports behind agents.
+//! from its queue. Start at `facts.rs`, which collects both from the store for `verdict.rs` to
+//! judge. `rule_records.rs` says what takes the place of reports behind agents.
 
 pub(super) mod agent_reports;
 mod agents;

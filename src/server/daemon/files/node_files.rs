@@ -4,7 +4,7 @@
 //! CONFIG_DIR/quorumd.yaml    written last, so the node is complete if this file exists
 //! CONFIG_DIR/tls/node.pem    certificate and key in one file, so that a renewal replaces both
 //! CONFIG_DIR/tls/ca.pem      the certificates of the trusted CAs
-//! CONFIG_DIR/tls/NAME.member the cluster of this host; see `enroll/member_file.rs`
+//! CONFIG_DIR/tls/NAME.member the cluster of this host; see `enroll/members/member_file.rs`
 //! CONFIG_DIR/tls/join.key    the key of a `quorumd join` that has no certificate yet
 //! CONFIG_DIR/ca/             the CA; only on the host of `quorumd init`
 //! ```

@@ -1,7 +1,7 @@
 //! Decides which hosts receive a certificate, and issues it. Also checks which hosts may read the
 //! status of this node.
 //!
-//! `add_members.rs` then makes the hosts with new certificates members.
+//! `members/add_members.rs` then makes the hosts with new certificates members.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};

@@ -2,7 +2,7 @@
 //!
 //! A host that has lost its data looks like a new one, and the first host of a cluster lists only
 //! itself in its configuration. This file keeps it from bootstrapping a second cluster, and tells
-//! it which members to contact to rejoin the first (`node/bootstrap.rs`). A learner with a
+//! it which members to contact to rejoin the first (`node/identity/bootstrap.rs`). A learner with a
 //! `token_file` has no other list of voters. A running daemon writes the file again whenever it
 //! differs from the members in the log.
 

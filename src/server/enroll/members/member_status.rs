@@ -1,6 +1,7 @@
 //! Requests the status or the agents of another member.
 //!
-//! `issuer.rs` handles such requests. `api/cluster.rs` knows what a status contains.
+//! `certificates/issuer.rs` handles such requests. `api/health/cluster.rs` knows what a status
+//! contains.
 
 use bytes::Bytes;
 use quorumd_engine::replica::MemberStatus;

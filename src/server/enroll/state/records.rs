@@ -129,7 +129,7 @@ impl JoinRecord {
     }
 }
 
-/// The record of an ephemeral learner, `_ephemeral/<incarnation>`: see `ephemeral.rs`.
+/// The record of an ephemeral learner, `_ephemeral/<incarnation>`: see `members/ephemeral.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EphemeralRecord {
     pub name: String,

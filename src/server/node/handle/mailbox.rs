@@ -40,7 +40,7 @@ pub(crate) enum Mail {
     Shrink { log_bytes_min: u64 },
     /// Send these faults of members: see `concerns.rs`.
     Concerns(Term, Vec<Concern>),
-    /// Begin the planned pass of `defragment.rs`.
+    /// Begin the planned pass of `threads/defragment.rs`.
     Defragment,
     /// Stop when no request can complete any more, at the latest after `LAST_REQUESTS_WAIT`.
     Stop,

@@ -1,5 +1,8 @@
 //! The handle of a running node, used by the local API. It is cheap to clone, and its futures may
 //! be dropped at any await.
+//!
+//! Start at [`Node`]. Its requests reach the replica through `mailbox.rs`, and `wakeups.rs` tells
+//! it when the view has changed.
 
 pub(crate) mod agent_names;
 mod concerns;

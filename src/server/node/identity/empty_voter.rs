@@ -3,7 +3,7 @@
 //! Such a node cannot know whether it is new or has lost its data, so only the present counts. It
 //! calls itself blank while no member of a cluster dials it. The first voter bootstraps when all
 //! others have said so in one round. In a cluster that still runs, the leader takes the node in
-//! (`enroll/replace_voters.rs`).
+//! (`enroll/members/replace_voters.rs`).
 
 use std::collections::BTreeMap;
 use std::fmt;

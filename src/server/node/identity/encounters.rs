@@ -1,7 +1,7 @@
 //! Remembers the hellos and responses which show that this node's place in its cluster is disputed.
 //!
-//! Only certificates of this node's CA get this far. `enroll/split.rs` and the health problems
-//! decide what follows.
+//! Only certificates of this node's CA get this far. `enroll/members/split.rs` and the health
+//! problems decide what follows.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! Starts the threads and tasks of a node, and handles the end of each thread.
+//!
+//! Start at `runner.rs`, the thread that owns the replica. `node/mod.rs` has a table of all
+//! threads.
 
 pub(super) mod addresses;
 mod alarm;

@@ -1,6 +1,7 @@
 //! Tracks the activity of one connection, and detects if the connection is overdue.
 //!
-//! `base/limits.rs` defines the limits. `admission.rs` closes connections that are overdue.
+//! `base/limits.rs` defines the limits. `api/tables/admission.rs` closes connections that are
+//! overdue.
 
 use std::fmt::Display;
 use std::io;
@@ -207,7 +208,7 @@ impl Activity {
                         log::debug!(%error, "a client connection failed");
                     }
                     // The daemon has not dropped this connection, so `ReleaseGuard` releases its
-                    // locks at once instead of letting them expire (`shared/bound.rs`).
+                    // locks at once instead of letting them expire (`api/tables/bound.rs`).
                     std::mem::forget(serving);
                     return;
                 }

@@ -2,8 +2,9 @@
 //!
 //! A request reserves [`Room`] for everything large that it keeps while it waits: its body, the
 //! records that it has collected, and its unread response, in this order. Each has its own lane
-//! (`lane.rs`), so no two requests wait for each other. Small amounts are not counted, because the
-//! limits on connections bound their sum. A turn of `scans.rs` comes between body and records.
+//! (`memory_lane.rs`), so no two requests wait for each other. Small amounts are not counted,
+//! because the limits on connections bound their sum. A turn of `api/context/scans.rs` comes
+//! between body and records.
 
 use std::sync::{Arc, Mutex};
 
