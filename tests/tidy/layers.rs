@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/host", "support::os support::socket_owner support::systemd engine::state \
         engine::watch engine::replica server::node"),
     ("server/telemetry", "support::logging engine::raft engine::replica server::node"),
-    ("server/sidecar", "support client::messages engine::state engine::replica \
+    ("server/sidecar", "support client::messages engine::state engine::watch engine::replica \
         server::node server::host"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
@@ -47,7 +47,7 @@ const LAYERS: &[(&str, &str)] = &[
     // A file that is the same on all hosts leaves names and addresses to the node's other files.
     ("server/config", "support::secrets support::yaml engine::*::*Options server::*::*Options \
         server::telemetry::Log* server::pki server::enroll::MemberFile server::node::saved_ips \
-        server::peer::own_ips"),
+        server::peer::transport::own_ips"),
     // `ctl` uses the daemon only through `client`. It checks the backups that it writes and reads.
     ("ctl", "support client supervisor engine::wire::Backup*"),
     ("server/daemon", "support engine client server"),

@@ -10,6 +10,7 @@ use quorumd_client::messages::{
 };
 
 use crate::api::context::Context;
+use crate::api::rights::split::check_not_split;
 use crate::enroll::{
     EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
     list_joins, list_tokens, revoke_token,
@@ -57,7 +58,7 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         }
         context.require(Feature::EphemeralLearners, "an ephemeral token", timeout).await?;
     }
-    crate::api::rights::split::check_not_split(context).await?;
+    check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;
     let role = if order.role == Role::Voter { "voter" } else { "learner" };
     let purpose = match &order.name {

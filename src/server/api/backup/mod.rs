@@ -25,6 +25,7 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 
 use crate::api::context::Context;
 use crate::api::context::page::{count_keys, read_page};
+use crate::api::rights::restore_wait;
 use crate::api::rights::split::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
@@ -87,7 +88,7 @@ pub(super) async fn collect(
     context: &Context,
 ) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
     // An empty backup would push a good one out of its directory.
-    super::rights::restore_wait::check(&context.node).await?;
+    restore_wait::check(&context.node).await?;
 
     let mut query = RangeQuery {
         selection: Selection::Prefix(Bytes::new()),

@@ -26,6 +26,8 @@ use quorumd_client::messages::health::HealthProblem;
 use quorumd_engine::replica::{RequestError, UnavailableReason};
 
 use crate::api::context::Context;
+use crate::api::rights::restore_wait;
+use crate::api::rights::split::check_not_split;
 use crate::node::NodeStatus;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
@@ -45,8 +47,8 @@ pub(super) fn alive() -> Response<Body> {
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     check_ready(&context.node.status())?;
-    crate::api::rights::split::check_not_split(context).await?;
-    crate::api::rights::restore_wait::check(&context.node).await?;
+    check_not_split(context).await?;
+    restore_wait::check(&context.node).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }
 

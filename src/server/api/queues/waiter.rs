@@ -33,6 +33,7 @@ use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
 use crate::api::rights::permit::{AccessPermit, Requester};
+use crate::api::rights::split::check_not_split;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};
@@ -210,7 +211,7 @@ async fn enter(
         idempotency: head.idempotency.as_ref(),
         timeout: head.timeout,
     };
-    crate::api::rights::split::check_not_split(context).await?;
+    check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     let (holder, process) = holder(context, &head, &request)?;
