@@ -5,7 +5,7 @@
 //! a replica that skipped it would end up with another state than the others.
 
 use bytes::Bytes;
-use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant};
+use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant, write_lock};
 
 use super::{Action, Replica, View, audit};
 use crate::raft::{Entry, Payload};
@@ -22,7 +22,7 @@ impl Replica {
 
         // Readers wait for the whole batch, and so never see a part of an entry.
         let shared = self.shared_view();
-        let mut view = Self::view_mut(&shared);
+        let mut view = write_lock(&shared);
         let mut new_membership = None;
         let mut began_to_lead = false;
         for entry in entries {

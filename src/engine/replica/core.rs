@@ -5,11 +5,10 @@
 //! heartbeats. Requests are routed in `requests/routing.rs`, the output of the core is carried out
 //! in `output.rs`, and entries are applied in `apply.rs`.
 
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use quorumd_base::{
     Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term, lock, read_lock,
-    write_lock,
 };
 
 use super::disk::{Disk, needs_no_outcome};
@@ -396,12 +395,7 @@ impl Replica {
     }
 
     pub(super) fn view(&self) -> RwLockReadGuard<'_, View> {
-        // A reader that panicked has changed nothing, and a panic of the writer ends the process.
         read_lock(&self.view)
-    }
-
-    pub(super) fn view_mut(view: &RwLock<View>) -> RwLockWriteGuard<'_, View> {
-        write_lock(view)
     }
 
     /// Responds to a caller, unless it has left.

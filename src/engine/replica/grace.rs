@@ -4,7 +4,7 @@
 //! behind. After a large deletion they contain all deleted values, and on a quiet cluster no later
 //! revision would replace them.
 
-use quorumd_base::{Instant, Revision, limits};
+use quorumd_base::{Instant, Revision, limits, write_lock};
 
 use super::Replica;
 
@@ -34,7 +34,7 @@ impl Replica {
     /// Frees the revisions whose grace period is over.
     pub(super) fn end_grace(&mut self, now: Instant) {
         let Some(ended) = self.grace.take_if(|grace| grace.ends <= now) else { return };
-        Self::view_mut(&self.view).history.end_grace(ended.last);
+        write_lock(&self.view).history.end_grace(ended.last);
         self.grace = (ended.latest > ended.last).then(|| Grace::begin(ended.latest, now));
     }
 }

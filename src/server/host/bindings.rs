@@ -98,7 +98,7 @@ impl Bindings {
         process: &Arc<Process>,
         priority: Priority,
     ) -> io::Result<()> {
-        let mut table = self.shared.table();
+        let mut table = lock(&self.shared.table);
         if table.leases.contains_key(&lease) {
             // A repeated request: the lease stays bound to its first process.
             return Ok(());
@@ -156,25 +156,24 @@ impl Bindings {
 
     /// Returns true if the lease is bound to this process.
     pub fn is_bound_to(&self, lease: LeaseId, process: &Process) -> bool {
-        let table = self.shared.table();
+        let table = lock(&self.shared.table);
         let bound = table.leases.get(&lease).and_then(|number| table.processes.get(number));
         bound.is_some_and(|bound| bound.process.identity().is_same_process(process.identity()))
     }
 
     pub(super) fn unrecognized(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<LeaseId>>> {
-        // Each change is a single step.
         lock(&self.shared.unrecognized)
     }
 
     /// Returns true if the lease is bound to a process that is watched here.
     pub fn holds(&self, lease: LeaseId) -> bool {
-        self.shared.table().leases.contains_key(&lease)
+        lock(&self.shared.table).leases.contains_key(&lease)
     }
 
     /// Returns the number of processes with leases. A process whose leases have ended still counts
     /// for a few seconds.
     pub fn processes(&self) -> usize {
-        self.shared.table().processes.len()
+        lock(&self.shared.table).processes.len()
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -187,11 +186,6 @@ impl Bindings {
 }
 
 impl BindingsInner {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // No change can panic half-way, so the table is valid even after a panic elsewhere.
-        lock(&self.table)
-    }
-
     /// Ends the leases of all processes that have exited. One entry of the log can end many leases.
     fn handle_exits(&self) {
         let Some(exits) = &self.exits else { return };
@@ -211,7 +205,7 @@ impl BindingsInner {
                 }
             }
 
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             let before = ended.len();
             for number in events.iter().map(|event| event.data.u64()) {
                 if let Some(bound) = self.forget(&mut table, number) {
@@ -257,7 +251,7 @@ impl BindingsInner {
 
     /// Removes leases that were revoked or released or have expired while their process still runs.
     fn cleanup(&self) {
-        let leases: Vec<LeaseId> = self.table().leases.keys().copied().collect();
+        let leases: Vec<LeaseId> = lock(&self.table).leases.keys().copied().collect();
         if leases.is_empty() {
             return;
         }
@@ -265,7 +259,7 @@ impl BindingsInner {
             let view = self.node.view();
             leases.into_iter().filter(|&lease| view.machine.lease(lease).is_none()).collect()
         };
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         for lease in gone {
             let Some(number) = table.leases.remove(&lease) else { continue };
             let Some(bound) = table.processes.get_mut(&number) else { continue };

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::mman::{MlockAllFlags, mlockall};
+use quorumd_base::lock;
 use quorumd_client::BootInstant;
 use quorumd_support::systemd::{NotifyState, notify};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
@@ -182,14 +183,13 @@ fn serve_requests(events: Sender<Event>) -> io::Result<()> {
 }
 
 fn respond(request: Request, chooser: &Mutex<Chooser>, events: &Sender<Event>) -> Response {
-    let lock = || chooser.lock().expect("choosing does not panic");
     match request {
         Request::Ping => Ok(()),
         Request::ReleaseDisk(disk) => disk.release().map_or(Ok(()), Err),
-        Request::CheckWatchdog { ttl } => lock().choose(ttl).map(drop),
+        Request::CheckWatchdog { ttl } => lock(chooser).choose(ttl).map(drop),
         Request::ArmWatchdog { ttl } => {
             // Under the lock, no other request sets the device up, which would turn it off.
-            let mut chooser = lock();
+            let mut chooser = lock(chooser);
             let (response, armed) = channel();
             let event = Event::Arm(chooser.choose(ttl)?, response);
             events.send(event).expect("the main thread never ends");

@@ -47,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{
     Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant, read_lock,
+    write_lock,
 };
 
 use crate::raft::Role;
@@ -319,7 +320,7 @@ impl Replica {
         // A lease whose deadline has passed must be marked as lost before a renewal can revive it.
         self.advance_promises(now);
         let shared = self.shared_view();
-        let mut view = Self::view_mut(&shared);
+        let mut view = write_lock(&shared);
         self.revoke_renewed_too_late(&view, &renewals);
 
         let View { machine, promises, .. } = &mut *view;
@@ -346,7 +347,7 @@ impl Replica {
             return;
         }
         let shared = self.shared_view();
-        let mut view = Self::view_mut(&shared);
+        let mut view = write_lock(&shared);
         let changed = view.promises.advance(now);
         self.revoke_run_out(&view, changed.iter().copied());
         self.published.status |= changed.iter().any(|&lease| view.promises.has_run_out(lease));
@@ -403,7 +404,7 @@ impl Replica {
 
     /// Never renews a bound lease again.
     pub(super) fn abandon_lease(&mut self, lease: LeaseId) {
-        if Self::view_mut(&self.view).promises.abandon(lease) {
+        if write_lock(&self.view).promises.abandon(lease) {
             self.published.promises.push(lease);
             self.published.status = true;
         }

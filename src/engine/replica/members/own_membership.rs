@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Index, Instant, NodeId, Term, read_lock};
+use quorumd_base::{Index, Instant, NodeId, Term, read_lock, write_lock};
 
 use crate::raft::{Member, Membership};
 use crate::replica::core::NEVER;
@@ -113,7 +113,7 @@ impl Replica {
         if removal == self.view().removed {
             return;
         }
-        Self::view_mut(&self.view).removed = removal;
+        write_lock(&self.view).removed = removal;
         self.published.status = true;
         let Some(removal) = removal else {
             // The node is a member again, and must first catch up.

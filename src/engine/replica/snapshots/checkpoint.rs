@@ -4,7 +4,7 @@
 //! are cut when every member has them, or when the log is longer than it may be for members that
 //! lag. Such members receive a snapshot.
 
-use quorumd_base::{Index, Instant, limits, mutant};
+use quorumd_base::{Index, Instant, limits, mutant, write_lock};
 
 use crate::raft::Retain;
 use crate::replica::{Action, Now, Options, Replica};
@@ -106,7 +106,7 @@ impl Replica {
     /// Starts a save if one is due, and cuts the log up to the last durable save.
     pub(crate) fn save_and_cut(&mut self, now: Now) {
         if self.checkpoint.is_due(&self.options, now.instant) && !self.receiver.is_active() {
-            let mut view = Self::view_mut(&self.view);
+            let mut view = write_lock(&self.view);
             let changes = view.machine.take_unsaved();
             let index = view.machine.applied_index();
             drop(view);

@@ -20,7 +20,9 @@ mod snapshot_test;
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Index, Instant, LeaseId, NodeId, RequestId, limits, log, mutant, read_lock};
+use quorumd_base::{
+    Index, Instant, LeaseId, NodeId, RequestId, limits, log, mutant, read_lock, write_lock,
+};
 
 use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
@@ -254,7 +256,7 @@ impl Replica {
 
         let history = History::of(self.options.watch_history(), &machine);
         let former = {
-            let mut view = Self::view_mut(&self.view);
+            let mut view = write_lock(&self.view);
             view.history = history;
             std::mem::replace(&mut view.machine, machine)
         };
@@ -274,7 +276,7 @@ impl Replica {
     /// Handles the leases that began or ended in entries that this node never applied.
     fn leases_replaced(&mut self, now: Instant, former: &StateMachine) {
         let shared = self.shared_view();
-        let mut view = Self::view_mut(&shared);
+        let mut view = write_lock(&shared);
         let View { machine, promises, claims, .. } = &mut *view;
         claims.assume_unseen(machine, now);
 

@@ -10,7 +10,7 @@ pub(super) mod services;
 pub(super) mod views;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,7 +83,7 @@ pub struct StreamSlot {
 
 impl Drop for StreamSlot {
     fn drop(&mut self) {
-        let mut streams = self.context.streams();
+        let mut streams = lock(&self.context.streams);
         if let Some(count) = streams.get_mut(&self.uid) {
             *count -= 1;
             if *count == 0 {
@@ -166,14 +166,9 @@ impl Context {
         }));
     }
 
-    fn streams(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
-        // Each change is a single step, so the counts stay consistent if another thread panics.
-        lock(&self.streams)
-    }
-
     /// Returns the number of open streams.
     pub fn open_streams(&self) -> usize {
-        self.streams().values().sum()
+        lock(&self.streams).values().sum()
     }
 
     /// Reserves a stream for a user. Refuses if this node serves too many streams already, or if
@@ -188,7 +183,7 @@ impl Context {
             return Ok(StreamSlot { context: self.clone(), uid });
         }
 
-        let mut streams = self.streams();
+        let mut streams = lock(&self.streams);
         let own = streams.get(&uid).copied().unwrap_or(0);
         let all = streams.values().sum::<usize>();
         let [own_max, all_max] = [self.options.connections_per_uid_max, self.options.streams_max()]

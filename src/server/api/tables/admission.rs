@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use prometheus_client::metrics::gauge::Gauge;
 use quorumd_base::{Priority, limits, lock};
@@ -113,18 +113,13 @@ impl Connections {
         Self { table: Mutex::default(), all_closed: Notify::new(), count }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // No change can panic half-way, so the table stays consistent if another thread panics.
-        lock(&self.table)
-    }
-
     /// Admits a connection within the limits of applications.
     pub fn enter(
         self: &Arc<Self>,
         arrival: Arrival,
         options: &Options,
     ) -> Result<ConnectionEntry, Shortage> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         table.make_room(arrival, options)?;
         let entry = self.insert(&mut table, arrival, None);
         table.ordinary.insert(arrival.group, entry.number);
@@ -141,7 +136,7 @@ impl Connections {
             Shortage::Connections => TRIALS_MAX,
             Shortage::OpenFiles => TRIALS_WITHOUT_FILES_MAX,
         };
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         while table.on_trial.len() >= trials_max {
             table.end_one_trial();
         }
@@ -174,7 +169,7 @@ impl Connections {
     /// Returns the connections that count against the limits of applications. Those that have
     /// claimed the reserve have no `pid`, so that nobody is advised to restart a supervisor.
     pub fn ordinary(&self) -> Vec<Arrival> {
-        let table = self.table();
+        let table = lock(&self.table);
         let arrival = |number: &u64| {
             let open = &table.open[number];
             let pid = if open.is_replaceable { open.arrival.pid } else { None };
@@ -185,12 +180,12 @@ impl Connections {
 
     /// Closes the connection that has waited longest for a request, if there is one.
     pub fn close_most_silent(&self) {
-        self.table().close_most_silent(None);
+        lock(&self.table).close_most_silent(None);
     }
 
     /// Closes the connections that exceed a time limit.
     pub fn sweep(&self) {
-        for open in self.table().open.values() {
+        for open in lock(&self.table).open.values() {
             if open.activity.is_overdue() {
                 open.activity.command(CloseCommand::Kill);
             }
@@ -198,7 +193,7 @@ impl Connections {
     }
 
     pub fn command(&self, command: CloseCommand) {
-        for open in self.table().open.values() {
+        for open in lock(&self.table).open.values() {
             open.activity.command(command);
         }
     }
@@ -206,7 +201,7 @@ impl Connections {
     pub async fn wait_until_empty(&self) {
         loop {
             let all_closed = self.all_closed.notified();
-            if self.table().open.is_empty() {
+            if lock(&self.table).open.is_empty() {
                 return;
             }
             all_closed.await;
@@ -313,7 +308,7 @@ impl ConnectionEntry {
             return self.shortage.map_or(Ok(()), Err);
         }
 
-        let mut table = self.connections.table();
+        let mut table = lock(&self.connections.table);
         let group = self.arrival.group;
         let Some(shortage) = self.shortage else {
             table.open.entry(self.number).and_modify(|open| open.is_replaceable = false);
@@ -339,7 +334,7 @@ impl ConnectionEntry {
             Some(Shortage::OpenFiles) => TRIALS_WITHOUT_FILES_MAX,
             Some(Shortage::Connections) | None => SPARE_MAX,
         };
-        let mut table = self.connections.table();
+        let mut table = lock(&self.connections.table);
         let has_room = self.arrival.has_files_at(Priority::Supervisor)
             && table.spare.total() < total_max
             && table.spare.of(self.arrival.group) < SPARE_PER_USER_MAX;
@@ -353,7 +348,7 @@ impl ConnectionEntry {
 
 impl Drop for ConnectionEntry {
     fn drop(&mut self) {
-        let mut table = self.connections.table();
+        let mut table = lock(&self.connections.table);
         table.open.remove(&self.number);
         table.ordinary.remove(self.arrival.group, self.number);
         table.reserved.remove(self.arrival.group, self.number);
@@ -384,7 +379,7 @@ mod tests {
             let supervisor = on_trial(&connections, 0, 1);
             let flood: Vec<_> =
                 (2..300).map(caller).map(|(uid, pid)| on_trial(&connections, uid, pid)).collect();
-            assert_eq!(connections.table().on_trial.len(), TRIALS_MAX);
+            assert_eq!(lock(&connections.table).on_trial.len(), TRIALS_MAX);
             assert!(flood[0].admit(Priority::System).is_err());
             assert_eq!(supervisor.admit(Priority::System), Ok(()));
             assert!(supervisor.admit(Priority::Application).is_err());

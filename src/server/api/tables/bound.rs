@@ -13,7 +13,7 @@
 //! that, `host/` ends the lease when the process exits.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use quorumd_base::{Span, lock};
@@ -67,7 +67,7 @@ impl ReleaseGuards {
             // No await lies between the outcome and the guard, so nothing is left unguarded.
             let guarded = creates.guarded(&outcome, &node.view());
             if let Some(guarded) = &guarded {
-                shared.guards().begin(guarded.clone());
+                lock(&shared.guards).begin(guarded.clone());
             }
             Ok((outcome, ReleaseGuard { shared, guarded, connection: None }))
         })))
@@ -100,21 +100,13 @@ impl Drop for Submission {
     }
 }
 
-impl BoundInner {
-    fn guards(&self) -> MutexGuard<'_, Guards> {
-        // Each count is changed in a single step, so the counts stay consistent if another thread
-        // panics.
-        lock(&self.guards)
-    }
-}
-
 impl ReleaseGuard {
     /// Notes that the caller on this connection is about to learn for how long its lease is valid.
     pub fn report_to(&mut self, connection: &Arc<Activity>) {
         if let Some(guarded) = &self.guarded
             && self.connection.is_none()
         {
-            self.shared.guards().report(guarded);
+            lock(&self.shared.guards).report(guarded);
             connection.enter(Phase::Holding);
             self.connection = Some(connection.clone());
         }
@@ -129,7 +121,7 @@ impl ReleaseGuard {
             end = RequestEnd::HandedOver;
         }
 
-        if let Some(event) = self.shared.guards().end(guarded, end) {
+        if let Some(event) = lock(&self.shared.guards).end(guarded, end) {
             self.shared.host.node().send_reliably(event);
         }
     }

@@ -4,7 +4,7 @@
 //! its task waits, so none is lost between reading and waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use quorumd_base::{LeaseId, Token, limits, lock};
 use quorumd_engine::replica::Published;
@@ -74,14 +74,9 @@ impl Waiting {
 }
 
 impl Wakeups {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        // A panic leaves nothing half changed here, because the entries are independent.
-        lock(&self.waiting)
-    }
-
     /// Wakes all tasks that these changes affect.
     pub(crate) fn publish(&self, published: &Published, machine: &StateMachine) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         let mut woken = std::mem::take(&mut waiting.woken);
         for events in &published.events {
             waiting.registry.find_watchers(events, &mut woken);
@@ -132,7 +127,7 @@ impl Wakeups {
         cursor: &Cursor,
         history: &History,
     ) -> (WatcherId, Arc<Notify>) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         let id = WatcherId(waiting.next_id());
         waiting.registry.add(id, cursor, history);
         let notify = Arc::new(Notify::new());
@@ -141,13 +136,13 @@ impl Wakeups {
     }
 
     fn remove_watcher(&self, id: WatcherId) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         waiting.registry.remove(id);
         waiting.watchers.remove(&id);
     }
 
     fn add_subscription(&self, topic: &Topic) -> (u64, Arc<Notify>) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         let id = waiting.next_id();
         let notify = Arc::new(Notify::new());
         let subscriptions = waiting.subscriptions.entry(topic.clone()).or_default();
@@ -156,7 +151,7 @@ impl Wakeups {
     }
 
     fn remove_subscription(&self, topic: &Topic, id: u64) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.waiting);
         if let Some(subscriptions) = waiting.subscriptions.get_mut(topic) {
             subscriptions.remove(&id);
             if subscriptions.is_empty() {
@@ -198,9 +193,9 @@ impl Watcher {
     pub fn try_next(&mut self, budget_bytes: usize) -> Option<Delivery> {
         let view = self.node.view();
         let wakeups = self.node.wakeups();
-        let unread = wakeups.waiting().registry.unread(self.id);
+        let unread = lock(&wakeups.waiting).registry.unread(self.id);
         let delivery = self.cursor.next(unread, &view.history, &view.machine, budget_bytes);
-        wakeups.waiting().registry.has_read(self.id, &self.cursor);
+        lock(&wakeups.waiting).registry.has_read(self.id, &self.cursor);
         (!matches!(delivery, Delivery::Idle)).then_some(delivery)
     }
 

@@ -1,7 +1,7 @@
 //! Measures how long things take on this node. `telemetry/` shows the results as metrics.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -62,7 +62,7 @@ pub fn observe(histogram: &Histogram, span: Span) {
 impl Timings {
     /// Notes that `revision` is visible to watchers since `at`.
     pub(crate) fn published(&self, revision: Revision, at: Instant) {
-        let mut published = self.published_revisions();
+        let mut published = lock(&self.published);
         if published.len() == PUBLISHED_MAX {
             published.pop_front();
         }
@@ -73,7 +73,7 @@ impl Timings {
     /// `opened`, because a new watcher may request old revisions.
     pub fn delivered(&self, revision: Revision, opened: Instant) {
         let at = {
-            let published = self.published_revisions();
+            let published = lock(&self.published);
             let position = published.partition_point(|(known, _)| *known < revision);
             let is_forgotten = published.front().is_none_or(|(first, _)| revision < *first);
             if is_forgotten { None } else { published.get(position).map(|(_, at)| *at) }
@@ -81,11 +81,6 @@ impl Timings {
         if let Some(at) = at {
             observe(&self.watch_delay, Clock.instant().since(at.max(opened)));
         }
-    }
-
-    fn published_revisions(&self) -> MutexGuard<'_, VecDeque<(Revision, Instant)>> {
-        // Each change is a single step, so the queue stays consistent if another thread panics.
-        lock(&self.published)
     }
 }
 

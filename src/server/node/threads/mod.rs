@@ -25,7 +25,7 @@ use std::sync::mpsc;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
 
-use quorumd_base::Priority;
+use quorumd_base::{Priority, read_lock};
 use quorumd_engine::replica::{OpenSnapshots, Replica};
 use quorumd_engine::storage::{Identity, RaftStore, StateStore};
 use quorumd_engine::watch::MessageCache;
@@ -179,7 +179,7 @@ fn share(
 ) -> Arc<NodeInner> {
     let first = {
         let view = replica.shared_view();
-        let view = view.read().expect("no other thread uses this view yet");
+        let view = read_lock(&view);
         collect(facts, gauges, replica.status(), &view, Vec::new(), false)
     };
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use quorumd_base::lock;
 use quorumd_client::messages::write_json_line;
 use serde::Serialize;
 
@@ -107,7 +108,7 @@ impl MessageStream {
         if ended {
             self.run = None;
         }
-        let message = self.slot.lock().expect("no code panics while it holds this lock").take();
+        let message = lock(&self.slot).take();
         match message {
             Some(message) => Poll::Ready(Some(message)),
             None if ended => Poll::Ready(None),
@@ -127,7 +128,7 @@ impl MessageSender {
         let mut message = Some(message);
         // No waker is needed: the connection takes the message, and polls again when it has room.
         std::future::poll_fn(|_| {
-            let mut slot = self.slot.lock().expect("no code panics while it holds this lock");
+            let mut slot = lock(&self.slot);
             if slot.is_some() {
                 return Poll::Pending;
             }
