@@ -42,13 +42,21 @@ pub enum Fault {
     Loss,
     Delay,
     NarrowLink,
+    /// A firewall forgets the connections of one host, or of all. It admits new ones.
+    ForgetConnections,
+    /// The path to a host silently drops large packets.
+    SmallMtu,
     /// Writes of 256 KiB, for which slow hosts need snapshots.
     Flood,
     /// The free space falls below the daemon's reserve.
     LowDisk,
     FullDisk,
     SlowDisk,
+    /// Every fsync takes up to four seconds, on all hosts whose disks have no other fault.
+    SlowStorage,
     HungDisk,
+    /// Nothing can be written to the file systems of the daemon and the agent.
+    FrozenFiles,
     StepDate,
     /// Restarts a daemon with clocks that NTP slews at its greatest rate, or no longer slews.
     SlewClock,
@@ -67,10 +75,12 @@ pub enum Fault {
 use Fault::*;
 
 impl Fault {
-    pub const ALL: [Self; 20] = [
-        Kill, Pause, Restart, Freeze, PowerCut, Blackout, Isolate, Partition, LinkDown, Loss,
-        Delay, NarrowLink, Flood, LowDisk, FullDisk, SlowDisk, HungDisk, StepDate, SlewClock,
-        Clone,
+    #[rustfmt::skip]
+    pub const ALL: [Self; 24] = [
+        Kill, Pause, Restart, Freeze, PowerCut, Blackout,
+        Isolate, Partition, LinkDown, Loss, Delay, NarrowLink, ForgetConnections, SmallMtu, Flood,
+        LowDisk, FullDisk, SlowDisk, SlowStorage, HungDisk, FrozenFiles,
+        StepDate, SlewClock, Clone,
     ];
     /// The further faults of a declared cluster.
     pub const DECLARED: [Self; 5] = [SlowDns, StaleDns, DnsDown, NewAddress, WrongBootClock];
@@ -82,11 +92,12 @@ impl Fault {
             Kill | Pause | Restart | Freeze | PowerCut | LinkDown | SlewClock | NewAddress
             | WrongBootClock => Some(Part::Processes),
             LowDisk | FullDisk => Some(Part::DiskSpace),
-            SlowDisk | HungDisk => Some(Part::DiskSpeed),
+            SlowDisk | HungDisk | FrozenFiles => Some(Part::DiskSpeed),
             StepDate => Some(Part::Date),
             Blackout | Isolate | Partition | Loss | Delay | NarrowLink | Flood | Clone => None,
+            ForgetConnections | SmallMtu => None,
             // These claim each host that they hit.
-            SlowDns | StaleDns | DnsDown => None,
+            SlowStorage | SlowDns | StaleDns | DnsDown => None,
         }
     }
 
@@ -170,7 +181,15 @@ impl<'a> Nemesis<'a> {
                 let (hosts, claims) = self.cluster.hosts.iter().filter_map(claim).unzip();
                 self.cut_power(hosts, claims)
             }
-            Isolate | Partition | Loss | Delay | NarrowLink => self.disturb_network(fault, host),
+            Isolate | Partition | Loss | Delay | NarrowLink | SmallMtu => {
+                self.disturb_network(fault, host)
+            }
+            ForgetConnections => {
+                let hosts =
+                    if self.rng.chance(1, 2) { vec![host.index] } else { (0..HOSTS).collect() };
+                self.cluster.network.forget_connections(&hosts);
+                (format!("of {} hosts", hosts.len()), Box::new(|| ()))
+            }
             LinkDown => {
                 let set = |state| run_tool(&format!("ip -n {} link set eth0 {state}", host.name));
                 set("down");
@@ -211,6 +230,11 @@ impl<'a> Nemesis<'a> {
                 let time = if fault == SlowDisk { slow } else { Duration::from_secs(86_400) };
                 host.disk.set_sync_time(time);
                 (format!("{time:?}"), Box::new(|| host.disk.set_sync_time(USUAL_SYNC_TIME)))
+            }
+            SlowStorage => self.slow_down_storage(),
+            FrozenFiles => {
+                host.freeze_files();
+                (String::new(), Box::new(|| host.thaw_files()))
             }
             StepDate => {
                 let seconds = choose(&mut self.rng, &[-86_400, -3_600, -7, 7, 3_600, 86_400]);
@@ -292,6 +316,20 @@ impl<'a> Nemesis<'a> {
         (format!("of {}", names.join(" ")), Box::new(heal))
     }
 
+    fn slow_down_storage(&mut self) -> (String, Heal<'a>) {
+        let cluster = self.cluster;
+        let claim = |host: &'a Arc<Host>| Some((host, cluster.claim(host, Part::DiskSpeed, 0)?));
+        let claimed: Vec<_> = cluster.hosts.iter().filter_map(claim).collect();
+
+        let time = Duration::from_millis(self.rng.between(500, 4_000));
+        claimed.iter().for_each(|(host, _)| host.disk.set_sync_time(time));
+        let detail = format!("{time:?} on {} hosts", claimed.len());
+        let heal = move || {
+            claimed.iter().for_each(|(host, _)| host.disk.set_sync_time(USUAL_SYNC_TIME));
+        };
+        (detail, Box::new(heal))
+    }
+
     fn disturb_dns(&mut self, fault: Fault, host: &Host) -> (String, Heal<'a>) {
         let cluster = self.cluster;
         let resolver = match fault {
@@ -325,6 +363,7 @@ impl<'a> Nemesis<'a> {
             Loss => Effect::Loss { percent: self.rng.between(2, 40) },
             Delay => Effect::Delay { milliseconds: self.rng.between(5, 600) },
             NarrowLink => Effect::Narrow { megabits: self.rng.between(1, 20) },
+            SmallMtu => Effect::Mtu { bytes: choose(&mut self.rng, &[1_280, 1_400, 1_450]) },
             _ => Effect::Loss { percent: 100 },
         };
         let outgoing = Rule { from: near.clone(), to: far.clone(), effect };

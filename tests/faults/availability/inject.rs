@@ -65,6 +65,16 @@ pub fn inject<'a>(
             host.freeze();
             Box::new(|| host.thaw())
         }
+        Fault::ForgetConnections => {
+            cluster.network.forget_connections(&[host.index]);
+            Box::new(|| ())
+        }
+        Fault::SmallMtu => {
+            let mtu = Effect::Mtu { bytes: 1_400 };
+            let heal = add_rules(cluster, &[outgoing(mtu), incoming(mtu)]);
+            put(cluster, "large", &[7; 3_000]).expect("a write through a small MTU");
+            heal
+        }
         Fault::FullDisk => fill_disk(cluster, host),
         Fault::HungDisk => hang_disks(std::slice::from_ref(host)),
         Fault::StorageStall => hang_disks(&cluster.hosts),

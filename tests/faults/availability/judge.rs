@@ -9,6 +9,8 @@ use crate::timeline::seconds;
 /// A service has its TTL and this time to be recovered or reported.
 pub const RECOVERY_TIME: Time = 15 * SECOND;
 const SLOW_LEADER_TIME: Time = 10 * SECOND;
+/// The time in which a connection that delivers nothing is replaced.
+const REPLACEMENT_TIME: Time = 2 * SECOND;
 /// A service that returns for less than this time is flapping, and has not recovered.
 const STABLE_TIME: Time = 5 * SECOND;
 
@@ -66,6 +68,7 @@ fn may_stop_on_victim(round: &Round<'_>, service: &Service) -> bool {
         Fault::StorageStall | Fault::Restart => false,
         // Applications cannot use up what a supervisor needs.
         Fault::Runaway => false,
+        Fault::ForgetConnections | Fault::SmallMtu => REPLACEMENT_TIME > service.survives,
         fault if fault.is_stall() => fault.length() > Some(service.survives),
         _ => true,
     }

@@ -73,6 +73,10 @@ pub enum Fault {
     Pause,
     /// The victim has no carrier for 0.2 s.
     LinkFlap,
+    /// A firewall forgets the victim's connections, and admits new ones.
+    ForgetConnections,
+    /// The victim's packets of over 1,400 bytes are dropped, and a value of 3 KB is written.
+    SmallMtu,
     /// The disk is full, and writes use up the preallocated log space.
     FullDisk,
     HungDisk,
@@ -94,6 +98,7 @@ impl Fault {
             LinkFlap => Some(200 * MILLISECOND),
             ShortPause => Some(300 * MILLISECOND),
             Pause => Some(3_500 * MILLISECOND),
+            ForgetConnections | SmallMtu => Some(10 * SECOND),
             Runaway => Some(15 * SECOND),
             StorageStall => Some(30 * SECOND),
             _ => None,
@@ -143,6 +148,8 @@ const SCENARIOS: &[(Fault, &[Target])] = &[
     (ShortPause, &[Leader, Holder(&DEFAULT), Holder(&COMMAND)]),
     (Pause, &[Leader, Holder(&LONG)]),
     (LinkFlap, &[Leader, Holder(&DEFAULT), Holder(&LONG)]),
+    (ForgetConnections, &[Leader, Holder(&COMMAND)]),
+    (SmallMtu, &[Leader, Holder(&COMMAND)]),
     (FullDisk, &[Leader, Holder(&FOLLOWER)]),
     (HungDisk, &[Leader, Holder(&FOLLOWER)]),
     (StorageStall, &[Leader]),

@@ -1,4 +1,4 @@
-//! Gives a host a disk that can be slow, hang, fill up and lose its power.
+//! Gives a host a disk that can be slow, hang, freeze, fill up and lose its power.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,6 +22,7 @@ pub(super) struct State {
     pub free_pages: u64,
     pub has_run_full: bool,
     has_power: bool,
+    is_frozen: bool,
     sync_time: Duration,
     sync_time_since: Instant,
     /// The longest fsync since the last query, without the time in which a fault delayed it.
@@ -51,13 +52,18 @@ impl Device {
         self.state.lock().unwrap()
     }
 
+    /// Waits while the file system is frozen. One thread serves it, so all later calls wait too.
+    pub fn until_thawed(&self) {
+        drop(self.changed.wait_while(self.lock(), |state| state.is_frozen).unwrap());
+    }
+
     pub fn begin_sync(&self, inode: u64, reply: ReplyEmpty) {
         self.change(|state| state.syncs.push_back((Instant::now(), inode, reply)));
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.lock());
-        self.changed.notify_one();
+        self.changed.notify_all();
     }
 
     fn complete_syncs(&self) {
@@ -88,6 +94,7 @@ impl Disk {
             free_pages: USUAL_FREE_BYTES / PAGE,
             has_run_full: false,
             has_power: true,
+            is_frozen: false,
             sync_time: USUAL_SYNC_TIME,
             sync_time_since: Instant::now(),
             longest_sync: None,
@@ -106,6 +113,15 @@ impl Disk {
             state.sync_time = time;
             state.sync_time_since = Instant::now();
         });
+    }
+
+    /// Blocks the next change to a file or directory, as for a snapshot, and every call behind it.
+    pub fn freeze(&self) {
+        self.device.change(|state| state.is_frozen = true);
+    }
+
+    pub fn thaw(&self) {
+        self.device.change(|state| state.is_frozen = false);
     }
 
     pub fn take_longest_sync(&self) -> Option<Duration> {
@@ -179,6 +195,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
+        self.thaw();
         self.device.change(|state| state.is_mounted = false);
     }
 }

@@ -102,6 +102,7 @@ impl Filesystem for Fuse {
         _: Option<SystemTime>, _: Option<FileHandle>, _: Option<SystemTime>, _: Option<SystemTime>,
         _: Option<SystemTime>, _: Option<BsdFileFlags>, _: bool, reply: ReplyAttr,
     ) {
+        self.0.until_thawed();
         let changed = self.with(number, |inode| {
             inode.mode = mode.unwrap_or(inode.mode);
             if let Some(size) = size {
@@ -118,6 +119,7 @@ impl Filesystem for Fuse {
         &self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner,
         reply: ReplyEntry,
     ) {
+        self.0.until_thawed();
         let number = self.0.lock().files.create(parent.0, name, mode | 0o040_000);
         self.reply_entry(number, reply);
     }
@@ -126,6 +128,7 @@ impl Filesystem for Fuse {
         &self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: i32, _: bool,
         _: Owner, reply: ReplyCreate,
     ) {
+        self.0.until_thawed();
         let number = self.0.lock().files.create(parent.0, name, mode);
         match self.attributes(number) {
             Ok(it) => reply.created(NO_CACHE, &it, Generation(0), FileHandle(0), UNCACHED),
@@ -134,10 +137,12 @@ impl Filesystem for Fuse {
     }
 
     fn link(&self, _: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.0.until_thawed();
         self.reply_entry(self.add_name(parent, name, inode.0).ok().map(|()| inode.0), reply);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.0.until_thawed();
         finish(reply, self.remove_name(parent, name).map(drop));
     }
 
@@ -153,6 +158,7 @@ impl Filesystem for Fuse {
         &self, _: &Request, from: INodeNo, name: &OsStr, to: INodeNo, new_name: &OsStr,
         _: RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
     ) {
+        self.0.until_thawed();
         let number = self.0.lock().files.find(from.0, name).ok_or(Errno::ENOENT);
         let added = number.and_then(|number| self.add_name(to, new_name, number));
         finish(reply, added.and_then(|()| self.remove_name(from, name).map(drop)));
@@ -176,6 +182,7 @@ impl Filesystem for Fuse {
         &self, _: &Request, inode: INodeNo, _: FileHandle, offset: u64, bytes: &[u8],
         _: WriteFlags, _: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
+        self.0.until_thawed();
         let reserved = self.reserve(inode, offset, bytes.len() as u64);
         match reserved.and_then(|()| self.with(inode, |inode| inode.write(offset, bytes))) {
             Ok(()) => reply.written(bytes.len() as u32),
@@ -187,6 +194,7 @@ impl Filesystem for Fuse {
         &self, _: &Request, inode: INodeNo, _: FileHandle, offset: u64, length: u64, mode: i32,
         reply: ReplyEmpty,
     ) {
+        self.0.until_thawed();
         if mode != nix::libc::FALLOC_FL_KEEP_SIZE {
             return reply.error(Errno::EOPNOTSUPP);
         }

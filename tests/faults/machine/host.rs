@@ -40,6 +40,9 @@ pub struct Host {
     /// Contains the socket, the mount point `disk`, and files that no fault touches.
     pub home: PathBuf,
     pub disk: Disk,
+    /// Has the files of the host's agent. It only freezes, because the kernel of a run never
+    /// reboots, and so those files stay valid.
+    agent_directory: Disk,
     pub recorder: Recorder,
     /// The folder with the history, the logs and `preload.so`.
     results: PathBuf,
@@ -122,6 +125,7 @@ impl Host {
         let name = format!("h{}", index + 1);
         let home = tempfile::tempdir_in("/run").unwrap().keep();
         let disk = Disk::mount(&home.join("disk"));
+        let agent_directory = Disk::mount(&home.join(programs::AGENT_DIRECTORY));
         programs::write_configuration(&home);
         fs::write(home.join("clock"), 0_i64.to_ne_bytes()).unwrap();
         let (enabled, stopping, children, started) = Default::default();
@@ -142,7 +146,17 @@ impl Host {
         };
         let recorder = Recorder::open(&results.join("history"), &name);
         let (results, state) = (results.to_owned(), Mutex::new(state));
-        let host = Arc::new(Self { index, name, home, disk, recorder, results, network, state });
+        let host = Arc::new(Self {
+            index,
+            name,
+            home,
+            disk,
+            agent_directory,
+            recorder,
+            results,
+            network,
+            state,
+        });
         let weak = Arc::downgrade(&host);
         std::thread::spawn(move || {
             while weak.upgrade().map(|host| host.restart_programs()).is_some() {
@@ -219,6 +233,17 @@ impl Host {
         self.recorder.record(Event::Thawed);
     }
 
+    /// Freezes the file systems of both sidecars.
+    pub fn freeze_files(&self) {
+        self.disk.freeze();
+        self.agent_directory.freeze();
+    }
+
+    pub fn thaw_files(&self) {
+        self.disk.thaw();
+        self.agent_directory.thaw();
+    }
+
     pub fn power_on(self: &Arc<Self>) {
         let mut state = self.state();
         self.network.plug(self.index, &self.name);
@@ -242,6 +267,8 @@ impl Host {
             state.stop_processes();
             while let Some(processes) = Some(state.processes()).filter(|it| !it.is_empty()) {
                 processes.into_iter().for_each(|process| self.kill(process));
+                // A killed process exits only when its call has returned.
+                self.thaw_files();
                 self.disk.abort_syncs();
                 sleep(Duration::from_millis(10));
             }

@@ -1,7 +1,8 @@
 //! Switches Ethernet frames between the network namespaces of the hosts, and drops or delays them
-//! by rules. It runs in the test, because not every kernel has netem.
+//! by rules. It runs in the test, because not every kernel has netem. Like a stateful firewall, it
+//! passes only the TCP connections that it has seen begin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -16,6 +17,7 @@ use super::run_tool;
 
 /// A narrow link drops frames that would wait for longer than this.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(200);
+const ETHERNET_HEADER_BYTES: usize = 14;
 /// The last bytes of the addresses to which hosts move. They are few, so that they are recycled.
 const ADDRESS_POOL: [u8; 8] = [1, 2, 3, 4, 5, 11, 12, 13];
 
@@ -35,6 +37,10 @@ pub enum Effect {
     Narrow {
         megabits: u64,
     },
+    /// Larger IP packets are dropped, and no ICMP message tells the sender.
+    Mtu {
+        bytes: usize,
+    },
 }
 
 /// Applies to the frames from any host in `from` to any host in `to`.
@@ -44,6 +50,9 @@ pub struct Rule {
     pub to: Vec<usize>,
     pub effect: Effect,
 }
+
+/// The two hosts of a TCP connection with their ports, in ascending order.
+type Connection = [(usize, u16); 2];
 
 struct State {
     taps: BTreeMap<usize, Arc<File>>,
@@ -55,6 +64,7 @@ struct State {
     moved: BTreeMap<usize, Ipv4Addr>,
     /// The host to which each DNS name leads.
     names: BTreeMap<String, usize>,
+    connections: BTreeSet<Connection>,
     last_id: u64,
     rng: Rng,
 }
@@ -82,7 +92,31 @@ fn open_tap(name: &str) -> File {
     tap
 }
 
+/// Returns the header of the TCP segment in a frame, if it carries one over IPv4.
+fn tcp_header(frame: &[u8]) -> Option<&[u8; 20]> {
+    const IPV4: [u8; 2] = [8, 0];
+    const TCP: u8 = 6;
+    let (ethernet, packet) = frame.split_at_checked(ETHERNET_HEADER_BYTES)?;
+    if !ethernet.ends_with(&IPV4) || *packet.get(9)? != TCP {
+        return None;
+    }
+    packet.get(usize::from(packet[0] & 0xf) * 4..)?.first_chunk()
+}
+
 impl State {
+    fn passes_firewall(&mut self, from: usize, to: usize, frame: &[u8]) -> bool {
+        const SYN: u8 = 2;
+        let Some(header) = tcp_header(frame) else { return true };
+        let port = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
+        let mut connection = [(from, port(0)), (to, port(2))];
+        connection.sort_unstable();
+
+        if header[13] & SYN != 0 {
+            self.connections.insert(connection);
+        }
+        self.connections.contains(&connection)
+    }
+
     fn address(&self, host: usize) -> Ipv4Addr {
         self.moved.get(&host).copied().unwrap_or_else(|| address(host).parse().unwrap())
     }
@@ -94,7 +128,8 @@ impl State {
             match rule.effect {
                 _ if !rule.from.contains(&from) || !rule.to.contains(&to) => {}
                 Effect::Loss { percent } if self.rng.chance(percent, 100) => return None,
-                Effect::Loss { .. } => {}
+                Effect::Mtu { bytes: mtu } if bytes > ETHERNET_HEADER_BYTES + mtu => return None,
+                Effect::Loss { .. } | Effect::Mtu { .. } => {}
                 Effect::Delay { milliseconds: most } => {
                     arrival += Duration::from_micros(self.rng.between(most * 500, most * 1000));
                 }
@@ -123,8 +158,9 @@ impl State {
 
 impl Network {
     pub fn start(rng: Rng) -> Arc<Self> {
-        let (taps, rules, delayed, moved, names) = Default::default();
-        let state = Mutex::new(State { taps, rules, delayed, moved, names, last_id: 0, rng });
+        let (taps, rules, delayed, moved, names, connections) = Default::default();
+        let state =
+            Mutex::new(State { taps, rules, delayed, moved, names, connections, last_id: 0, rng });
         let network = Arc::new(Self { state, frame_delayed: Condvar::new() });
         let weak = Arc::downgrade(&network);
         std::thread::spawn(move || Self::deliver_delayed_frames(&weak));
@@ -190,6 +226,13 @@ impl Network {
         self.state.lock().unwrap().rules.remove(&id);
     }
 
+    /// Silently drops all further segments of the current connections of these hosts. New
+    /// connections pass.
+    pub fn forget_connections(&self, hosts: &[usize]) {
+        let is_hit = |connection: &Connection| connection.iter().any(|end| hosts.contains(&end.0));
+        self.state.lock().unwrap().connections.retain(|connection| !is_hit(connection));
+    }
+
     fn switch(&self, from: usize, frame: &[u8]) {
         let (mut state, now) = (self.state.lock().unwrap(), Instant::now());
         if !state.taps.contains_key(&from) {
@@ -197,6 +240,9 @@ impl Network {
         }
         let is_for = |to: &usize| *to != from && (frame[0] & 1 == 1 || frame[5] as usize == *to);
         for to in state.taps.keys().copied().filter(is_for).collect::<Vec<_>>() {
+            if !state.passes_firewall(from, to, frame) {
+                continue;
+            }
             match state.arrival(from, to, frame.len(), now) {
                 Some(arrival) if arrival > now => {
                     let id = state.new_id();

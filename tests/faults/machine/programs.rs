@@ -12,6 +12,7 @@ pub const VIRTUAL_IP: &str = "10.77.0.100";
 pub const ETCD_ADDRESS: &str = "127.0.0.1:2379";
 /// The files of an agent, in its host's `home`.
 pub const AGENT_SOCKET: &str = "agent.sock";
+pub const AGENT_DIRECTORY: &str = "agent.sock.candidates";
 pub const AGENT_TOKEN: &str = "agent.token";
 /// The key that `quorumctl files` renders, and its file on the host's disk.
 pub const RENDERED_KEY: &str = "register/file";
