@@ -74,6 +74,8 @@ mutations! {
     AppliedRequestAppended,
     /// A restarted daemon ends the connection-bound locks of its earlier boot at once.
     BootEndsLocks,
+    /// A candidate ignores the votes that arrive after its election timeout.
+    CandidateDropsLateVote,
     /// A leader removes the entries after a snapshot when the snapshot has arrived, although its
     /// receiver still needs them.
     CatchUpLosesLog,
@@ -96,6 +98,8 @@ mutations! {
     CompactionDropsLiveValue,
     /// A conditional write ignores its condition.
     ConditionIgnored,
+    /// Two voters whose pre-votes cross both become candidates.
+    CrossingPreVotesTie,
     /// The log is cut up to what all members had before a new member was added.
     CutIgnoresNewMember,
     /// A daemon whose caller has left can end another host's lease.
@@ -119,6 +123,8 @@ mutations! {
     EarlierHostRenewalCounts,
     /// A new leader counts all leases from the last heartbeat of its predecessor.
     ElectionForgetsAges,
+    /// A node that has slowly written a term leaves no time for the writes of other voters.
+    ElectionIgnoresSlowDisks,
     /// A holder counts on virtual IPs that its lease was too short to renew.
     ExpiredAddressIgnored,
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
@@ -178,6 +184,8 @@ mutations! {
     LateRejectionFreesLog,
     /// A leader counts itself for entries that are not on its disk yet (etcd#14370).
     LeaderCountsUnwritten,
+    /// After each transfer, the old leader campaigns before a slow successor has written its vote.
+    LeaderOvertakesSuccessor,
     /// Acknowledgements of learners count towards a commit.
     LearnerCounts,
     /// A new leader counts leases from its own last contact with a leader, not from its voters'.
@@ -219,6 +227,8 @@ mutations! {
     PinSkipped,
     /// Supervisors ignore drains and moves.
     PlacementIgnored,
+    /// A voter grants a pre-vote although it knows that an election is under way.
+    PreVoteEndsSlowElection,
     /// Granting a pre-vote overwrites the vote of the current term (canonical/raft#196).
     PreVoteTakesVote,
     /// A progress message names a revision whose events the watcher has not received yet.
@@ -226,6 +236,8 @@ mutations! {
     /// The time for which a holder may rely on its lease counts from the arrival of the response,
     /// and not from the sending of the request.
     PromiseFromAnswer,
+    /// The time that a write has waited behind another one counts towards a hung disk.
+    QueuedWriteHangs,
     /// A watcher is too slow when the history has moved past it, even if none of its keys changed.
     QuietWatcherLags,
     /// A linearizable read is served before its read index is applied (canonical/dqlite#258).

@@ -53,6 +53,10 @@ pub struct Raft {
     pub(super) last_round: (Term, u64),
     /// See [`Raft::contradicted`].
     pub(super) contradicted: Option<Index>,
+    /// Until this time, other voters may still be writing their votes in the current election.
+    pub(super) undecided_until: Instant,
+    /// True if this node has transferred leadership, and has followed no leader since.
+    pub(super) has_yielded: bool,
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) state: State,
@@ -142,6 +146,8 @@ impl Raft {
             last_led: now,
             last_round: (Term(0), 0),
             contradicted: None,
+            undecided_until: Instant::ZERO,
+            has_yielded: false,
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
             state: State::Follower(Follower::new(None, None, now)),
@@ -513,6 +519,9 @@ impl Raft {
         // candidate that cannot win could prevent the campaigns of nodes that can.
         let deadline = match &self.state {
             State::Follower(follower) if leader.is_none() && term > current => follower.deadline,
+            State::Leader(own) if own.transfer.is_some() && leader.is_none() => {
+                self.deadline_after_transfer()
+            }
             _ => self.random_deadline(),
         };
         let last_contact = leader.map(|_| self.now);
@@ -521,11 +530,9 @@ impl Raft {
 
     /// Becomes a pre-candidate, which finds out whether it would win an election. Its term and vote
     /// do not change.
-    pub(super) fn become_pre_candidate(&mut self) {
+    pub(super) fn become_pre_candidate(&mut self, deadline: Instant) {
         self.abort_reads();
-        let deadline = self.random_deadline();
-        let votes = BTreeMap::from([(self.node, true)]);
-        self.change_role(State::PreCandidate(Campaigner { votes, began: self.now, deadline }));
+        self.change_role(State::PreCandidate(Campaigner::new(self.now, deadline)));
     }
 
     /// Becomes a candidate in the next term and votes for itself. This vote counts once it is
@@ -534,11 +541,7 @@ impl Raft {
         self.term = self.term.next();
         self.vote = Some(self.node);
         let deadline = self.random_deadline();
-        self.change_role(State::Candidate(Campaigner {
-            votes: BTreeMap::new(),
-            began: self.now,
-            deadline,
-        }));
+        self.change_role(State::Candidate(Campaigner::new(self.now, deadline)));
     }
 
     /// Becomes the leader of the current term, after winning its election.
@@ -560,14 +563,11 @@ impl Raft {
             (State::Leader(_), State::Follower(_)) => self.last_led = self.now,
             (_, State::Follower(_)) => {}
             (State::Leader(_), _) => panic!("leader {node} of term {term} can only step down"),
-            (
-                State::PreCandidate(_) | State::Candidate(_) | State::Follower(_),
-                State::PreCandidate(_),
-            ) => {
+            (_, State::PreCandidate(_)) => {
                 assert!(voter, "{node} requests pre-votes but is not a voter");
             }
             // A follower skips the pre-vote when the leader transfers leadership to it.
-            (State::PreCandidate(_) | State::Follower(_), State::Candidate(_)) => {
+            (_, State::Candidate(_)) => {
                 assert!(voter, "{node} requests votes but is not a voter");
                 assert_eq!(self.vote, Some(node), "candidate of term {term} voted for another");
             }

@@ -1,6 +1,12 @@
 //! Elections: pre-votes, votes, the refusal of votes while a leader is alive, and check-quorum.
 //!
+//! An election needs two fsyncs in a row, which may take much longer than the election timeout. No
+//! timeout therefore ends an election, but only a pre-vote for the next term. Voters refuse that
+//! while they write a vote, and the candidate counts late votes until the pre-vote has succeeded.
+//!
 //! `replication` decides what a new leader does.
+
+use std::collections::BTreeMap;
 
 use quorumd_base::{Index, Instant, NodeId, Span, Term, mutant};
 
@@ -9,23 +15,30 @@ use super::quorum::{self, Tally};
 use super::roles::State;
 use super::{Body, Campaign, Raft};
 
-/// Largest factor by which failed elections lengthen the election timeout.
-const BACKOFF_MAX: u64 = 4;
+/// Longest additional wait for the disks of others: two writes that are slow, but do not hang.
+const DISK_PATIENCE_MAX: Span = Span::from_secs(8);
+
+/// Orders rivals: the more complete log wins, or else the greater id.
+type Rank = (Term, Index, NodeId);
 
 impl Raft {
     /// Returns a new random deadline, one to one and a half election timeouts from now. The range
     /// is narrower than in the paper (5.2), because a tie costs little here (`end_tie`).
-    ///
-    /// After a vote, the timeout grows with each further term that has left no entry, because an
-    /// election takes two writes in a row, and would otherwise never end on slow disks.
     pub(super) fn random_deadline(&mut self) -> Instant {
-        let empty_terms = self.term.get().saturating_sub(self.log.last_term().get());
         let timeout = match self.membership().is_voter(self.node) {
-            true if self.vote.is_none() => self.options.election_timeout,
-            true => self.options.election_timeout.times(empty_terms.clamp(1, BACKOFF_MAX)),
+            true => self.options.election_timeout,
             false => self.options.member_timeout(),
         };
         self.turn_between(timeout, timeout + timeout.divided_by(2))
+    }
+
+    /// Returns the deadline of a leader that steps down for its successor. If its last transfer
+    /// ended in its own election, the successor's disk may be much slower than its own. It then
+    /// waits longer, or it would take the leadership back after each transfer.
+    pub(super) fn deadline_after_transfer(&mut self) -> Instant {
+        let is_repeated = std::mem::replace(&mut self.has_yielded, true);
+        mutant!(LeaderOvertakesSuccessor, let is_repeated = false);
+        self.random_deadline() + if is_repeated { DISK_PATIENCE_MAX } else { Span::ZERO }
     }
 
     /// Lets a follower wait for a whole election timeout from now.
@@ -52,16 +65,21 @@ impl Raft {
         // A node whose vote still waits for the disk would end an election that is about to be won.
         // The last possible term is only reached after a faulty member sent a wrong one.
         if !self.is_vote_durable() || self.term.get() >= POSITION_MAX {
-            let deadline = self.now + self.options.heartbeat_interval;
-            match &mut self.state {
-                State::Follower(follower) => follower.deadline = deadline,
-                State::Candidate(own) | State::PreCandidate(own) => own.deadline = deadline,
-                State::Leader(_) => {}
-            }
+            self.set_campaign_deadline(self.now + self.options.heartbeat_interval);
             return;
         }
-        self.become_pre_candidate();
-        if !self.count_votes() {
+
+        let keeps_votes = matches!(self.state, State::Candidate(_));
+        mutant!(CandidateDropsLateVote, let keeps_votes = false);
+        let deadline = self.random_deadline();
+        if !keeps_votes {
+            self.become_pre_candidate(deadline);
+        }
+        if let State::Candidate(own) | State::PreCandidate(own) = &mut self.state {
+            own.pre_votes = BTreeMap::from([(self.node, true)]);
+            own.deadline = deadline;
+        }
+        if !self.count_pre_votes() {
             self.request_votes(Campaign::PreVote);
         }
     }
@@ -69,8 +87,17 @@ impl Raft {
     /// Campaigns after a short random time, because there is no leader to wait for.
     pub(super) fn campaign_soon(&mut self) {
         let soon = self.turn_between(Span::ZERO, self.options.campaign_jitter);
-        if let State::Follower(follower) = &mut self.state {
-            follower.deadline = follower.deadline.min(soon);
+        if self.next_deadline().is_some_and(|deadline| soon < deadline) {
+            self.set_campaign_deadline(soon);
+        }
+    }
+
+    /// Sets the time at which this node campaigns next, unless it leads.
+    fn set_campaign_deadline(&mut self, deadline: Instant) {
+        match &mut self.state {
+            State::Follower(follower) => follower.deadline = deadline,
+            State::Candidate(own) | State::PreCandidate(own) => own.deadline = deadline,
+            State::Leader(_) => {}
         }
     }
 
@@ -84,9 +111,12 @@ impl Raft {
         }
         match &self.state {
             State::Follower(follower) if !follower.has_voted => self.campaign_soon(),
-            State::PreCandidate(own) if !own.votes.contains_key(&peer) => {
+            State::Candidate(own) | State::PreCandidate(own)
+                if own.is_pre_voting() && !own.pre_votes.contains_key(&peer) =>
+            {
                 self.request_vote(peer, Campaign::PreVote);
             }
+            State::PreCandidate(own) if !own.is_pre_voting() => self.campaign_soon(),
             State::Candidate(own) if !own.votes.contains_key(&peer) => {
                 self.request_vote(peer, Campaign::Vote);
             }
@@ -112,6 +142,7 @@ impl Raft {
                 }
 
                 let granted = !self.has_live_leader()
+                    && !self.knows_election(term)
                     && self.may_grant_vote(from, term, last_index, last_term);
                 // A refusal contains this node's own term. If that is newer, the candidate adopts
                 // it. Otherwise it would campaign in its old term for ever (openraft#1796).
@@ -119,7 +150,9 @@ impl Raft {
                 self.send_with_term(from, term, response(granted, Span::ZERO));
                 mutant!(PreVoteTakesVote, self.vote = granted.then_some(from).or(self.vote));
 
-                if !granted {
+                if granted {
+                    self.yield_pre_vote((last_term, last_index, from));
+                } else {
                     self.repeat_pre_vote(from);
                 }
             }
@@ -181,51 +214,66 @@ impl Raft {
             return;
         }
 
-        let current = self.term;
-        let campaigner = match (&mut self.state, campaign) {
-            (State::PreCandidate(own), Campaign::PreVote) => {
-                if echo && term != current.next() {
-                    return;
-                }
-                own
-            }
-            (State::Candidate(own), Campaign::Transfer | Campaign::Vote) if term == current => own,
-            _ => return,
-        };
-        if !self.configurations.current().is_voter(from) {
+        if !self.membership().is_voter(from) {
             return;
         }
 
         // The first response of a voter counts. A later one, which may be older, does not change
         // it.
-        campaigner.votes.entry(from).or_insert(granted);
-        mutant!(LeasesIgnoreVoters, let vote = None);
-        if let Some(leaderless) = vote
-            && !echo
-        {
-            self.last_led = self.last_led.max(self.now - leaderless);
-        }
-
-        self.count_votes();
-    }
-
-    /// Acts on this node's vote, which has just become durable. A candidate counts it. A follower
-    /// sends it only now, and leaves the winner at least an election timeout. After a slow write,
-    /// it would otherwise campaign at once, and could depose the leader that it has just elected.
-    pub(super) fn vote_persisted(&mut self) {
-        match &mut self.state {
-            State::Candidate(own) => {
-                own.votes.insert(self.node, true);
+        match (&mut self.state, campaign) {
+            (State::Candidate(own) | State::PreCandidate(own), Campaign::PreVote)
+                if own.is_pre_voting() && (!echo || term == self.term.next()) =>
+            {
+                own.pre_votes.entry(from).or_insert(granted);
+                self.count_pre_votes();
+            }
+            (State::Candidate(own), Campaign::Transfer | Campaign::Vote) if term == self.term => {
+                own.votes.entry(from).or_insert(granted);
+                mutant!(LeasesIgnoreVoters, let vote = None);
+                if let Some(leaderless) = vote {
+                    self.last_led = self.last_led.max(self.now - leaderless);
+                }
                 self.count_votes();
             }
-            State::Follower(follower) if follower.has_voted && follower.leader.is_none() => {
-                mutant!(VoterCampaignsAfterSlowWrite, return);
-                let earliest_campaign = self.now + self.options.election_timeout;
-                if follower.deadline < earliest_campaign {
-                    self.restart_follower_timer();
-                }
-            }
             _ => {}
+        }
+    }
+
+    /// Acts on this node's term and vote, which have just become durable after `write_time`. A
+    /// candidate counts its vote. A follower sends its vote only now, and leaves the winner at
+    /// least an election timeout, or it could depose the leader that it has just elected.
+    ///
+    /// The other disks may be as slow as this one, so the node neither begins nor supports another
+    /// campaign during two such writes. Fast voters thus still replace a candidate that hangs.
+    pub(super) fn vote_persisted(&mut self, write_time: Span) {
+        if self.leader().is_some() {
+            return;
+        }
+        mutant!(
+            VoterCampaignsAfterSlowWrite,
+            if matches!(self.state, State::Follower(_)) {
+                return;
+            }
+        );
+        if let State::Follower(follower) = &self.state
+            && follower.has_voted
+            && follower.deadline < self.now + self.options.election_timeout
+        {
+            self.restart_follower_timer();
+        }
+
+        let patience = write_time.times(2).min(DISK_PATIENCE_MAX);
+        mutant!(ElectionIgnoresSlowDisks, let patience = Span::ZERO);
+        self.undecided_until = self.now + patience;
+        if self.next_deadline().is_some_and(|deadline| deadline < self.undecided_until) {
+            // Voters with equal disks would otherwise campaign at the same moment.
+            let later = self.turn_between(patience, patience + self.options.campaign_jitter);
+            self.set_campaign_deadline(later);
+        }
+
+        if let State::Candidate(own) = &mut self.state {
+            own.votes.insert(self.node, true);
+            self.count_votes();
         }
     }
 
@@ -243,31 +291,38 @@ impl Raft {
         })
     }
 
-    /// Counts the votes and changes role if the election is won or lost. Returns false while it is
-    /// still open.
-    fn count_votes(&mut self) -> bool {
-        let (votes, deadline, real) = match &self.state {
-            State::PreCandidate(own) => (&own.votes, own.deadline, false),
-            State::Candidate(own) => (&own.votes, own.deadline, true),
-            State::Follower(_) | State::Leader(_) => return false,
-        };
-        match quorum::tally(self.membership(), |voter| votes.get(&voter).copied()) {
+    /// Counts the pre-votes, and begins the next term if a quorum has granted them. Returns false
+    /// while the pre-vote is still open.
+    fn count_pre_votes(&mut self) -> bool {
+        let (State::Candidate(own) | State::PreCandidate(own)) = &self.state else { return false };
+        match quorum::tally(self.membership(), |voter| own.pre_votes.get(&voter).copied()) {
             Tally::Pending => return false,
-            Tally::Lost => {
-                self.become_follower(self.term, None);
-                mutant!(TieLoserWaits, return true);
-                // In a tie of three, the candidate that `end_tie` has chosen can lose first.
-                if real && let State::Follower(follower) = &mut self.state {
-                    follower.deadline = follower.deadline.min(deadline);
-                }
-            }
-            Tally::Won if real => self.become_leader(),
+            // The voters may have refused because they are writing their votes for this candidate.
+            Tally::Lost if matches!(self.state, State::Candidate(_)) => {}
+            Tally::Lost => self.become_follower(self.term, None),
             Tally::Won => {
                 self.become_candidate();
                 self.request_votes(Campaign::Vote);
             }
         }
         true
+    }
+
+    /// Counts the votes, and changes role if the election is won or lost.
+    fn count_votes(&mut self) {
+        let State::Candidate(own) = &self.state else { return };
+        let deadline = own.deadline;
+        match quorum::tally(self.membership(), |voter| own.votes.get(&voter).copied()) {
+            Tally::Pending => {}
+            Tally::Lost => {
+                self.become_follower(self.term, None);
+                mutant!(TieLoserWaits, return);
+                // The deadline leaves time for the winner's voters to write. It is early in a tie
+                // of three, if the candidate that `end_tie` has chosen loses first.
+                self.set_campaign_deadline(deadline);
+            }
+            Tally::Won => self.become_leader(),
+        }
     }
 
     /// Requests votes from all other voters.
@@ -300,26 +355,51 @@ impl Raft {
     /// Without the repetition, two voters that notice the leader's death one after the other could
     /// refuse each other, and both would wait for their election timeouts.
     fn repeat_pre_vote(&mut self, from: NodeId) {
-        let State::PreCandidate(own) = &mut self.state else { return };
-        if own.votes.get(&from) != Some(&false) {
+        let (State::Candidate(own) | State::PreCandidate(own)) = &mut self.state else { return };
+        if own.pre_votes.get(&from) != Some(&false) {
             return;
         }
-        own.votes.remove(&from);
+        own.pre_votes.remove(&from);
         self.request_vote(from, Campaign::PreVote);
+    }
+
+    /// Gives up this node's own pre-vote if it has just granted one to a rival of higher rank.
+    /// Distant voters campaign before they hear each other, and would all become candidates.
+    ///
+    /// The higher one still grants the other's pre-vote, because it may be unable to win itself.
+    /// That grant comes too late to count, as it travels behind the higher one's own request.
+    fn yield_pre_vote(&mut self, rival: Rank) {
+        mutant!(CrossingPreVotesTie, return);
+        if self.rank() < rival
+            && let State::Candidate(own) | State::PreCandidate(own) = &mut self.state
+        {
+            own.pre_votes.clear();
+        }
     }
 
     /// Shortens the wait of a candidate that has just refused a rival of its own term. If both were
     /// left without a majority, both would otherwise wait for their election timeouts. Only one of
     /// the two campaigns again, so that they cannot tie again. It waits longer than a response has
     /// taken so far, so that a third voter can still decide.
-    fn end_tie(&mut self, rival: (Term, Index, NodeId)) {
-        let own_position = (self.log.last_term(), self.log.last_index(), self.node);
-        if let State::Candidate(own) = &mut self.state
-            && own_position > rival
+    fn end_tie(&mut self, rival: Rank) {
+        if self.rank() > rival
+            && let State::Candidate(own) = &mut self.state
         {
             let patience = self.options.campaign_jitter + self.now.since(own.began).times(2);
             own.deadline = own.deadline.min(self.now + patience);
         }
+    }
+
+    fn rank(&self) -> Rank {
+        (self.log.last_term(), self.log.last_index(), self.node)
+    }
+
+    /// Returns true if a campaign in `term` would disturb an election: that term has a candidate
+    /// already, or a vote that may decide the current term is still being written.
+    fn knows_election(&self, term: Term) -> bool {
+        mutant!(PreVoteEndsSlowElection, return false);
+        let is_writing_vote = self.vote.is_some() && !self.is_vote_durable();
+        term <= self.term || is_writing_vote || self.now < self.undecided_until
     }
 
     /// Returns true if a leader is alive, as far as this node knows. A follower knows it for an

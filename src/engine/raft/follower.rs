@@ -3,7 +3,7 @@
 //!
 //! `read` handles reads through a follower.
 
-use quorumd_base::{Index, NodeId, Term, mutant};
+use quorumd_base::{Index, Instant, NodeId, Term, mutant};
 
 use super::roles::State;
 use super::{AppendRejection, Body, Entry, Payload, Raft};
@@ -13,6 +13,8 @@ impl Raft {
     /// itself, or follows another leader in it. A term has only one leader, so such a message is
     /// wrong and is ignored.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
+        self.has_yielded = false;
+        self.undecided_until = Instant::ZERO;
         match &mut self.state {
             State::Leader(_) => return false,
             State::Candidate(_) | State::PreCandidate(_) => {

@@ -149,7 +149,7 @@ fn check_role(raft: &Raft) {
         }
         State::Candidate(campaigner) | State::PreCandidate(campaigner) => {
             assert!(raft.membership().is_voter(node), "{node} campaigns but is not a voter");
-            for voter in campaigner.votes.keys() {
+            for voter in campaigner.votes.keys().chain(campaigner.pre_votes.keys()) {
                 assert!(raft.membership().is_voter(*voter), "{voter} voted but is not a voter");
             }
             if matches!(raft.state, State::Candidate(_)) {

@@ -36,8 +36,8 @@
 //!             no leader for a while                  quorum would vote
 //!  ┌──────────┐ ───────────────────► ┌───────────────┐ ───────────► ┌───────────┐
 //!  │ Follower │                      │ PreCandidate  │              │ Candidate │
-//!  │ (or      │ ◄─────────────────── │ same term     │ ◄─────────── │ next term │
-//!  │ Learner) │  a leader, a newer   └───────────────┘  no decision └───────────┘
+//!  │ (or      │ ◄─────────────────── │ same term     │              │ next term │
+//!  │ Learner) │  a leader, a newer   └───────────────┘              └───────────┘
 //!  │          │  term, or refused                                      │  │
 //!  │          │ ◄──────────────────────────────────────────────────────┘  │ quorum voted
 //!  │          │        a leader, a newer term, or refused          ┌──────▼──┐
@@ -46,6 +46,7 @@
 //! ```
 //!
 //! In addition, a follower to which the leader transfers leadership becomes a candidate at once.
+//! A candidate without a decision stays in its term until a quorum would vote for it in the next.
 //!
 //! # Contract of use
 //!

@@ -120,6 +120,8 @@ pub(super) struct Writes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Write {
     token: PersistToken,
+    /// When the write was handed out.
+    began: Instant,
     /// The last entry that is durable after this write. A later truncation lowers it.
     last_index: Index,
     term: Term,
@@ -239,6 +241,7 @@ impl Raft {
         if ready.must_sync {
             self.writes.under_way.push_back(Write {
                 token: ready.token,
+                began: self.now,
                 last_index: self.log.last_index(),
                 term: hard_state.term,
                 vote: hard_state.vote,
@@ -255,6 +258,7 @@ impl Raft {
         self.now = self.now.max(now);
         let last = self.writes.last_token;
         assert!(token <= last, "{token:?} is durable, but only {last:?} was handed out");
+        let began = self.writes.under_way.front().map_or(self.now, |write| write.began);
         let mut newest = None;
         while let Some(write) = self.writes.under_way.front().filter(|write| write.token <= token) {
             newest = Some(*write);
@@ -266,7 +270,7 @@ impl Raft {
         self.writes.durable_term = write.term;
         self.writes.durable_vote = write.vote;
         if !was_durable && self.is_vote_durable() {
-            self.vote_persisted();
+            self.vote_persisted(self.now.since(began));
         }
         self.advance_commit();
     }

@@ -50,15 +50,31 @@ impl Follower {
     }
 }
 
-/// A node that collects the responses to a pre-vote or a vote.
+/// A node that collects the responses to a pre-vote or a vote. A candidate whose election takes
+/// long does both, so that a late vote still elects it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Campaigner {
-    /// The response of each voter: true if granted. A repeated message counts once.
+    /// The response of each voter in the current term: true if granted. A repeated message counts
+    /// once. Empty on a pre-candidate.
     pub(super) votes: BTreeMap<NodeId, bool>,
+    /// The same for the next term. Empty unless a pre-vote is under way.
+    pub(super) pre_votes: BTreeMap<NodeId, bool>,
     /// The time at which the node began to request votes.
     pub(super) began: Instant,
     /// When the node campaigns again.
     pub(super) deadline: Instant,
+}
+
+impl Campaigner {
+    /// Creates a campaigner that has no responses yet.
+    pub(super) fn new(began: Instant, deadline: Instant) -> Self {
+        Self { votes: BTreeMap::new(), pre_votes: BTreeMap::new(), began, deadline }
+    }
+
+    /// Returns true if a pre-vote is under way.
+    pub(super) fn is_pre_voting(&self) -> bool {
+        !self.pre_votes.is_empty()
+    }
 }
 
 /// A node that leads the term.

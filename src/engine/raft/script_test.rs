@@ -823,6 +823,10 @@ caught_by!(CommitByHalf, script("commit/half_of_the_voters_commit_nothing"));
 caught_by!(CommitOldTermByCounting, script("commit/figure_8"));
 caught_by!(CutIgnoresNewMember, script("snapshot/log_is_kept_for_a_new_member"));
 caught_by!(
+    ElectionIgnoresSlowDisks,
+    script("election/slow_write_leaves_time_for_other_slow_disks")
+);
+caught_by!(
     HeartbeatCommitsUnmatched,
     script("append/member_that_needs_a_snapshot_gets_only_heartbeats")
 );
@@ -832,6 +836,10 @@ caught_by!(JointHalfElects, script("membership/joint_election_needs_both_majorit
 caught_by!(JointLeftEarly, script("membership/earlier_commit_does_not_end_the_joint"));
 caught_by!(LateAckRepeatsSnapshot, script("snapshot/late_acknowledgement_causes_no_second_one"));
 caught_by!(LateRejectionFreesLog, script("snapshot/late_rejection_does_not_free_the_log"));
+caught_by!(
+    LeaderOvertakesSuccessor,
+    script("transfer/leader_that_was_elected_again_waits_for_a_slow_successor")
+);
 caught_by!(LeasesIgnoreVoters, script("election/votes_tell_when_the_last_leader_was_active"));
 caught_by!(ReadBeforeOwnCommit, script("read/new_leader_delays_reads_until_it_has_committed"));
 caught_by!(ReadWaitsForRemovedVoter, script("read/round_ends_when_the_other_voter_is_removed"));

@@ -71,6 +71,20 @@ fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready() {
     assert_eq!((status.ready, status.why_behind()), (false, Some(hangs)));
 }
 
+#[test]
+fn a_write_that_waits_behind_a_slow_one_does_not_hang() {
+    let (mut cluster, leader) = Cluster::upgraded();
+    // The second write begins when the first has ended, and both take 4 s.
+    for ends_after in [4, 8] {
+        cluster.slow.insert(leader, Span::from_secs(ends_after));
+        cluster.submit(leader, put("k", "v"), TTL);
+        cluster.settle();
+    }
+    cluster.advance(Span::from_secs(7));
+    assert!(!cluster.replicas[&leader].status().disk_hangs);
+    assert_eq!(cluster.leader(), Some(leader));
+}
+
 /// Before format 3, the leader does not say which leases the missing entries affect.
 #[test]
 fn a_follower_of_an_older_cluster_renews_nothing_while_it_is_full() {

@@ -19,6 +19,8 @@ use crate::wire::PeerMessage;
 #[derive(Debug)]
 pub(super) struct LogWrites {
     unwritten: VecDeque<Unwritten>,
+    /// When the owner last reported a finished write.
+    last_finished: Instant,
     /// A hard state in which only the commit index is new. It waits for the next synced write.
     lazy_hard_state: Option<HardState>,
     /// The term in the last write that was given to the owner.
@@ -38,6 +40,7 @@ impl LogWrites {
     pub(super) fn new(term: Term, last: (Term, Index)) -> Self {
         Self {
             unwritten: VecDeque::new(),
+            last_finished: Instant::ZERO,
             lazy_hard_state: None,
             written_term: term,
             written_last: last,
@@ -170,9 +173,12 @@ impl Replica {
         self.actions.push(Action::Write { token, batch });
     }
 
-    /// Returns when the oldest write began that is not durable yet.
+    /// Returns when the write in progress began. Its wait behind the previous write does not count,
+    /// or a busy disk would seem twice as slow as it is.
     pub(super) fn writing_since(&self) -> Option<Instant> {
-        self.writes.unwritten.front().map(|unwritten| unwritten.since)
+        let handed_out = self.writes.unwritten.front()?.since;
+        mutant!(QueuedWriteHangs, return Some(handed_out));
+        Some(handed_out.max(self.writes.last_finished))
     }
 
     /// Returns the marks of peers to be saved with this write. Only one write in 256 includes them,
@@ -199,6 +205,7 @@ impl Replica {
 
     /// Handles the report that the write with this token, and all writes before it, are durable.
     pub(super) fn written(&mut self, now: Instant, token: PersistToken) {
+        self.writes.last_finished = now;
         for unwritten in &mut self.writes.unwritten {
             if unwritten.token <= token {
                 unwritten.written = true;
