@@ -168,7 +168,7 @@ impl Cluster {
             | Lean::Members
             | Lean::Snapshots
             | Lean::Supervisors => voters.max(3),
-            Lean::Damage | Lean::Failover | Lean::Services => voters.max(3) | 1,
+            Lean::Damage | Lean::Failover | Lean::Services | Lean::Slow => voters.max(3) | 1,
             Lean::Nothing | Lean::Sizes | Lean::Steps => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
@@ -408,7 +408,7 @@ impl Cluster {
         }
         let inflight = self.inflight.remove(&node);
         let mut options = Options { format: self.readable_format(), ..self.options.clone() };
-        options.raft.is_witness = node == 0 && self.plan.seed.is_multiple_of(4);
+        options.raft.is_witness = self.is_witness(node);
         // Half of the clusters with dated revisions take each start for the end of a long outage.
         options.has_voter_list = self.plan.seed % 8 == 3;
         options.last_contact = Some(quorumd_base::WallMillis(0));
@@ -431,6 +431,11 @@ impl Cluster {
             self.plan_dial(peer, node);
         }
         self.plan_poll(node);
+    }
+
+    /// Returns true if a host is configured as a witness.
+    pub(crate) fn is_witness(&self, node: usize) -> bool {
+        node == 0 && self.plan.seed.is_multiple_of(4)
     }
 
     /// Forgets the write that a crash interrupted, because the disk was wiped.
@@ -677,6 +682,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         | Lean::Restarts
         | Lean::Services
         | Lean::Sizes
+        | Lean::Slow
         | Lean::Snapshots
         | Lean::Steps => rng.between(150, longest),
     };

@@ -25,9 +25,13 @@ pub enum StateWork {
 impl Cluster {
     /// Begins to write the next batch, often together with those that wait behind it.
     pub(crate) fn begin_write(&mut self, node: usize) {
-        let all = self.rng.chance(2, 3);
-        let after = 50 + self.rng.below(self.disk_latency_max) * self.nodes[node].slowness;
-        let after = after + self.nodes[node].hangs_until.saturating_sub(self.now);
+        let host = &self.nodes[node];
+        let (all, after) = match &host.fsync {
+            // Without the daemon's group commit, the queue of such a disk would grow for ever.
+            Some(fsync) => (true, self.rng.between(*fsync.start(), *fsync.end())),
+            None => (self.rng.chance(2, 3), self.rng.below(self.disk_latency_max) * host.slowness),
+        };
+        let after = 50 + after + host.hangs_until.saturating_sub(self.now);
         let boot = self.nodes[node].boot;
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.writing.is_some() {

@@ -143,7 +143,12 @@ impl Faults {
                     .chain([Kind::Isolate, Kind::Night, Kind::Shutdown])
                     .collect()
             }
-            Lean::Failover | Lean::Nothing | Lean::Services | Lean::Sizes | Lean::Steps => drawn,
+            Lean::Failover
+            | Lean::Nothing
+            | Lean::Services
+            | Lean::Sizes
+            | Lean::Slow
+            | Lean::Steps => drawn,
             Lean::Restarts => vec![
                 Kind::Crash,
                 Kind::CrashAll,

@@ -45,6 +45,7 @@ mod restart;
 mod restorer;
 mod run;
 mod shrink;
+mod slow;
 mod supervisors;
 mod timed_locks;
 mod trace;

@@ -1,6 +1,7 @@
 //! Simulates one host: its clocks, its two disks, and the process that runs on it.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, RwLock};
 
 use quorumd_base::{ClusterId, Index, Instant, NodeId, Rng};
@@ -53,6 +54,8 @@ pub struct Node {
     pub full: bool,
     /// Factor by which the longest write takes longer than usual.
     pub slowness: u64,
+    /// How long each write to the log takes, if the disk is slow for good.
+    pub fsync: Option<RangeInclusive<u64>>,
     /// True time before which no new write to the log ends.
     pub hangs_until: u64,
     /// Shortest time between a clean stop and the next start.
@@ -144,6 +147,7 @@ impl Node {
             inbox: Vec::new(),
             full: false,
             slowness: 1,
+            fsync: None,
             hangs_until: 0,
             downtime_min: 1_000,
             faulty_disk: false,

@@ -75,6 +75,7 @@ impl Operator {
                 | Lean::Restarts
                 | Lean::Services
                 | Lean::Sizes
+                | Lean::Slow
                 | Lean::Snapshots
                 | Lean::Supervisors => false,
             },

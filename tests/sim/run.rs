@@ -41,6 +41,8 @@ pub enum Lean {
     Services,
     /// The store has tens of thousands of keys. Such a run takes as long as twenty others.
     Sizes,
+    /// A cluster with the default settings loses leaders, on disks and links that stay slow.
+    Slow,
     /// Logs are so short that a member that was away needs a snapshot, and links break during its
     /// transfer.
     Snapshots,
@@ -52,7 +54,7 @@ pub enum Lean {
 
 impl Lean {
     /// A new lean goes last, so that few seeds change their default lean.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -66,6 +68,7 @@ impl Lean {
         Self::Supervisors,
         Self::Steps,
         Self::Services,
+        Self::Slow,
     ];
 
     /// The runs that candidates join. `Failover` stands for a cluster without faults.
@@ -80,7 +83,7 @@ impl Lean {
         Self::Lives,
     ];
 
-    /// Returns the default lean of a seed. Nearly half of the seeds lean towards nothing, one in
+    /// Returns the default lean of a seed. A third of the seeds lean towards nothing, one in
     /// ten towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
@@ -104,6 +107,7 @@ impl Lean {
             Self::Restarts => "restarts",
             Self::Services => "services",
             Self::Sizes => "sizes",
+            Self::Slow => "slow",
             Self::Snapshots => "snapshots",
             Self::Steps => "steps",
             Self::Supervisors => "supervisors",
@@ -132,7 +136,7 @@ pub struct Plan {
 impl Plan {
     /// Returns true if the run has the default settings, and no random clients and faults.
     pub fn is_quiet(&self) -> bool {
-        self.learners.is_some() || matches!(self.lean, Lean::Failover | Lean::Services)
+        self.learners.is_some() || matches!(self.lean, Lean::Failover | Lean::Services | Lean::Slow)
     }
 
     /// Replaces the lean `Steps` by another lean with candidates.
@@ -221,6 +225,10 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
         cluster.maintain_service();
     } else if plan.lean == Lean::Services {
         cluster.keep_service_up();
+    } else if plan.lean == Lean::Slow && plan.seed % 5 == 1 {
+        cluster.elect_at_a_distance();
+    } else if plan.lean == Lean::Slow {
+        cluster.elect_slowly();
     } else if plan.lean == Lean::Damage {
         cluster.outlast_damage();
         report.count("damages outlasted", 1);

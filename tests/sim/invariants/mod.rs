@@ -49,6 +49,7 @@
 //! | W7 | a watch of a future revision delivers nothing earlier | `watch_complete` |
 //! | W8 | events contain the right previous value | `store_model` |
 //! | W9 | a watcher that is too slow gets an error, not a gap | `watch_complete` |
+//! | | elections finish on slow disks and links, and distant voters rarely tie | `slow.rs` |
 //! | | no entry does an unbounded amount of work | `entry_bounded` |
 //! | | a backup is restored as a whole, or changes nothing | `restorer.rs`, `store_model` |
 //! | | all founders learn the same cluster | `lives.rs` |
