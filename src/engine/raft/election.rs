@@ -69,6 +69,15 @@ impl Raft {
             return;
         }
 
+        // Two pre-candidates that both wait for slow disks would refuse and ask each other without
+        // pause. The jitter keeps voters with equal disks from campaigning at the same moment.
+        if self.awaits_slow_votes() {
+            let rest = self.undecided_until.since(self.now);
+            let later = self.turn_between(rest, rest + self.options.campaign_jitter);
+            self.set_campaign_deadline(later);
+            return;
+        }
+
         let keeps_votes = matches!(self.state, State::Candidate(_));
         mutant!(CandidateDropsLateVote, let keeps_votes = false);
         let deadline = self.random_deadline();
@@ -265,11 +274,6 @@ impl Raft {
         let patience = write_time.times(2).min(DISK_PATIENCE_MAX);
         mutant!(ElectionIgnoresSlowDisks, let patience = Span::ZERO);
         self.undecided_until = self.now + patience;
-        if self.next_deadline().is_some_and(|deadline| deadline < self.undecided_until) {
-            // Voters with equal disks would otherwise campaign at the same moment.
-            let later = self.turn_between(patience, patience + self.options.campaign_jitter);
-            self.set_campaign_deadline(later);
-        }
 
         if let State::Candidate(own) = &mut self.state {
             own.votes.insert(self.node, true);
@@ -399,7 +403,12 @@ impl Raft {
     fn knows_election(&self, term: Term) -> bool {
         mutant!(PreVoteEndsSlowElection, return false);
         let is_writing_vote = self.vote.is_some() && !self.is_vote_durable();
-        term <= self.term || is_writing_vote || self.now < self.undecided_until
+        term <= self.term || is_writing_vote || self.awaits_slow_votes()
+    }
+
+    /// Returns true while other voters may still be writing votes that decide the current term.
+    fn awaits_slow_votes(&self) -> bool {
+        self.now < self.undecided_until
     }
 
     /// Returns true if a leader is alive, as far as this node knows. A follower knows it for an
