@@ -406,9 +406,10 @@ impl Raft {
         term <= self.term || is_writing_vote || self.awaits_slow_votes()
     }
 
-    /// Returns true while other voters may still be writing votes that decide the current term.
+    /// Returns true while other voters may still be writing votes that decide the current term. An
+    /// entry of that term proves that it is decided, even if its leader is gone.
     fn awaits_slow_votes(&self) -> bool {
-        self.now < self.undecided_until
+        self.now < self.undecided_until && self.log.last_term() < self.term
     }
 
     /// Returns true if a leader is alive, as far as this node knows. A follower knows it for an
