@@ -55,8 +55,8 @@ pub struct Raft {
     pub(super) contradicted: Option<Index>,
     /// Until this time, other voters may still be writing their votes in the current election.
     pub(super) undecided_until: Instant,
-    /// True if this node has transferred leadership, and has followed no leader since.
-    pub(super) has_yielded: bool,
+    /// When this node last transferred leadership, if it has followed no leader since.
+    pub(super) yielded_at: Option<Instant>,
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) state: State,
@@ -147,7 +147,7 @@ impl Raft {
             last_round: (Term(0), 0),
             contradicted: None,
             undecided_until: Instant::ZERO,
-            has_yielded: false,
+            yielded_at: None,
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
             state: State::Follower(Follower::new(None, None, now)),

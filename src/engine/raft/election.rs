@@ -17,6 +17,9 @@ use super::{Body, Campaign, Raft};
 
 /// Longest additional wait for the disks of others: two writes that are slow, but do not hang.
 const DISK_PATIENCE_MAX: Span = Span::from_secs(8);
+/// Two transfers within this time are attempts at the same handover. It covers an election on slow
+/// disks and the wait of a witness for its leases.
+const HANDOVER_MAX: Span = Span::from_secs(60);
 
 /// Orders rivals: the more complete log wins, or else the greater id.
 type Rank = (Term, Index, NodeId);
@@ -32,11 +35,12 @@ impl Raft {
         self.turn_between(timeout, timeout + timeout.divided_by(2))
     }
 
-    /// Returns the deadline of a leader that steps down for its successor. If its last transfer
+    /// Returns the deadline of a leader that steps down for its successor. If a recent transfer
     /// ended in its own election, the successor's disk may be much slower than its own. It then
     /// waits longer, or it would take the leadership back after each transfer.
     pub(super) fn deadline_after_transfer(&mut self) -> Instant {
-        let is_repeated = std::mem::replace(&mut self.has_yielded, true);
+        let previous = self.yielded_at.replace(self.now);
+        let is_repeated = previous.is_some_and(|at| self.now.since(at) < HANDOVER_MAX);
         mutant!(LeaderOvertakesSuccessor, let is_repeated = false);
         self.random_deadline() + if is_repeated { DISK_PATIENCE_MAX } else { Span::ZERO }
     }

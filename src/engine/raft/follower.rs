@@ -13,7 +13,7 @@ impl Raft {
     /// itself, or follows another leader in it. A term has only one leader, so such a message is
     /// wrong and is ignored.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
-        self.has_yielded = false;
+        self.yielded_at = None;
         self.undecided_until = Instant::ZERO;
         match &mut self.state {
             State::Leader(_) => return false,
