@@ -53,6 +53,9 @@ impl PeerAuth for TestPeerAuth {
             Some(node) if *node != hello.claim.node => {
                 HelloAnswer::Refused(HelloRefusal::Incarnation)
             }
+            Some(_) if hello.claim.state != self.claim().state => {
+                HelloAnswer::Refused(HelloRefusal::RolledBack)
+            }
             Some(_) => HelloAnswer::Accepted { claim: self.claim() },
         }
     }

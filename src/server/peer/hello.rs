@@ -362,6 +362,9 @@ async fn receive_hello(
     let conflict = names.ok().and_then(|()| check_incumbent(shared, &hello, remote));
     let response = match names {
         Ok(()) if conflict.is_some() => refuse_second_daemon(&*shared.peer_auth, &hello),
+        Ok(()) if is_introduction_by_incumbent(shared, &hello, remote) => {
+            authorize_incumbent(&*shared.peer_auth, &hello)
+        }
         Ok(()) => authorize(&*shared.peer_auth, &hello),
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
@@ -454,6 +457,22 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
     let conflict = peer.incumbent()?.conflict(dialer, Instant::now())?;
     peer.resolve(conflict);
     Some(conflict)
+}
+
+fn is_introduction_by_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> bool {
+    let incumbent = || shared.peer(hello.claim.node, &hello.name)?.incumbent();
+    hello.class == LinkClass::Bootstrap && incumbent().is_some_and(|it| it.remote == dialer)
+}
+
+/// Acknowledgements on the link can overtake an introduction, whose claim then looks rolled back.
+/// The hello of the link has already proved that this daemon is not.
+fn authorize_incumbent(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
+    match authorize(peer_auth, hello) {
+        HelloAnswer::Refused(HelloRefusal::RolledBack) => {
+            check_addressee(hello, HelloAnswer::Accepted { claim: peer_auth.claim() })
+        }
+        response => response,
+    }
 }
 
 /// Returns a refusal after which every release dials again, unless there is a more serious one.

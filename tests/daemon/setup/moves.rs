@@ -15,6 +15,7 @@ use crate::support::agents::Agent;
 use crate::support::harness::{
     Node, expect_ctl, has, in_namespaces, program, quorumctl, test_directory, wait_until,
 };
+use crate::support::workload::Load;
 
 /// The first three hosts are the voters. Those after the learner have copies of their volumes.
 const LEARNER: usize = 3;
@@ -200,6 +201,24 @@ fn members_restart_while_dns_hangs_even_with_a_damaged_file_or_a_new_ip() {
     let cluster = lan.hosts[1].get("/v1/cluster").json();
     let members = cluster["members"].as_array().unwrap();
     assert!(members.iter().all(|member| member["status"].is_object()), "{cluster}");
+}
+
+#[test]
+fn a_voter_with_a_new_ip_is_not_taken_for_a_copy_while_others_write() {
+    let Some(mut lan) = Lan::start(BY_NAME) else { return };
+    let load = Load::start(vec![lan.hosts[0].socket.clone()], 1);
+    lan.until_saved(2, "10.77.0.1");
+    lan.hosts[2].stop();
+    lan.set_ip(2, 13);
+    lan.set_dns("10.77.0.1 q1\n10.77.0.2 q2\n10.77.0.13 q3\n", "127.0.0.1");
+    lan.run_voter(2, BY_NAME);
+    lan.hosts[2].until_ready();
+    lan.until_saved(0, "10.77.0.13");
+    load.until_more(300);
+    load.end();
+
+    let log = lan.hosts[0].log();
+    assert!(!log.contains("restored from a copy"), "{log}");
 }
 
 #[test]

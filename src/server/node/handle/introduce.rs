@@ -204,9 +204,10 @@ impl Node {
         origin: Origin,
     ) -> Result<(Claim, Option<Pin>), IntroductionError> {
         let introducer = &self.shared.introducer;
-        let hello = introducer.hello(name);
         let socket = introducer.hints.originals.connect(name, address).await;
         let socket = socket.map_err(IntroductionError::Peer)?;
+        // Connecting can take long, and a claim from before would look rolled back.
+        let hello = introducer.hello(name);
         let identified = identify(&introducer.tls.current(), socket, origin, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
