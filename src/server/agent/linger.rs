@@ -1,8 +1,8 @@
 //! Keeps a stopping agent in service for the callers that have grants, and turns new holders away.
 //!
 //! Steps and timed locks have their own tables. Leases that callers renew themselves are noted
-//! here, from the responses that pass by. These notes decide only when the agent exits, and
-//! how urgently it dials.
+//! here, from the responses that pass by. These notes decide only when the agent exits, how
+//! urgently it dials, and which abandoned revocations it delivers.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
@@ -113,7 +113,9 @@ impl Linger {
         if leases.len() == leases.capacity() {
             leases.retain(|_, deadline| *deadline > now);
         }
-        leases.insert(lease.0, now + Duration::from_millis(valid_for_ms));
+        // A response may promise less than an earlier one. With `detach`, it promises nothing.
+        let deadline = leases.entry(lease.0).or_insert(now);
+        *deadline = (now + Duration::from_millis(valid_for_ms)).max(*deadline);
         true
     }
 
@@ -124,6 +126,11 @@ impl Linger {
         {
             *deadline = (Instant::now() + WITHDRAWAL_TIME).min(*deadline);
         }
+    }
+
+    /// Forgets a lease whose caller has left. Returns false if no caller was known to have it.
+    pub(super) fn forget(&self, id: &str) -> bool {
+        u64::from_str_radix(id, 16).is_ok_and(|lease| self.leases().remove(&lease).is_some())
     }
 
     /// Returns true if a lease is valid, or a renewal or release is open. After a restart, only

@@ -157,14 +157,14 @@ pub(super) async fn serve(
     let _ = timeout(REQUESTS_GRACE, shutdown.shutdown()).await;
     connections.shutdown().await;
     sleep(EXIT_NOTICE).await;
-    drop(timeout(RELEASES_GRACE, agent.uplink.releases.write()).await);
+    let _ = timeout(RELEASES_GRACE, agent.uplink.until_nothing_is_owed()).await;
 }
 
 impl Agent {
     async fn linger(&self, limit: Duration, second_signal: impl Future<Output = ()>) {
         log::info!("stopping when no caller has a grant; a second signal stops immediately");
         self.grants.candidates.dismiss_standbys();
-        let is_needed = || self.grants.has_holders() || self.uplink.releases.try_write().is_err();
+        let is_needed = || self.grants.has_holders() || self.uplink.owes_releases();
         let inherited = self.grants.until_inherited_are_over(&self.uplink);
         tokio::select! {
             () = self.grants.linger.run(inherited, is_needed) => {}
@@ -310,8 +310,8 @@ impl Agent {
         let (relay, name) = call.relay();
         let name = &name.to_owned();
         if matches!(relay, Relay::Step | Relay::Lock | Relay::Lease | Relay::Renew) {
-            grants.files.mark_as_used();
             grants.requested.notify_one();
+            grants.files.mark_as_used().await;
         }
         match relay {
             Relay::Alive => Ok(plain("ok\n")),
@@ -325,14 +325,25 @@ impl Agent {
             Relay::Lock | Relay::Unlock => {
                 locks::respond(grants, workers, caller, name, call).await
             }
-            Relay::Renew | Relay::Revoke => {
+            Relay::Renew => {
                 let (reply, _) = uplink.forward(&call).await?;
-                match (relay, reply.status(), reply.body()) {
-                    (Relay::Renew, StatusCode::OK, Either::Left(Body::Full(json))) => {
-                        linger.note_lease(json);
-                    }
-                    (_, StatusCode::OK | StatusCode::NOT_FOUND, _) => linger.note_end(name),
+                match (reply.status(), reply.body()) {
+                    (StatusCode::OK, Either::Left(Body::Full(json))) => _ = linger.note_lease(json),
+                    (StatusCode::NOT_FOUND, _) => linger.note_end(name),
                     _ => {}
+                }
+                Ok(reply)
+            }
+            Relay::Revoke => {
+                // No lease id is used twice, so a late revocation ends nothing else.
+                let take_over = || {
+                    if linger.forget(name) {
+                        uplink.owe(uplink.clone().release(call.clone(), limits::TTL_MAX));
+                    }
+                };
+                let reply = uplink.forward_release(&call, take_over).await?;
+                if matches!(reply.status(), StatusCode::OK | StatusCode::NOT_FOUND) {
+                    linger.note_end(name);
                 }
                 Ok(reply)
             }

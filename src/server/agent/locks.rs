@@ -57,7 +57,7 @@ struct Table {
     by_number: HashMap<u64, Record>,
     by_token: HashMap<Token, u64>,
     by_attempt: HashMap<Attempt, u64>,
-    /// The reports that no member has confirmed yet, with their numbers.
+    /// The reports and releases that no member has confirmed yet, with their numbers.
     owed: HashMap<Reference, (u64, Call)>,
     last_sign_of_life: Instant,
 }
@@ -109,7 +109,8 @@ pub(super) async fn respond(
     let locks = &grants.locks;
     let token = Params::parse(call.param("token"), &["token"])?.number("token")?.map(Token);
     if call.method == Method::DELETE {
-        let (reply, _) = locks.uplink.forward(&call).await?;
+        let take_over = || token.into_iter().for_each(|it| locks.take_over(name, it, &call));
+        let reply = locks.uplink.forward_release(&call, take_over).await?;
         if let Some(token) = token.filter(|_| reply.status().is_success()) {
             locks.released(token);
         }
@@ -338,19 +339,46 @@ impl Locks {
         };
         let record = table.remove(number)?;
         let report = record.report(given_up?);
-        table.owed.extend(record.references().map(|it| (it, (number, report.clone()))));
+        self.uplink.owe(self.deliver(&mut table, number, record.references().collect(), report));
+        None
+    }
 
+    /// Delivers the release of a caller that has not waited for the response.
+    fn take_over(self: &Arc<Self>, name: &str, token: Token, release: &Call) {
+        let mut table = self.table();
+        let Some(&number) = table.by_token.get(&token) else { return };
+        let record = &table.by_number[&number];
+        if record.name != name || table.owed.contains_key(&Reference::Token(token)) {
+            return;
+        }
+        let references = record.references().collect();
+        let delivery = self.deliver(&mut table, number, references, release.clone());
         let locks = self.clone();
-        tokio::spawn(async move {
-            locks.uplink.clone().release(report, limits::TTL_MAX).await;
+        self.uplink.owe(async move {
+            delivery.await;
+            locks.released(token);
+        });
+    }
+
+    /// Sends the end of a lock until it is decided. No request under `references` overtakes it.
+    fn deliver(
+        self: &Arc<Self>,
+        table: &mut Table,
+        number: u64,
+        references: Vec<Reference>,
+        end: Call,
+    ) -> impl Future<Output = ()> + use<> {
+        table.owed.extend(references.iter().map(|it| (it.clone(), (number, end.clone()))));
+        let locks = self.clone();
+        async move {
+            locks.uplink.clone().release(end, limits::TTL_MAX).await;
             let owed = &mut locks.table().owed;
-            for reference in record.references() {
+            for reference in references {
                 if owed.get(&reference).is_some_and(|(of, _)| *of == number) {
                     owed.remove(&reference);
                 }
             }
-        });
-        None
+        }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {

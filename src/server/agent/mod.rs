@@ -1,26 +1,32 @@
 //! The agent: a sidecar that serves the local API by forwarding each request to a member.
 //!
 //! It has no copy of the store, and checks no rights: `api/agents/` does that on the member. It
-//! does only what needs its callers' kernel. Start at `local.rs`.
+//! does only what needs its callers' kernel. One thread serves all callers, so nothing on that
+//! thread may wait for a disk. Start at `local.rs`.
 //!
 //! | file | job |
 //! |---|---|
 //! | `local.rs` | serves the connections of callers |
-//! | `steps.rs`, `step_files.rs` | names the candidates of `/v1/lead`, and lets them leave |
+//! | `steps.rs` | names the candidates of `/v1/lead`, and lets them leave |
+//! | `step_files.rs`, `file_writer.rs` | keeps the candidates for the next start |
 //! | `locks.rs` | ends timed locks on time |
-//! | `linger.rs` | serves the remaining holders after a stop signal |
+//! | `linger.rs`, `owed.rs` | serves the remaining holders and sends releases after a stop signal |
+//! | `token_file.rs` | reads the token again |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
 //! | `uplink.rs`, `search.rs`, `dial.rs`, `names.rs` | keeps a connection to a ready member |
 
 mod dial;
+mod file_writer;
 mod forward;
 mod linger;
 mod local;
 mod locks;
 mod names;
+mod owed;
 mod search;
 mod step_files;
 mod steps;
+mod token_file;
 mod uplink;
 
 use std::io;
@@ -36,6 +42,7 @@ pub use self::local::Sockets;
 use crate::pki::{AgentToken, Urgency};
 use crate::sidecar::inherited;
 use crate::sidecar::workers::Dependents;
+use file_writer::FileWriter;
 use locks::Locks;
 use search::Dialer;
 use step_files::StepFiles;
@@ -65,7 +72,7 @@ struct Grants {
     locks: Arc<Locks>,
     /// Knows the leases that callers renew themselves.
     linger: Linger,
-    files: Arc<StepFiles>,
+    files: Arc<FileWriter>,
     /// True if an earlier agent has used the directory, and may have made grants.
     has_predecessor: bool,
     /// Tells the search for a member that a caller has requested or renewed a grant.
@@ -117,14 +124,15 @@ pub async fn serve(
     stop_signal: impl AsyncFnMut(),
 ) -> io::Result<()> {
     let uplink = Arc::new(Uplink::new());
-    let files = Arc::new(StepFiles::open(&options.directory)?);
-    let has_predecessor = files.is_used()?;
-    let candidates = Candidates::resume(files.clone(), uplink.clone())?;
+    let files = StepFiles::open(&options.directory)?;
+    let (has_predecessor, found) = (files.is_used()?, files.load()?);
+    let files = Arc::new(FileWriter::start(files));
+    let candidates = Candidates::resume(found, files.clone(), uplink.clone());
     let (locks, linger, requested) = (Locks::new(uplink.clone()), Linger::default(), Notify::new());
     let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor, requested });
 
     let surveying = uplink.clone();
-    let ending = inherited::end_grants(move |it| surveying.clone().survey(it));
+    let ending = inherited::end_grants(move |it| surveying.clone().serve_survey(it));
     let serving =
         local::serve(uplink.clone(), grants.clone(), sockets, options.linger, stop_signal);
     tokio::select! {

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumd_base::log;
 use quorumd_support::os::random_u64;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::dial::{Fault, Introduction, Session, connect, jittered};
 use super::names::MemberNames;
-use super::{Grants, Options};
+use super::{Grants, Options, token_file};
 use crate::pki::{AgentToken, Pin, Urgency};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
@@ -35,8 +35,6 @@ const PATIENCE: Duration = Duration::from_millis(1_600);
 /// Agents often start together, and their second attempts would keep the holders waiting. With one
 /// hung member, the sum stays below the time for which a request waits for a member.
 const PATIENCE_AT_START: Duration = Duration::from_secs(3);
-/// How often the agent looks whether its token was replaced.
-const READ_TOKEN_EVERY: Duration = Duration::from_secs(2);
 
 /// Knows where members may be.
 pub(super) struct Dialer {
@@ -51,9 +49,7 @@ pub(super) struct Dialer {
     last: Option<String>,
     /// The pass of the last result. The next search begins with the next IP address of each name.
     last_pass: usize,
-    token_read_at: Instant,
-    /// Why the token's file could not be read last time. This has been logged.
-    token_error: Option<String>,
+    token_in_file: watch::Receiver<AgentToken>,
 }
 
 /// Where an address comes from.
@@ -84,20 +80,10 @@ struct Attempt {
 
 impl Dialer {
     pub(super) fn new(options: Options, grants: Arc<Grants>) -> Self {
-        let (names, hints, cas, last, token_error) = Default::default();
+        let (names, hints, cas, last) = Default::default();
         let last_pass = usize::from(random_u64() as u16);
-        let token_read_at = Instant::now();
-        let dialer = Self {
-            options,
-            grants,
-            names,
-            hints,
-            cas,
-            last,
-            last_pass,
-            token_read_at,
-            token_error,
-        };
+        let token_in_file = token_file::follow(options.token_file.clone(), options.token.clone());
+        let dialer = Self { options, grants, names, hints, cas, last, last_pass, token_in_file };
         // DNS may be down by the time that the agent needs a second member.
         for address in dialer.addresses(Source::Configured) {
             dialer.names.look_up(address);
@@ -236,35 +222,13 @@ impl Dialer {
         addresses
     }
 
-    /// A file without a valid token leaves the last token in use.
     fn read_token(&mut self) {
-        if self.token_read_at.elapsed() < READ_TOKEN_EVERY {
-            return;
+        let token = self.token_in_file.borrow();
+        // The old CA may be compromised, so nothing that it has vouched for stays trusted.
+        if token.ca() != self.options.token.ca() {
+            self.cas.clear();
         }
-        self.token_read_at = Instant::now();
-
-        // A pipe or a terminal can be read only once.
-        let file = &self.options.token_file;
-        if file.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()) {
-            return;
-        }
-        let logged = self.token_error.take();
-        match AgentToken::load(file).map_err(|error| error.to_string()) {
-            Ok(token) => {
-                // The old CA may be compromised, so nothing that it has vouched for stays trusted.
-                if token.ca() != self.options.token.ca() {
-                    self.cas.clear();
-                }
-                self.options.token = token;
-            }
-            Err(error) => {
-                if logged.as_ref() != Some(&error) {
-                    let key = self.options.token.key();
-                    log::warn!(%error, %key, "cannot read the token; the last one stays in use");
-                }
-                self.token_error = Some(error);
-            }
-        }
+        self.options.token.clone_from(&token);
     }
 }
 

@@ -7,7 +7,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::Kept;
@@ -18,12 +17,11 @@ use crate::host::ProcessIdentity;
 /// An empty file, which says that a caller has requested a step, a lock or a lease.
 const USED: &str = "used";
 
-/// The directory, which this agent has locked.
+/// The directory, which this agent has locked. All its methods wait for the disk.
 pub(super) struct StepFiles {
     path: PathBuf,
     /// Differs for each copy of the directory.
     place: String,
-    is_marked: AtomicBool,
     _lock: File,
 }
 
@@ -66,7 +64,7 @@ impl StepFiles {
 
         let kernel = ProcessIdentity::current_kernel();
         let place = format!("{kernel} {} {}", metadata.dev(), metadata.ino());
-        Ok(Self { path: path.to_owned(), place, is_marked: false.into(), _lock: lock })
+        Ok(Self { path: path.to_owned(), place, _lock: lock })
     }
 
     /// Returns false if no agent with this directory has made a grant. Thousands of agents that
@@ -75,11 +73,8 @@ impl StepFiles {
         Ok(fs::read_dir(&self.path)?.next().is_some())
     }
 
-    /// Must precede each request for a grant. If it fails, a restart lets that grant last its TTL.
-    pub(super) fn mark_as_used(&self) {
-        if !self.is_marked.load(Ordering::Relaxed) && File::create(self.path.join(USED)).is_ok() {
-            self.is_marked.store(true, Ordering::Relaxed);
-        }
+    pub(super) fn mark_as_used(&self) -> io::Result<()> {
+        File::create(self.path.join(USED)).map(drop)
     }
 
     /// Returns the candidates of the last agent, and removes unknown files.

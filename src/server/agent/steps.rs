@@ -2,9 +2,9 @@
 //! `replica/leases/agents/` makes the decisions, and says why they are safe.
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use http::{Method, StatusCode};
 use quorumd_base::{Span, lock, log};
@@ -14,11 +14,12 @@ use quorumd_engine::replica::{
 };
 use quorumd_support::os::random_bytes;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Grants;
+use super::file_writer::{FileWriter, Written};
 use super::forward::{Call, Reply, granted, is_decided, replace_json};
-use super::step_files::{Found, Names, StepFiles};
+use super::step_files::{Found, Names};
 use super::uplink::Uplink;
 use crate::host::Caller;
 use crate::node::Clock;
@@ -33,11 +34,14 @@ use crate::sidecar::workers::{NamedPid, Workers};
 
 /// Bounds the files of a program that draws a new `id` for each request.
 const CANDIDATES_MAX: usize = 4_096;
+/// The pause before the agent tries again to mark the file of a candidate that has left.
+const MARK_PAUSE: Duration = Duration::from_secs(1);
 
 /// The candidates behind this agent, by their local names.
 pub(super) struct Candidates {
     table: Mutex<HashMap<String, Entry>>,
-    files: Arc<StepFiles>,
+    /// Is called while the table is locked, so the files change in the same order as the table.
+    files: Arc<FileWriter>,
     uplink: Arc<Uplink>,
     /// True while the agent lingers.
     keeps_only_leaders: AtomicBool,
@@ -52,8 +56,8 @@ struct Entry {
     process: Option<(Worker, String)>,
     /// True if a member may know the identity.
     was_sent: bool,
-    /// What its file says.
-    stored: Option<Kept>,
+    /// What its file says, once the write has succeeded.
+    stored: Option<(Kept, Written)>,
     /// Wakes the task that lets it leave.
     changed: Arc<Notify>,
     /// Why the agent has let it leave, for the requests that were open then.
@@ -78,7 +82,8 @@ impl Drop for OpenRequest<'_> {
         if finished.is_none() {
             // The request may have entered the queue again, after the release.
             let departure = self.departure.get().copied();
-            self.candidates.release(self.names.clone(), departure, ttl_for_step(self.step));
+            let marked = self.candidates.files.mark_as_left(&self.names);
+            self.candidates.release(self.names.clone(), marked, departure, ttl_for_step(self.step));
         }
     }
 }
@@ -101,20 +106,25 @@ pub(super) async fn respond(
     let local = local_name(caller, name, &params)?;
     if call.method == Method::DELETE {
         // A request that is refused must not end the candidacy.
-        params.timeout()?;
+        let patience = params.timeout()?;
         if !call.body.is_empty() {
             return Err(ApiError::invalid("a DELETE request has no body"));
         }
         call.headers.clear();
-        return candidates.leave(&local, call).await;
+        return candidates.leave(&local, call, patience).await;
     }
 
     let step = params.length()?.ok_or_else(|| {
         ApiError::invalid("the query must give the length of a step, as in ?for=5s")
     })?;
+    let patience = params.timeout()?;
     let pid = workers.named_by(caller, &params)?;
-    let request = candidates.begin(local, &mut call, &pid, step)?;
+    let (request, stored) = candidates.begin(local, &mut call, &pid, step)?;
     pid.check_alive(grants)?;
+
+    // After a restart, an outdated file could end this step early.
+    let stored = timeout(patience.as_duration(), stored.result()).await;
+    stored.unwrap_or_else(|_| Err("the disk does not respond".to_owned())).map_err(file_error)?;
 
     let sending = |_: &mut _, _| _ = candidates.update(&request.names, |it| it.was_sent = true);
     let (mut reply, _) = candidates.uplink.forward_with(&call, sending).await?;
@@ -153,26 +163,31 @@ pub(super) async fn respond(
 
 impl Candidates {
     /// Continues with the candidates of the last agent.
-    pub(super) fn resume(files: Arc<StepFiles>, uplink: Arc<Uplink>) -> io::Result<Arc<Self>> {
+    pub(super) fn resume(
+        found: Vec<Found>,
+        files: Arc<FileWriter>,
+        uplink: Arc<Uplink>,
+    ) -> Arc<Self> {
         let candidates = Arc::new(Self {
             table: Mutex::default(),
             files,
             uplink,
             keeps_only_leaders: false.into(),
         });
-        for Found { names, kept, has_left } in candidates.files.load()? {
+        for Found { names, kept, has_left } in found {
             if has_left {
-                candidates.release(names, None, kept.ttl);
+                candidates.release(names, Written::already(), None, kept.ttl);
                 continue;
             }
             let mut table = candidates.table();
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
+            let stored = Some((kept, Written::already()));
             table.insert(
                 entry.names.local.clone(),
-                Entry { leads: true, was_sent: true, stored: Some(kept), ..entry },
+                Entry { leads: true, was_sent: true, stored, ..entry },
             );
         }
-        Ok(candidates)
+        candidates
     }
 
     pub(super) fn worker_exited(self: &Arc<Self>, worker: Worker) {
@@ -193,7 +208,8 @@ impl Candidates {
     /// leaves as usual, which stops late requests.
     async fn survey(self: Arc<Self>, names: Names, exited: Option<String>) {
         let candidate = Some(names.identity.clone());
-        let serve = |it| self.uplink.clone().survey(Survey { candidate: candidate.clone(), ..it });
+        let serve =
+            |it| self.uplink.clone().serve_survey(Survey { candidate: candidate.clone(), ..it });
         if inherited::survey(serve, exited).await.has_not_led {
             self.has_not_led(&names);
         }
@@ -256,16 +272,21 @@ impl Candidates {
         }
     }
 
+    /// Returns the open request, and the write for which it must wait.
     fn begin(
         self: &Arc<Self>,
         local: String,
         call: &mut Call,
         pid: &NamedPid,
         step: Span,
-    ) -> Result<OpenRequest<'_>, ApiError> {
+    ) -> Result<(OpenRequest<'_>, Written), ApiError> {
         let mut table = self.table();
-        if table.len() >= CANDIDATES_MAX && !table.contains_key(&local) {
-            return Err(ApiError::too_many(format!("this agent has {CANDIDATES_MAX} candidates")));
+        if !table.contains_key(&local) {
+            if table.len() >= CANDIDATES_MAX {
+                let reason = format!("this agent has {CANDIDATES_MAX} candidates");
+                return Err(ApiError::too_many(reason));
+            }
+            self.files.check_room().map_err(file_error)?;
         }
         let entry = table.entry(local.clone()).or_insert_with(|| {
             let names = Names { local, identity: new_identity(), path: call.path.clone() };
@@ -286,82 +307,118 @@ impl Candidates {
             StepOrder { identity: names.identity.clone(), shorten, departure: None, is_resumed };
         write_header(&mut call.headers, STEP_HEADER, &order);
         let request = OpenRequest { candidates: self, names, departure, worker, step };
-        stored.map(|()| request).map_err(file_error)
+        Ok((request, stored.map_err(file_error)?))
     }
 
-    /// Leaves no outdated file. Without one, the candidate only loses its token in a restart.
-    fn store(&self, entry: &mut Entry) -> io::Result<()> {
+    /// Returns the write that makes the file current. An earlier request may have begun it.
+    fn store(&self, entry: &mut Entry) -> Result<Written, String> {
         let kept = entry.candidate.kept();
-        if entry.stored != Some(kept)
-            && let Err(error) = self.files.store(&entry.names, kept)
+        if let Some((stored, written)) = &entry.stored
+            && *stored == kept
+            && !written.has_failed()
         {
-            log::warn!(%error, "cannot keep a candidate for the next start of this agent");
-            self.files.remove(&entry.names)?;
+            return Ok(written.clone());
         }
-        entry.stored = Some(kept);
-        Ok(())
+        self.files.check_room()?;
+        let written = self.files.store(&entry.names, kept);
+        entry.stored = Some((kept, written.clone()));
+        Ok(written)
     }
 
     /// Serves a `DELETE`. The release is sent until it is decided, whatever becomes of the caller.
-    async fn leave(self: &Arc<Self>, local: &str, mut call: Call) -> Result<Reply, ApiError> {
-        let entry = self.give_up(&mut self.table(), local).map_err(file_error)?;
-        let identity = entry.as_ref().map_or_else(new_identity, |it| it.names.identity.clone());
+    async fn leave(
+        self: &Arc<Self>,
+        local: &str,
+        mut call: Call,
+        patience: Span,
+    ) -> Result<Reply, ApiError> {
+        let entry = self.give_up(&mut self.table(), local);
+        let identity =
+            entry.as_ref().map_or_else(new_identity, |(it, _)| it.names.identity.clone());
         write_header(
             &mut call.headers,
             STEP_HEADER,
             &StepOrder { identity, ..StepOrder::default() },
         );
 
-        let Some(Entry { names, candidate, .. }) = entry else {
+        let Some((Entry { names, candidate, .. }, marked)) = entry else {
             return Ok(self.uplink.forward(&call).await?.0);
         };
 
         write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
-        let candidates = self.clone();
-        let sending = tokio::spawn(async move {
-            let reply = candidates.uplink.forward(&call).await.ok().map(|(reply, _)| reply);
+        let (candidates, awaited) = (self.clone(), marked.clone());
+        let sending = self.uplink.owe(async move {
+            let reply = match marked.clone().result().await {
+                Ok(()) => candidates.uplink.forward(&call).await.ok().map(|(reply, _)| reply),
+                Err(_) => None,
+            };
             match &reply {
                 Some(reply) if reply.status().is_success() => candidates.forget(&names),
-                _ => candidates.release(names, None, candidate.kept().ttl),
+                _ => candidates.release(names, marked, None, candidate.kept().ttl),
             }
             reply.filter(|reply| is_decided(reply.status()))
         });
+
+        if timeout(patience.as_duration(), awaited.result()).await != Ok(Ok(())) {
+            return Err(ApiError::outcome_unknown(
+                "the candidate leaves as soon as the agent can change the files beside its socket",
+            ));
+        }
         sending.await.ok().flatten().ok_or_else(|| {
             ApiError::outcome_unknown("the candidate leaves as soon as a member can be reached")
         })
     }
 
-    /// Begins to release the queue entry of an identity that was given up.
-    fn release(self: &Arc<Self>, names: Names, departure: Option<AgentDeparture>, ttl: Span) {
+    /// Begins to release the queue entry of an identity that was given up. The file must say so
+    /// first, or the release could end a step that the next agent has passed on.
+    fn release(
+        self: &Arc<Self>,
+        names: Names,
+        marked: Written,
+        departure: Option<AgentDeparture>,
+        ttl: Span,
+    ) {
         let mut call = Call::delete(names.path.clone());
         let order =
             StepOrder { identity: names.identity.clone(), departure, ..StepOrder::default() };
         write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
         write_header(&mut call.headers, STEP_HEADER, &order);
 
-        let (candidates, releasing) = (self.clone(), self.uplink.clone().release(call, ttl));
-        tokio::spawn(async move {
-            releasing.await;
-            candidates.forget(&names);
+        let candidates = self.clone();
+        self.uplink.owe(async move {
+            if candidates.until_marked(&names, marked, ttl).await {
+                candidates.uplink.clone().release(call, ttl).await;
+                candidates.forget(&names);
+            }
         });
+    }
+
+    /// Returns false if the file could not be marked before the lease has expired anyway.
+    async fn until_marked(&self, names: &Names, mut marked: Written, ttl: Span) -> bool {
+        let expiry = Clock.instant() + ttl;
+        while let Err(error) = marked.result().await {
+            log::warn!(%error, "cannot remove the file of a candidate, whose lease will expire");
+            if Clock.instant() >= expiry {
+                return false;
+            }
+            sleep(MARK_PAUSE).await;
+            marked = self.files.mark_as_left(names);
+        }
+        true
     }
 
     fn forget(&self, names: &Names) {
         // If the file stays, the next agent repeats the release, which does nothing.
-        let _ = self.files.remove(names);
+        self.uplink.owe(self.files.remove(names).result());
     }
 
-    /// Makes sure that no step is passed on under a candidate's identity again.
-    fn give_up(
-        &self,
-        table: &mut HashMap<String, Entry>,
-        local: &str,
-    ) -> io::Result<Option<Entry>> {
-        if let Some(entry) = table.get(local) {
-            self.files.mark_as_left(&entry.names).or_else(|_| self.files.remove(&entry.names))?;
-            entry.changed.notify_one();
-        }
-        Ok(table.remove(local))
+    /// Makes sure that no step is passed on under a candidate's identity again. That also holds
+    /// for the next agent once the returned write has succeeded.
+    fn give_up(&self, table: &mut HashMap<String, Entry>, local: &str) -> Option<(Entry, Written)> {
+        let entry = table.remove(local)?;
+        entry.changed.notify_one();
+        let marked = self.files.mark_as_left(&entry.names);
+        Some((entry, marked))
     }
 
     /// The caller holds the table until it has inserted the entry.
@@ -398,13 +455,10 @@ impl Candidates {
             AgentDuty::Stay(until) => return Some(until.map_or(ttl, |until| until.since(now))),
         };
 
-        if let Err(error) = self.give_up(&mut table, &names.local) {
-            log::warn!(%error, "cannot remove the file of a candidate, whose lease will expire");
-            return Some(ttl);
-        }
+        let (_, marked) = self.give_up(&mut table, &names.local)?;
         // Releases must not pile up while no member can be reached.
         if was_sent {
-            self.release(names.clone(), Some(departure), ttl);
+            self.release(names.clone(), marked, Some(departure), ttl);
         } else {
             self.forget(names);
         }
@@ -444,6 +498,6 @@ fn take_note(reply: &mut Reply) -> StepNote {
     note
 }
 
-fn file_error(error: io::Error) -> ApiError {
+fn file_error(error: String) -> ApiError {
     ApiError::unavailable(format!("the agent cannot change the files beside its socket: {error}"))
 }

@@ -99,7 +99,8 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
     raise_descriptor_limit();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.context("cannot start the runtime")?.block_on(async {
+    let runtime = runtime.context("cannot start the runtime")?;
+    let result = runtime.block_on(async {
         let mut signals = StopSignals::new().context("cannot listen for signals")?;
         // Tools send SIGHUP after they have replaced the token, which the agent notices by itself.
         let _hangup = signal(SignalKind::hangup()).context("cannot listen for signals")?;
@@ -118,7 +119,11 @@ fn start(given: &AgentOptions) -> Result<(), Failure> {
         let result = serving.await;
         cleanup.remove();
         Ok(result?)
-    })
+    });
+
+    // A read of the token may hang with its disk.
+    runtime.shutdown_background();
+    result
 }
 
 /// Opens the port for the users in the socket's group, and for those of `--http-uids`.

@@ -4,6 +4,7 @@ use std::io::BufReader;
 
 use rustix::process::Signal;
 
+use super::grants::until_granted;
 use super::port::one_voter;
 use crate::support::agents::{ALL, Agent, AgentCluster};
 use crate::support::harness::{signal, wait_until};
@@ -127,4 +128,66 @@ fn a_restarted_agent_lingers_for_an_earlier_lock_but_not_for_a_standby() {
     wait_until("the standby has left", || (post(member, STEP, "").status == 200).then_some(()));
     ask(&agent.socket, &format!("DELETE /v1/locks/x?token={token}"), &[], b"").expect(200);
     assert_exits(&mut agent);
+}
+
+#[test]
+fn a_detached_entry_does_not_shorten_the_wait_for_its_lease() {
+    let (site, mut agent) = start("1h");
+    let socket = &agent.socket;
+    let lease = &post(socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"];
+    post(socket, "/v1/locks/x?detach=true", &format!(r#"{{"lease": {lease}}}"#)).expect(200);
+
+    begin_to_linger(&agent);
+    let path = format!("/v1/leases/{}", lease.as_str().unwrap());
+    post(socket, &format!("{path}/keepalive"), "").expect(200);
+    ask(socket, &format!("DELETE {path}"), &[], b"").expect(200);
+    assert_exits(&mut agent);
+    post(site.cluster.socket(0), "/v1/locks/x?for=1h", "").expect(200);
+}
+
+/// Lets a caller give up on `release` during an outage, and `rival` take its place afterwards.
+fn check_abandoned_release(acquire: impl Fn(&Agent) -> String, rival: &str) {
+    let (mut site, mut agent) = start("1h");
+    let release = acquire(&agent);
+    site.cluster.nodes[0].kill();
+    let is_cut_off = || (get(&agent.socket, "/readyz").status == 503).then_some(());
+    wait_until("the agent has no member", is_cut_off);
+
+    let caller = send(&agent.socket, &request(&format!("DELETE {release}"), &[], b"")).unwrap();
+    // The agent has one thread, so it has read the release when it responds to later requests.
+    get(&agent.socket, "/healthz").expect(200);
+    begin_to_linger(&agent);
+    drop(caller);
+
+    site.cluster.run(0);
+    assert_exits(&mut agent);
+    until_granted(site.cluster.socket(0), rival);
+}
+
+#[test]
+fn a_leaders_abandoned_release_is_delivered() {
+    let acquire = |agent: &Agent| {
+        post(&agent.socket, STEP, "").expect(200);
+        "/v1/lead/x?id=a".to_owned()
+    };
+    check_abandoned_release(acquire, STEP);
+}
+
+#[test]
+fn the_abandoned_release_of_a_timed_lock_is_delivered() {
+    let lock = "/v1/locks/x?for=1h";
+    let acquire = |agent: &Agent| {
+        format!("/v1/locks/x?token={}", post(&agent.socket, lock, "").expect(200).json()["token"])
+    };
+    check_abandoned_release(acquire, lock);
+}
+
+#[test]
+fn an_abandoned_revocation_is_delivered() {
+    let acquire = |agent: &Agent| {
+        let lease = &post(&agent.socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"];
+        post(&agent.socket, "/v1/locks/x", &format!(r#"{{"lease": {lease}}}"#)).expect(200);
+        format!("/v1/leases/{}", lease.as_str().unwrap())
+    };
+    check_abandoned_release(acquire, "/v1/locks/x?for=1h");
 }

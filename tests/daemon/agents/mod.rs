@@ -5,6 +5,7 @@ mod defaults;
 mod failover;
 mod forwarding;
 mod grants;
+mod hung_disk;
 mod left_behind;
 mod limits;
 mod linger;
