@@ -1,6 +1,7 @@
 //! Lets the status and the metrics outlast a hung disk, although some problems are read from files.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorumd_client::messages::HealthNote;
@@ -15,6 +16,8 @@ pub(crate) struct FileNotes {
     last: watch::Sender<Vec<HealthNote>>,
     /// Locked during a read, so that a hung disk occupies only one thread.
     reading: Arc<Mutex<()>>,
+    /// True if the last wait has timed out. Nobody waits for the same read again.
+    was_late: AtomicBool,
 }
 
 impl FileNotes {
@@ -32,7 +35,10 @@ impl FileNotes {
             })
             .await
         };
-        let _ = timeout(READ_WITHIN, refreshed).await;
+        if !self.was_late.load(Ordering::Relaxed) || self.reading.try_lock().is_ok() {
+            let is_late = timeout(READ_WITHIN, refreshed).await.is_err();
+            self.was_late.store(is_late, Ordering::Relaxed);
+        }
         self.last.borrow().clone()
     }
 }

@@ -171,6 +171,17 @@ impl Subject {
             Facts::new(caller.groups(), caller.cgroup())
         })
     }
+
+    /// Reads nothing for a caller on the socket. Its control group would need a lock of the kernel,
+    /// for which any process that moves between control groups can make others wait.
+    fn is_in_group(&self, gid: u32) -> bool {
+        match &self.caller {
+            Some(caller) if !caller.is_user_only => {
+                caller.gid == gid || caller.supplementary_groups.contains(&gid)
+            }
+            _ => self.facts().groups.contains(&gid),
+        }
+    }
 }
 
 /// The rules in force.
@@ -466,7 +477,7 @@ impl Rule {
             return false;
         }
         uids.iter().all(|(first, last)| (*first..=*last).contains(&subject.uid))
-            && gids.iter().all(|gid| *gid != overflow.gid && subject.facts().groups.contains(gid))
+            && gids.iter().all(|gid| *gid != overflow.gid && subject.is_in_group(*gid))
             && unit.as_ref().is_none_or(|pattern| {
                 let unit = subject.facts().unit.as_deref();
                 unit.is_some_and(|unit| matches_glob(pattern.as_bytes(), unit.as_bytes()))

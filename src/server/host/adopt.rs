@@ -43,7 +43,7 @@ impl Bindings {
     /// state was read, which needs a leader. The leases are ended and adopted in the background.
     pub async fn adopt(&self, stored: Vec<(String, OwnedFd)>) {
         let node = self.node();
-        let lost = lost_leases::read(node);
+        let lost = lost_leases::read(node).await;
         tokio::spawn(lost_leases::record(node.clone(), lost.clone()));
 
         // Any lease that an earlier boot reported to a caller was committed before this barrier.

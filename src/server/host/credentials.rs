@@ -9,6 +9,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use nix::unistd::{Gid, User, getgrouplist};
+use tokio::task::block_in_place;
 
 use super::Caller;
 
@@ -17,7 +18,8 @@ impl Caller {
     /// groups of the user.
     pub fn groups(&self) -> BTreeSet<u32> {
         if self.is_user_only {
-            return groups_of_user(self.uid);
+            // The database of users may be on a disk or a server that hangs.
+            return block_in_place(|| groups_of_user(self.uid));
         }
         self.supplementary_groups.iter().copied().chain([self.gid]).collect()
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorumd_base::{LeaseId, log};
+use tokio::task::spawn_blocking;
 
 use crate::node::{Node, Topic};
 
@@ -17,8 +18,10 @@ fn path(node: &Node) -> PathBuf {
 }
 
 /// Returns the leases that earlier boots have lost.
-pub(super) fn read(node: &Node) -> BTreeSet<LeaseId> {
-    let text = std::fs::read_to_string(path(node)).unwrap_or_default();
+pub(super) async fn read(node: &Node) -> BTreeSet<LeaseId> {
+    let path = path(node);
+    let text = spawn_blocking(move || std::fs::read_to_string(path)).await;
+    let text = text.ok().and_then(Result::ok).unwrap_or_default();
     text.lines().filter_map(|line| u64::from_str_radix(line, 16).ok()).map(LeaseId).collect()
 }
 
@@ -36,7 +39,7 @@ pub(super) async fn record(node: Node, mut written: BTreeSet<LeaseId>) {
         if lost != written {
             let path = path(&node);
             let text = lost.iter().map(|it| format!("{it}\n")).collect();
-            match tokio::task::spawn_blocking(move || replace(&path, text)).await {
+            match spawn_blocking(move || replace(&path, text)).await {
                 Ok(Ok(())) => written = lost,
                 error => log::warn!(?error, "a restart may renew leases that were lost"),
             }

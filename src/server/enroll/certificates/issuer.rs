@@ -14,6 +14,7 @@ use quorumd_engine::replica::MemberStatus;
 use quorumd_engine::wire::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::Mutex;
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use super::keyring::{Keyring, Signer};
@@ -355,7 +356,7 @@ impl Issuer {
             JoinRefusal::NoAuthority
         })?;
         let file = self.options.borrow().roots.clone();
-        let roots = read_pem(&file).map_err(|error| {
+        let roots = block_in_place(|| read_pem(&file)).map_err(|error| {
             log::error!(%error, file = %file.display(), "cannot read the trusted roots");
             JoinRefusal::NoAuthority
         })?;

@@ -150,7 +150,7 @@ pub(super) async fn renew(
         None => request_certificate(node, &status, &key).await?,
     };
 
-    let trusted = read_pem(roots).map_err(|error| error.to_string())?;
+    let trusted = block_in_place(|| read_pem(roots)).map_err(|error| error.to_string())?;
     let key = key.key_pem();
     let credentials = Credentials::from_pem(&certificate, &key, &trusted, SystemTime::now());
     let credentials = credentials.map_err(|error| error.to_string())?;

@@ -118,7 +118,8 @@ async fn update_certificates(
         credentials.issuer().is_some_and(|pin| pin.to_string() == rotation.new_pin)
     };
 
-    let trusted = read_pem(&options.roots).map_err(|error| error.to_string())?;
+    let read = |file| block_in_place(|| read_pem(file)).map_err(|error| error.to_string());
+    let trusted = read(&options.roots)?;
     let pins: Vec<String> = Pin::of_pem(&trusted).iter().map(Pin::to_string).collect();
     let wanted = match rotation.phase {
         Phase::Issue | Phase::Trust if !pins.contains(&rotation.new_pin) => {
@@ -132,7 +133,7 @@ async fn update_certificates(
 
     if let Some(wanted) = wanted {
         check_successor(&rotation, &trusted)?;
-        let pair = read_pem(own).map_err(|error| error.to_string())?;
+        let pair = read(own)?;
         let credentials = Credentials::from_pem(&pair, &pair, &wanted, SystemTime::now());
         let credentials = credentials.map_err(|error| error.to_string())?;
         node.tls().accepts(&credentials).map_err(|error| error.to_string())?;

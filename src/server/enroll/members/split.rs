@@ -19,6 +19,7 @@ use quorumd_client::messages::Drained;
 use quorumd_engine::state::EpochStart;
 use quorumd_engine::wire::Overlap;
 use tokio::sync::watch;
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::enroll::state::store::{Change, Stored, find, now_ms};
@@ -165,7 +166,8 @@ pub(crate) fn dialed_note(status: &NodeStatus) -> Option<String> {
 
 /// Returns the time since the first start. Not every file system knows when a file was created.
 fn age(status: &NodeStatus) -> Duration {
-    let created = Path::new(&status.storage.data_dir).join("state.redb").metadata();
+    let file = Path::new(&status.storage.data_dir).join("state.redb");
+    let created = block_in_place(|| file.metadata());
     let age = created.and_then(|it| it.created()).ok().and_then(|at| at.elapsed().ok());
     age.unwrap_or_default().max(status.uptime.as_duration())
 }
