@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quorumd_base::log;
 use tokio::sync::watch;
 
-use super::refusal_log::RefusalLog;
 use super::usage::{CountUsage, Usage, UsageSource};
 use super::{AccessRules, Bindings, Denied, SharedIds};
 use crate::node::Node;
@@ -23,7 +22,6 @@ struct HostInner {
     /// The access rules in force. Each open stream receives new rules and checks its rights again.
     /// Only the newest value matters.
     access: watch::Sender<Arc<AccessRules>>,
-    refusals: RefusalLog,
     shared_ids: SharedIds,
     usage: UsageSource,
     awaiting_restart: watch::Sender<Vec<&'static str>>,
@@ -35,7 +33,6 @@ impl Host {
         warn_of_hidden_cgroups(&rules);
         let access = watch::Sender::new(Arc::new(rules));
         let bindings = Bindings::new(node.clone());
-        let refusals = RefusalLog::default();
         let usage = UsageSource::default();
         let shared_ids = SharedIds::default();
         let awaiting_restart = watch::Sender::default();
@@ -44,7 +41,6 @@ impl Host {
                 node,
                 bindings,
                 access,
-                refusals,
                 shared_ids,
                 usage,
                 awaiting_restart,
@@ -103,9 +99,11 @@ impl Host {
         self.shared.usage.0.get().map(|count| count()).unwrap_or_default()
     }
 
-    /// Logs that a caller was refused, at most once per second for each user.
+    /// Logs that a caller was refused. The names of keys and locks appear only at level `debug`.
     pub fn log_refusal(&self, denied: &Denied, pid: Option<u32>) {
-        self.shared.refusals.note(denied, pid, std::time::Instant::now());
+        let Denied { uid, what, name, rule } = denied;
+        log::debug!(uid, pid, what, name, rule, "a caller was refused");
+        log::warn!(uid, pid, what, rule, "the access rules refused a request");
     }
 }
 

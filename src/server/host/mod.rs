@@ -28,7 +28,6 @@ mod open_files;
 mod proc_files;
 mod process;
 mod quota;
-mod refusal_log;
 mod resource;
 mod shared_ids;
 mod target;

@@ -39,7 +39,6 @@ impl Node {
     pub(super) async fn record_contact(self) {
         let mut changes = self.follow(Topic::Status);
         let data_dir = PathBuf::from(&self.status().storage.data_dir);
-        let mut has_failed = false;
         loop {
             let status = self.status();
             if !status.replica.ready || status.replica.role == Role::Learner {
@@ -49,12 +48,9 @@ impl Node {
 
             let data_dir = data_dir.clone();
             let written = spawn_blocking(move || write(&data_dir, Clock.now().wall)).await;
-            if let Ok(Err(error)) = &written
-                && !has_failed
-            {
+            if let Ok(Err(error)) = written {
                 log::warn!(%error, "cannot write the file `{NAME}` in the data directory");
             }
-            has_failed = !matches!(written, Ok(Ok(())));
             sleep_at_most(CONTACT_INTERVAL.as_duration()).await;
         }
     }

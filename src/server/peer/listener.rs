@@ -24,12 +24,8 @@ pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut handshakes = Handshakes::new();
     loop {
-        let warn = |error: &io::Error| {
-            let reason = PeerError::Unreachable(error.kind());
-            if shared.refusals.record(reason, "accept", Instant::now()) {
-                log::warn!(%error, "cannot accept connections; raise LimitNOFILE");
-            }
-        };
+        let warn =
+            |error: &io::Error| log::warn!(%error, "cannot accept connections; raise LimitNOFILE");
         let (socket, from) = next_connection(|| listener.accept(), warn).await;
 
         // A `JoinSet` keeps finished tasks until they are joined.

@@ -1,18 +1,27 @@
 //! Writes log lines from a thread of its own, so that a stalled journal or file stops no renewal.
 //!
 //! The thread that logs normally waits for its line, which a crash then cannot lose. Once a line is
-//! late, nobody waits until the writer has caught up.
+//! late, nobody waits until the writer has caught up. Nor does anybody wait while writes are slow
+//! again and again, or a slow disk would delay the requests with every line.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::{Duration, Instant};
+
+use quorumd_base::lock;
 
 /// Lines that wait for the thread. More are dropped, and counted in a later line.
 const LINES_MAX: usize = 1_024;
 /// Longest wait for one line. The replica thread logs too, so this is below any election timeout.
 const LINE_WITHIN: Duration = Duration::from_millis(50);
+/// A write that takes this long has waited for a disk or a reader.
+const SLOW_WRITE: Duration = Duration::from_millis(10);
+/// Each slow write counts against the log for this long.
+const SLOW_WRITE_COST: Duration = Duration::from_secs(2);
+/// While more than this is left to count, nobody waits. A single slow write is ordinary.
+const COST_MAX: Duration = Duration::from_secs(6);
 /// Longest wait for the last lines at the end of the process.
 const FLUSH_WITHIN: Duration = Duration::from_secs(1);
 
@@ -30,6 +39,21 @@ pub(super) struct LogWriter {
 struct Backlog {
     is_late: AtomicBool,
     dropped: AtomicU64,
+    /// Until when slow writes count against the log.
+    counts_until: Mutex<Option<Instant>>,
+}
+
+impl Backlog {
+    fn is_slow(&self, now: Instant) -> bool {
+        self.is_late.load(Ordering::Relaxed)
+            || lock(&self.counts_until).is_some_and(|until| until > now + COST_MAX)
+    }
+
+    fn note_slow_write(&self, now: Instant) {
+        let mut until = lock(&self.counts_until);
+        let later = until.unwrap_or(now).max(now) + SLOW_WRITE_COST;
+        *until = Some(later.min(now + 2 * COST_MAX));
+    }
 }
 
 impl LogWriter {
@@ -46,14 +70,24 @@ impl LogWriter {
     }
 
     pub(super) fn write(&self, job: impl FnOnce() + Send + 'static) {
-        let is_late = self.backlog.is_late.load(Ordering::Relaxed);
-        self.write_within(if is_late { Duration::ZERO } else { LINE_WITHIN }, job);
+        let is_slow = self.backlog.is_slow(Instant::now());
+        self.write_within(if is_slow { Duration::ZERO } else { LINE_WITHIN }, job);
+    }
+
+    /// Waits briefly for the lines that are not written yet.
+    pub(super) fn flush(&self) {
+        self.write_within(FLUSH_WITHIN, || {});
     }
 
     fn write_within(&self, limit: Duration, job: impl FnOnce() + Send + 'static) {
         let (done, written) = sync_channel(1);
+        let backlog = Arc::clone(&self.backlog);
         let job = Box::new(move || {
+            let began = Instant::now();
             job();
+            if began.elapsed() >= SLOW_WRITE {
+                backlog.note_slow_write(Instant::now());
+            }
             // The thread that logs may no longer wait.
             let _ = done.send(());
         });
@@ -81,11 +115,6 @@ fn run(queue: &Receiver<Job>, backlog: &Backlog) {
         }
         backlog.is_late.store(false, Ordering::Relaxed);
     }
-}
-
-/// Waits briefly for the lines that are not written yet.
-pub fn flush_log() {
-    LOG_WRITER.write_within(FLUSH_WITHIN, || {});
 }
 
 /// Standard error, behind the log writer. Each write is one line.
@@ -126,5 +155,16 @@ mod tests {
 
         drop((stall, log));
         assert!(lines.iter().eq(0..LINES_MAX));
+    }
+
+    #[test]
+    fn nobody_waits_for_a_log_that_is_often_slow_until_it_has_recovered() {
+        let (backlog, now) = (Backlog::default(), Instant::now());
+        backlog.note_slow_write(now);
+        assert!(!backlog.is_slow(now));
+
+        (0..1_000).for_each(|_| backlog.note_slow_write(now));
+        assert!(backlog.is_slow(now));
+        assert!(!backlog.is_slow(now + COST_MAX));
     }
 }

@@ -1,9 +1,11 @@
 //! Decides where log lines are written, and in what form.
 //!
-//! The code that emits an event decides its level.
+//! The code that emits an event decides its level. It need not care how often a warning recurs,
+//! because `repeats.rs` limits that for all of them.
 
 mod journal;
 mod log_writer;
+mod repeats;
 
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::MetadataExt;
@@ -17,8 +19,8 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 use journal::Journal;
-use log_writer::Stderr;
-pub use log_writer::flush_log;
+use log_writer::{LOG_WRITER, Stderr};
+use repeats::LimitRepeats;
 
 /// Name of the environment variable that overrides the level with directives, such as
 /// `info,quorumd::raft=debug`.
@@ -95,17 +97,24 @@ pub struct LogControl {
 /// Starts logging for the whole process. Must be called once, before other threads start.
 pub fn init_logging(options: LogOptions) -> Result<LogControl, LoggingError> {
     let (filter, handle) = reload::Layer::new(filter(options.level)?);
-    tracing_subscriber::registry().with(filter).with(sink(options.format)?).try_init()?;
+    let sink = sink(options.format)?;
+    tracing_subscriber::registry().with(filter).with(LimitRepeats).with(sink).try_init()?;
 
     // A panic aborts the process, and the last lines may explain it.
     let report_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        flush_log();
+        LOG_WRITER.flush();
         report_panic(panic);
     }));
 
     let by_environment = std::env::var_os(FILTER_VARIABLE).is_some();
     Ok(LogControl { filter: if by_environment { None } else { Some(handle) } })
+}
+
+/// Logs the counts of repeated warnings, and waits briefly for the lines that are not written yet.
+pub fn flush_log() {
+    repeats::report_all();
+    LOG_WRITER.flush();
 }
 
 impl LogControl {

@@ -3,6 +3,7 @@
 mod clients;
 mod defaults;
 mod failover;
+mod floods;
 mod forwarding;
 mod grants;
 mod hung_disk;

@@ -40,7 +40,6 @@ const RETRY_PART: u32 = 20;
 
 /// Renews the certificate whenever it is due and the configuration requests that. Never returns.
 pub(crate) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
-    let mut has_failed = false;
     loop {
         keyring.clock_steps.observe(Instant::now(), SystemTime::now());
         let options = live.borrow_and_update().clone();
@@ -48,10 +47,9 @@ pub(crate) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions
             Some(own) => renew_if_due(&node, &keyring, own, &options.roots).await,
             None => (Renewal::ByHand, CHECK_INTERVAL_MAX),
         };
-        if let (Renewal::Failed(reason), false) = (&renewal, has_failed) {
+        if let Renewal::Failed(reason) = &renewal {
             log::warn!(reason, "cannot renew the certificate of this node; retrying");
         }
-        has_failed = matches!(renewal, Renewal::Failed(_));
         node.tls().set_renewal(renewal);
         tokio::select! {
             () = sleep_at_most(wait.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)) => {}

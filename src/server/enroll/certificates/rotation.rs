@@ -61,11 +61,9 @@ pub(crate) async fn follow(
                 start_next_phase(&node, &keyring).await
             };
             let reason = done.await.err();
-            let before = failure.send_replace(reason.clone());
+            failure.send_replace(reason.clone());
             if let Some(reason) = reason {
-                if before.as_ref() != Some(&reason) {
-                    log::warn!(reason, "cannot update certificates; retrying");
-                }
+                log::warn!(reason, "cannot update certificates; retrying");
                 sleep(RETRY_DELAY).await;
             }
         }

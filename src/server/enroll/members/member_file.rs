@@ -169,7 +169,6 @@ pub(crate) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<St
 /// Keeps the file up to date. Never returns.
 pub(crate) async fn keep(node: Node, mut options: LiveOptions) {
     let mut follower = node.follow(Topic::Status);
-    let mut has_failed = false;
     loop {
         let file = options.borrow_and_update().member_file.clone();
         let status = node.status();
@@ -177,13 +176,9 @@ pub(crate) async fn keep(node: Node, mut options: LiveOptions) {
         let recorded = status.replica.membership.clone();
 
         let updated = tokio::task::spawn_blocking(move || file.update(&status).map(drop)).await;
-        let error = updated.ok().and_then(Result::err);
-        if let Some(error) = &error
-            && !has_failed
-        {
+        if let Ok(Err(error)) = updated {
             log::warn!("this host cannot remember its cluster: {error}");
         }
-        has_failed = error.is_some();
 
         sleep(pause).await;
         // The status also changes in an election, when the host has more urgent work.

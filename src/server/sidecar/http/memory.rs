@@ -342,7 +342,7 @@ impl Account {
     ) -> Result<Room, NoRoom> {
         let room = timeout_at(deadline, self.take(lane, bytes)).await;
         room.map_err(|_| {
-            lane.report_timeout(self.consumer);
+            Lane::report_timeout(self.consumer);
             NoRoom
         })
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
@@ -106,8 +105,6 @@ pub struct Lane {
     shares: Mutex<BTreeMap<Consumer, Weak<Semaphore>>>,
     unsent: Mutex<Vec<Weak<Unsent>>>,
     contents: Mutex<Vec<Weak<Content>>>,
-    /// True if the last wait has timed out.
-    is_jammed: AtomicBool,
 }
 
 impl Lane {
@@ -129,7 +126,6 @@ impl Lane {
             shares: Mutex::new(BTreeMap::new()),
             unsent: Mutex::new(Vec::new()),
             contents: Mutex::new(Vec::new()),
-            is_jammed: AtomicBool::new(false),
         }
     }
 
@@ -152,7 +148,6 @@ impl Lane {
         let of_share = self.wait(of_share, Some(consumer)).await;
         let of_lane = self.wait(self.free.acquire_many(kib), None).await;
 
-        self.is_jammed.store(false, Ordering::Relaxed);
         Room::InLane {
             lane: self,
             of_lane: of_lane.expect("a lane is never closed"),
@@ -204,11 +199,8 @@ impl Lane {
             .collect()
     }
 
-    /// Logs the first of a series of timeouts.
-    pub(super) fn report_timeout(&self, consumer: Consumer) {
-        if self.is_jammed.swap(true, Ordering::Relaxed) {
-            return;
-        }
+    /// Logs that a request has waited in vain.
+    pub(super) fn report_timeout(consumer: Consumer) {
         let (uid, pid) = match consumer {
             Consumer::Process { uid, pid } => (Some(uid), pid),
             Consumer::Connection(_) => (None, None),
