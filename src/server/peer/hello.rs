@@ -465,7 +465,8 @@ fn is_introduction_by_incumbent(shared: &LinkContext, hello: &Hello, dialer: Rem
 }
 
 /// Acknowledgements on the link can overtake an introduction, whose claim then looks rolled back.
-/// The hello of the link has already proved that this daemon is not.
+/// The link's own hello has passed that check. A copy with the same boot and IP address is accepted
+/// too while the old link lingers, but an introduction gives it no link.
 fn authorize_incumbent(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
     match authorize(peer_auth, hello) {
         HelloAnswer::Refused(HelloRefusal::RolledBack) => {
