@@ -9,6 +9,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use nix::unistd::{Gid, User, getgrouplist};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
 use super::Caller;
@@ -19,7 +20,7 @@ impl Caller {
     pub fn groups(&self) -> BTreeSet<u32> {
         if self.is_user_only {
             // The database of users may be on a disk or a server that hangs.
-            return block_in_place(|| groups_of_user(self.uid));
+            return off_serving_threads(|| groups_of_user(self.uid));
         }
         self.supplementary_groups.iter().copied().chain([self.gid]).collect()
     }
@@ -28,7 +29,17 @@ impl Caller {
     pub fn cgroup(&self) -> Option<String> {
         let process = self.process.as_ref()?;
         let read_cgroups = |pid| fs::read_to_string(format!("/proc/{pid}/cgroup"));
-        cgroup_of(&process.read_while_alive(read_cgroups).ok()?)
+        // The read needs a lock of the kernel, which is held while any process changes its group.
+        cgroup_of(&off_serving_threads(|| process.read_while_alive(read_cgroups)).ok()?)
+    }
+}
+
+/// Runs a read that may hang, while another thread serves the other requests. A runtime with a
+/// single thread cannot hand them over, so an agent calls this only from `spawn_blocking`.
+pub(super) fn off_serving_threads<T>(read: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|it| it.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => block_in_place(read),
+        _ => read(),
     }
 }
 
@@ -110,7 +121,12 @@ fn maps_all(map: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{cgroup_of, maps_all, unit_of};
+    use super::{cgroup_of, maps_all, off_serving_threads, unit_of};
+
+    #[tokio::test]
+    async fn a_runtime_with_a_single_thread_can_read_too() {
+        assert_eq!(off_serving_threads(|| 7), 7);
+    }
 
     #[test]
     fn a_control_group_is_a_path_that_this_daemon_sees() {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorumd_base::{Token, lock};
 
+use super::credentials::off_serving_threads;
 use super::{Process, ProcessIdentity};
 
 /// How long a finding lasts after its last evidence.
@@ -34,18 +35,28 @@ struct Callers {
 impl SharedIds {
     /// Notes that this process was granted a step with this token.
     pub fn granted(&self, token: Token, process: &Process) {
+        self.note(token, process.identity(), || container(process));
+    }
+
+    fn note(
+        &self,
+        token: Token,
+        process: &ProcessIdentity,
+        container: impl FnOnce() -> Option<String>,
+    ) {
+        if lock(&self.0).get(&token).is_some_and(|it| it.processes.back() == Some(process)) {
+            return;
+        }
+        // This cannot wait until after the response, with which a script's process exits.
+        let container = off_serving_threads(container);
+
         let mut leaders = lock(&self.0);
         if leaders.len() >= LEADERS_MAX && !leaders.contains_key(&token) {
             leaders.pop_first();
         }
         let callers = leaders.entry(token).or_default();
-        if callers.processes.back() == Some(process.identity()) {
-            return;
-        }
-
-        let process_returns = returns(&mut callers.processes, process.identity().clone());
-        let container_returns =
-            container(process).is_some_and(|it| returns(&mut callers.containers, it));
+        let process_returns = returns(&mut callers.processes, process.clone());
+        let container_returns = container.is_some_and(|it| returns(&mut callers.containers, it));
         if process_returns || container_returns {
             callers.shared_at = Some(Instant::now());
         }
@@ -76,4 +87,27 @@ fn container(process: &Process) -> Option<String> {
         Ok(fs::read_to_string(format!("/proc/{pid}/cgroup"))? + &namespace.to_string_lossy())
     };
     process.read_while_alive(read).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_read_that_hangs_stops_no_other_request_and_is_not_repeated() {
+        let ids = Arc::new(SharedIds::default());
+        let process = Process::open(std::process::id()).unwrap();
+        let serving = tokio::spawn(async move {
+            ids.note(Token(1), process.identity(), || {
+                let (ids, (done, served)) = (ids.clone(), mpsc::channel());
+                tokio::spawn(async move { done.send(ids.tokens()) });
+                served.recv_timeout(Duration::from_secs(20)).expect("another request is served");
+                None
+            });
+            ids.note(Token(1), process.identity(), || panic!("the process is known"));
+        });
+        serving.await.unwrap();
+    }
 }
