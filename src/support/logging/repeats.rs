@@ -1,7 +1,8 @@
 //! Keeps a lasting condition or a caller from filling the log with warnings and errors.
 //!
-//! The same line is logged three times. After that it is only counted, and the count is logged at
-//! growing intervals. Lines that differ are distinct events, and do not displace each other.
+//! A line is only counted once it has recurred more quickly, or more often without a break, than a
+//! person would cause it. The count is logged at growing intervals, and when the line has stopped.
+//! Lines that differ are distinct events, and do not displace each other.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write};
@@ -16,10 +17,14 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
-/// How often the same line is logged before it is only counted.
-const LOGGED_MAX: u64 = 3;
+/// A line that recurs within this time comes in quick succession.
+const QUICK: Duration = Duration::from_secs(3);
+/// How often a line is logged in quick succession.
+const QUICK_MAX: u64 = 8;
+/// How often a line is logged at any pace, until it is new again.
+const LOGGED_MAX: u64 = 60;
 /// A line that has not occurred for this long is new again.
-const FORGET_AFTER: Duration = Duration::from_secs(10 * 60);
+const FORGET_AFTER: Duration = Duration::from_secs(2 * 60);
 /// The time until a count is logged doubles from the first of these to the second.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
@@ -123,10 +128,27 @@ struct Statement {
 
 /// The occurrences of one line.
 struct Series {
-    occurrences: u64,
+    logged: u64,
+    /// How many of the latest occurrences came in quick succession.
+    quick: u64,
     last_at: Instant,
     pause: Duration,
     count: Option<Count>,
+}
+
+impl Series {
+    fn new(now: Instant, count: Option<Count>) -> Self {
+        Self { logged: 0, quick: 0, last_at: now, pause: FIRST_PAUSE, count }
+    }
+
+    fn ends_at(&self) -> Instant {
+        self.last_at + FORGET_AFTER
+    }
+
+    /// Returns when the count must be logged, if there is one.
+    fn due(&self) -> Option<Instant> {
+        Some(self.count.as_ref()?.due.min(self.ends_at()))
+    }
 }
 
 /// The occurrences that were held back, and have not been reported.
@@ -146,15 +168,19 @@ enum Verdict {
 
 impl Statement {
     fn note(&mut self, line: Line, level: Level, now: Instant) -> Verdict {
-        self.lines.retain(|_, it| it.count.is_some() || now < it.last_at + FORGET_AFTER);
+        self.lines.retain(|_, it| it.count.is_some() || now < it.ends_at());
         let identity = Some(line.identity.finish());
         let is_told_apart = self.lines.len() < LINES_MAX || self.lines.contains_key(&identity);
-        let new = Series { occurrences: 0, last_at: now, pause: FIRST_PAUSE, count: None };
-        let series = self.lines.entry(identity.filter(|_| is_told_apart)).or_insert(new);
+        let series = self.lines.entry(identity.filter(|_| is_told_apart));
+        let series = series.or_insert_with(|| Series::new(now, None));
+        if now >= series.ends_at() {
+            *series = Series::new(now, series.count.take());
+        }
 
-        series.occurrences += 1;
+        series.quick = if now < series.last_at + QUICK { series.quick + 1 } else { 1 };
         series.last_at = now;
-        if series.occurrences <= LOGGED_MAX {
+        if series.quick <= QUICK_MAX && series.logged < LOGGED_MAX {
+            series.logged += 1;
             return Verdict::Log;
         }
         if let Some(count) = &mut series.count {
@@ -168,11 +194,12 @@ impl Statement {
     }
 
     fn next_due(&self) -> Option<Instant> {
-        self.lines.values().filter_map(|it| Some(it.count.as_ref()?.due)).min()
+        self.lines.values().filter_map(Series::due).min()
     }
 
     fn take_counts(&mut self, due_by: Instant) -> impl Iterator<Item = Count> {
-        self.lines.values_mut().filter_map(move |it| it.count.take_if(|count| count.due <= due_by))
+        let is_due = move |it: &&mut Series| it.due().is_some_and(|due| due <= due_by);
+        self.lines.values_mut().filter(is_due).filter_map(|it| it.count.take())
     }
 }
 
@@ -198,7 +225,7 @@ mod tests {
                 total += times;
             }
         }
-        assert!((24..40).contains(&lines), "{lines}");
+        assert!((24..45).contains(&lines), "{lines}");
 
         let due = statement.next_due().unwrap();
         total += statement.take_counts(due).map(|it| it.times).sum::<u64>();
@@ -206,10 +233,42 @@ mod tests {
         assert!(is_logged(&mut statement, 0, due + FORGET_AFTER), "it is new again");
     }
 
+    /// Returns how many occurrences are logged at once, of `times` with `pause` between them.
+    fn logged_of(times: u32, pause: Duration) -> usize {
+        let (mut statement, start) = (Statement::default(), Instant::now());
+        (0..times).filter(|time| is_logged(&mut statement, 0, start + pause * *time)).count()
+    }
+
+    #[test]
+    fn each_event_at_a_human_pace_is_logged() {
+        assert_eq!(logged_of(6, Duration::from_millis(700)), 6);
+        assert_eq!(logged_of(50, Duration::from_secs(5)), 50);
+        assert_eq!(logged_of(500, Duration::from_secs(180)), 500);
+    }
+
+    #[test]
+    fn a_condition_that_recurs_slowly_is_limited_too() {
+        assert_eq!(logged_of(10_000, Duration::from_secs(2)), 8);
+        assert_eq!(logged_of(10_000, Duration::from_secs(10)), 60);
+    }
+
+    #[test]
+    fn a_long_incident_hides_neither_its_end_nor_the_next_one() {
+        let (mut statement, mut now) = (Statement::default(), Instant::now());
+        for _ in 0..4_000 {
+            now += Duration::from_secs(1);
+            statement.take_counts(now).for_each(drop);
+            is_logged(&mut statement, 0, now);
+        }
+        now += Duration::from_secs(2 * 60);
+        assert_eq!(statement.next_due(), Some(now));
+        assert!(is_logged(&mut statement, 0, now));
+    }
+
     #[test]
     fn a_flood_of_one_line_hides_no_other() {
         let (mut statement, now) = (Statement::default(), Instant::now());
-        assert_eq!((0..5_000).filter(|_| is_logged(&mut statement, 0, now)).count(), 3);
+        assert_eq!((0..5_000).filter(|_| is_logged(&mut statement, 0, now)).count(), 8);
         assert!((1..LINES_MAX).all(|value| is_logged(&mut statement, value, now)));
     }
 
@@ -217,7 +276,7 @@ mod tests {
     fn a_flood_of_different_lines_is_bounded_too() {
         let (mut statement, now) = (Statement::default(), Instant::now());
         let logged = (0..2_000).filter(|value| is_logged(&mut statement, *value, now)).count();
-        assert_eq!((logged, statement.lines.len()), (LINES_MAX + 3, LINES_MAX + 1));
+        assert_eq!((logged, statement.lines.len()), (LINES_MAX + 8, LINES_MAX + 1));
 
         let count = statement.take_counts(now + FIRST_PAUSE).next().unwrap();
         assert_eq!((count.times, count.last.as_str()), (2_000 - logged as u64, "1999"));
