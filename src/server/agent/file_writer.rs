@@ -3,30 +3,31 @@
 //! The changes are made one at a time, in the order of the calls, and whether or not anybody still
 //! waits for them. So a slow write cannot overtake a later one, even if its request is cancelled.
 
-use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
+use std::{io, thread};
 
 use quorumd_base::{lock, log};
 use quorumd_engine::replica::Kept;
-use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::step_files::{Names, StepFiles};
 
 /// With so many changes in the queue, no candidate is stored. Each other change follows a stored
 /// candidate, so this bounds the queue.
 const QUEUED_MAX: usize = 8_192;
-/// The time that the disk gets to mark the directory as used. No grant is unsafe without the mark.
-const MARK_WITHIN: Duration = Duration::from_millis(100);
+/// The time that the disk gets for a change without which no grant is unsafe.
+pub(super) const OPTIONAL_WITHIN: Duration = Duration::from_millis(100);
+/// A change that takes longer is logged. It may hold up a release for which no caller waits.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 type Change = Box<dyn FnOnce(&StepFiles) + Send>;
 
 /// The only way to the directory while the agent serves.
 pub(super) struct FileWriter {
-    queue: mpsc::UnboundedSender<Change>,
+    queue: mpsc::Sender<Change>,
     queued: Arc<AtomicUsize>,
     /// The mark, and until when requests wait for it.
     mark: Mutex<Option<(Written, Instant)>>,
@@ -37,13 +38,9 @@ pub(super) struct FileWriter {
 pub(super) struct Written(watch::Receiver<Option<Result<(), String>>>);
 
 impl Written {
-    /// Stands for a file that was found at the start.
-    pub(super) fn already() -> Self {
-        Self(watch::channel(Some(Ok(()))).1)
-    }
-
-    pub(super) fn has_failed(&self) -> bool {
-        matches!(*self.0.borrow(), Some(Err(_)))
+    /// Returns `None` while the change is under way.
+    pub(super) fn has_succeeded(&self) -> Option<bool> {
+        self.0.borrow().as_ref().map(Result::is_ok)
     }
 
     pub(super) async fn result(mut self) -> Result<(), String> {
@@ -53,25 +50,19 @@ impl Written {
 }
 
 impl FileWriter {
-    pub(super) fn start(files: StepFiles) -> Self {
-        let (queue, mut changes) = mpsc::unbounded_channel::<Change>();
-        let files = Arc::new(files);
-        tokio::spawn(async move {
-            while let Some(change) = changes.recv().await {
-                let files = files.clone();
-                // After a panic, the change reports a failure.
-                let _ = spawn_blocking(move || change(&files)).await;
-            }
-        });
-        Self { queue, queued: Arc::default(), mark: Mutex::default() }
+    pub(super) fn start(files: StepFiles) -> io::Result<Self> {
+        let (queue, changes) = mpsc::channel::<Change>();
+        let work = move || changes.into_iter().for_each(|change| change(&files));
+        thread::Builder::new().name("files".to_owned()).spawn(work)?;
+        Ok(Self { queue, queued: Arc::default(), mark: Mutex::default() })
     }
 
     /// Precedes each request for a grant. Without the mark, a restart lets that grant last its TTL.
     pub(super) async fn mark_as_used(&self) {
         let (written, deadline) = {
             let mut mark = lock(&self.mark);
-            mark.take_if(|(written, _)| written.has_failed());
-            let write = || (self.submit(StepFiles::mark_as_used), Instant::now() + MARK_WITHIN);
+            mark.take_if(|(written, _)| written.has_succeeded() == Some(false));
+            let write = || (self.submit(StepFiles::mark_as_used), Instant::now() + OPTIONAL_WITHIN);
             mark.get_or_insert_with(write).clone()
         };
         let _ = timeout_at(deadline, written.result()).await;
@@ -102,9 +93,10 @@ impl FileWriter {
         self.submit(move |files| files.mark_as_left(&names).or_else(|_| files.remove(&names)))
     }
 
-    pub(super) fn remove(&self, names: &Names) -> Written {
+    /// Removes a marked file. If it stays, the next agent repeats the release, which does nothing.
+    pub(super) fn remove(&self, names: &Names) {
         let names = names.clone();
-        self.submit(move |files| files.remove(&names))
+        self.submit(move |files| files.remove(&names));
     }
 
     fn submit(
@@ -114,12 +106,23 @@ impl FileWriter {
         let (done, written) = watch::channel(None);
         let queued = self.queued.clone();
         queued.fetch_add(1, Ordering::Relaxed);
-        // This fails only if the runtime stops, which `Written` then reports.
+        // This fails only if the thread has ended, which `Written` then reports.
         let _ = self.queue.send(Box::new(move |files| {
             let result = change(files).map_err(|error| error.to_string());
             queued.fetch_sub(1, Ordering::Relaxed);
             done.send_replace(Some(result));
         }));
-        Written(written)
+
+        let written = Written(written);
+        let in_time = timeout(WARN_AFTER, written.clone().result());
+        tokio::spawn(async {
+            if in_time.await.is_err() {
+                log::warn!(
+                    "the disk with the files beside the socket does not respond, so candidates \
+                     can neither join nor leave"
+                );
+            }
+        });
+        written
     }
 }

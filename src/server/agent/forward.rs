@@ -231,26 +231,35 @@ impl Uplink {
     }
 
     /// Sends a release until a member has decided it, or until the lease has expired anyway. A
-    /// cluster that was down starts its leases again, so that time does not count.
-    pub(super) fn release(self: Arc<Self>, call: Call, ttl: Span) -> impl Future<Output = ()> {
+    /// cluster that was down starts its leases again, so that time does not count. Returns the
+    /// status of the decision.
+    pub(super) fn release(
+        self: Arc<Self>,
+        call: Call,
+        ttl: Span,
+    ) -> impl Future<Output = Option<StatusCode>> {
         // A stopping agent must see the release even before its task has run.
         let pending = self.releases.clone().try_read_owned();
         async move {
             let mut left = ttl;
-            while left > Span::ZERO && !self.is_confirmed(&call).await {
+            while left > Span::ZERO {
+                if let Some(status) = self.decision(&call).await {
+                    return Some(status);
+                }
                 sleep(jittered(RELEASE_PAUSE)).await;
                 if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
                     left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
                 }
             }
             drop(pending);
+            None
         }
     }
 
-    /// Sends a release once, and returns true if a member has decided it.
-    pub(super) async fn is_confirmed(&self, call: &Call) -> bool {
+    /// Sends a release once, and returns the status if a member has decided it.
+    pub(super) async fn decision(&self, call: &Call) -> Option<StatusCode> {
         let call = Call { arrived: Clock.moment(), ..call.clone() };
-        self.forward(&call).await.is_ok_and(|(reply, _)| is_decided(reply.status()))
+        Some(self.forward(&call).await.ok()?.0.status()).filter(|status| is_decided(*status))
     }
 
     /// Lets a member serve a survey. One that refuses it is too old to know owners.

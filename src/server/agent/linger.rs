@@ -2,9 +2,9 @@
 //!
 //! Steps and timed locks have their own tables. Leases that callers renew themselves are noted
 //! here, from the responses that pass by. These notes decide only when the agent exits, how
-//! urgently it dials, and which abandoned revocations it delivers.
+//! urgently it dials, and which revocations it takes over.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub(super) struct Linger {
     has_begun: watch::Sender<bool>,
     /// Until when the caller of each lease needs the agent.
     leases: Mutex<HashMap<u64, Instant>>,
+    /// The leases whose revocation the agent is delivering.
+    revoking: Mutex<HashSet<u64>>,
     /// Each open request of a holder has this for reading, because a release must not be cut off.
     holder_requests: RwLock<()>,
 }
@@ -128,9 +130,17 @@ impl Linger {
         }
     }
 
-    /// Forgets a lease whose caller has left. Returns false if no caller was known to have it.
-    pub(super) fn forget(&self, id: &str) -> bool {
-        u64::from_str_radix(id, 16).is_ok_and(|lease| self.leases().remove(&lease).is_some())
+    /// Returns true if the agent must deliver the revocation of a lease: a caller was known to have
+    /// it, and no delivery is under way. [`end_delivery`](Self::end_delivery) must follow then.
+    pub(super) fn begin_delivery(&self, id: &str) -> bool {
+        let Ok(lease) = u64::from_str_radix(id, 16) else { return false };
+        self.leases().contains_key(&lease) && lock(&self.revoking).insert(lease)
+    }
+
+    pub(super) fn end_delivery(&self, id: &str) {
+        if let Ok(lease) = u64::from_str_radix(id, 16) {
+            lock(&self.revoking).remove(&lease);
+        }
     }
 
     /// Returns true if a lease is valid, or a renewal or release is open. After a restart, only

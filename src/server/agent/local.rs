@@ -334,21 +334,33 @@ impl Agent {
                 }
                 Ok(reply)
             }
-            Relay::Revoke => {
-                // No lease id is used twice, so a late revocation ends nothing else.
-                let take_over = || {
-                    if linger.forget(name) {
-                        uplink.owe(uplink.clone().release(call.clone(), limits::TTL_MAX));
-                    }
-                };
-                let reply = uplink.forward_release(&call, take_over).await?;
-                if matches!(reply.status(), StatusCode::OK | StatusCode::NOT_FOUND) {
-                    linger.note_end(name);
-                }
-                Ok(reply)
-            }
+            Relay::Revoke => self.revoke(name, &call).await,
             Relay::Once | Relay::Again | Relay::Lease => Ok(uplink.forward(&call).await?.0),
         }
+    }
+
+    /// `DELETE /v1/leases/{id}`
+    async fn revoke(&self, id: &str, call: &Call) -> Result<Reply, ApiError> {
+        let has_ended = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
+        // No lease id is used twice, so a late revocation ends nothing else.
+        let take_over = || {
+            if !self.grants.linger.begin_delivery(id) {
+                return;
+            }
+            let delivery = self.uplink.clone().release(call.clone(), limits::TTL_MAX);
+            let (grants, id) = (self.grants.clone(), id.to_owned());
+            self.uplink.owe(async move {
+                if delivery.await.is_some_and(has_ended) {
+                    grants.linger.note_end(&id);
+                }
+                grants.linger.end_delivery(&id);
+            });
+        };
+        let reply = self.uplink.forward_release(call, take_over).await?;
+        if has_ended(reply.status()) {
+            self.grants.linger.note_end(id);
+        }
+        Ok(reply)
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) async fn respond(
 
     // If the request overtook this report, neither of the two numbers could end the lock.
     if let Some(report) = owed
-        && !locks.uplink.is_confirmed(&report).await
+        && locks.uplink.decision(&report).await.is_none()
     {
         return Err(ApiError::outcome_unknown("no member has settled the earlier request yet"));
     }
@@ -339,11 +339,12 @@ impl Locks {
         };
         let record = table.remove(number)?;
         let report = record.report(given_up?);
-        self.uplink.owe(self.deliver(&mut table, number, record.references().collect(), report));
+        let delivery = self.deliver(&mut table, number, record.references().collect(), report);
+        self.uplink.owe(async { _ = delivery.await });
         None
     }
 
-    /// Delivers the release of a caller that has not waited for the response.
+    /// Delivers the release of a caller that has not learned its result.
     fn take_over(self: &Arc<Self>, name: &str, token: Token, release: &Call) {
         let mut table = self.table();
         let Some(&number) = table.by_token.get(&token) else { return };
@@ -355,29 +356,34 @@ impl Locks {
         let delivery = self.deliver(&mut table, number, references, release.clone());
         let locks = self.clone();
         self.uplink.owe(async move {
-            delivery.await;
-            locks.released(token);
+            if delivery.await {
+                locks.released(token);
+            }
         });
     }
 
     /// Sends the end of a lock until it is decided. No request under `references` overtakes it.
+    /// Returns false if a member has refused it.
     fn deliver(
         self: &Arc<Self>,
         table: &mut Table,
         number: u64,
         references: Vec<Reference>,
         end: Call,
-    ) -> impl Future<Output = ()> + use<> {
+    ) -> impl Future<Output = bool> + use<> {
         table.owed.extend(references.iter().map(|it| (it.clone(), (number, end.clone()))));
         let locks = self.clone();
         async move {
-            locks.uplink.clone().release(end, limits::TTL_MAX).await;
+            let status = locks.uplink.clone().release(end.clone(), limits::TTL_MAX).await;
+            // The agent's own report may have replaced a caller's release.
+            let is_this = |(of, call): &(u64, Call)| *of == number && call.path == end.path;
             let owed = &mut locks.table().owed;
             for reference in references {
-                if owed.get(&reference).is_some_and(|(of, _)| *of == number) {
+                if owed.get(&reference).is_some_and(is_this) {
                     owed.remove(&reference);
                 }
             }
+            status.is_some_and(|it| it.is_success())
         }
     }
 

@@ -8,13 +8,14 @@
 //! |---|---|
 //! | `local.rs` | serves the connections of callers |
 //! | `steps.rs` | names the candidates of `/v1/lead`, and lets them leave |
-//! | `step_files.rs`, `file_writer.rs` | keeps the candidates for the next start |
+//! | `candidate_file.rs`, `file_writer.rs`, `step_files.rs` | keeps the candidates for a restart |
 //! | `locks.rs` | ends timed locks on time |
 //! | `linger.rs`, `owed.rs` | serves the remaining holders and sends releases after a stop signal |
 //! | `token_file.rs` | reads the token again |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
 //! | `uplink.rs`, `search.rs`, `dial.rs`, `names.rs` | keeps a connection to a ready member |
 
+mod candidate_file;
 mod dial;
 mod file_writer;
 mod forward;
@@ -86,7 +87,7 @@ impl Grants {
             return;
         }
         while self.candidates.survey_resumed().await
-            || inherited::survey(|it| uplink.clone().survey(it), None).await.next_end_ms.is_some()
+            || uplink.until_surveyed(None, None).await.next_end_ms.is_some()
         {
             tokio::time::sleep(inherited::PAUSE_MIN).await;
         }
@@ -126,13 +127,16 @@ pub async fn serve(
     let uplink = Arc::new(Uplink::new());
     let files = StepFiles::open(&options.directory)?;
     let (has_predecessor, found) = (files.is_used()?, files.load()?);
-    let files = Arc::new(FileWriter::start(files));
+    let files = Arc::new(FileWriter::start(files)?);
     let candidates = Candidates::resume(found, files.clone(), uplink.clone());
     let (locks, linger, requested) = (Locks::new(uplink.clone()), Linger::default(), Notify::new());
     let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor, requested });
 
     let surveying = uplink.clone();
-    let ending = inherited::end_grants(move |it| surveying.clone().serve_survey(it));
+    let ending = inherited::end_grants(move |survey| {
+        let uplink = surveying.clone();
+        async move { Some(uplink.until_surveyed(None, survey.exited).await) }
+    });
     let serving =
         local::serve(uplink.clone(), grants.clone(), sockets, options.linger, stop_signal);
     tokio::select! {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
+use quorumd_client::messages::Code;
 use quorumd_engine::replica::{Inheritance, Survey};
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::forward::{Call, Reply};
@@ -28,15 +29,12 @@ impl<F: FnOnce()> Drop for OnDrop<F> {
 
 impl Uplink {
     /// Runs the delivery of a release in the background. It is owed from this call on.
-    pub(super) fn owe<T: Send + 'static>(
-        &self,
-        delivery: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
+    pub(super) fn owe(&self, delivery: impl Future<Output = ()> + Send + 'static) {
         let owed = self.releases.clone().try_read_owned();
         tokio::spawn(async move {
             let _owed = owed;
-            delivery.await
-        })
+            delivery.await;
+        });
     }
 
     pub(super) fn owes_releases(&self) -> bool {
@@ -50,28 +48,33 @@ impl Uplink {
         }
     }
 
-    /// Forwards a caller's release. Calls `if_abandoned` if the caller cannot learn the result,
-    /// because it has disconnected or the agent stops.
+    /// Forwards a caller's release. Calls `take_over` if the caller does not learn the result:
+    /// the outcome is unknown, the caller has disconnected, or the agent stops.
     pub(super) async fn forward_release(
         &self,
         call: &Call,
-        if_abandoned: impl FnOnce(),
+        take_over: impl FnOnce(),
     ) -> Result<Reply, ApiError> {
-        let mut guard = OnDrop(Some(if_abandoned));
-        let result = self.forward(call).await;
-        guard.0 = None;
-        Ok(result?.0)
+        let mut guard = OnDrop(Some(take_over));
+        let result = self.forward(call).await.map(|(reply, _)| reply);
+        let is_unknown = match &result {
+            Ok(reply) => reply.status() == StatusCode::GATEWAY_TIMEOUT,
+            Err(error) => error.code() == Code::OutcomeUnknown,
+        };
+        if !is_unknown {
+            guard.0 = None;
+        }
+        result
     }
 
-    /// Like [`survey`](Self::survey), but one that reports an exit is owed until it was served.
-    pub(super) async fn serve_survey(self: Arc<Self>, survey: Survey) -> Option<Inheritance> {
-        let _owed = survey.exited.is_some().then(|| self.releases.try_read());
-        loop {
-            let found = self.clone().survey(survey.clone()).await;
-            if found.is_some() || survey.exited.is_none() {
-                return found;
-            }
-            sleep(inherited::PAUSE_MIN).await;
-        }
+    /// Repeats a survey until it was served. One that reports an exit is owed meanwhile.
+    pub(super) async fn until_surveyed(
+        self: &Arc<Self>,
+        candidate: Option<String>,
+        exited: Option<String>,
+    ) -> Inheritance {
+        let _owed = exited.is_some().then(|| self.releases.try_read());
+        let serve = |it| self.clone().survey(Survey { candidate: candidate.clone(), ..it });
+        inherited::survey(serve, exited).await
     }
 }

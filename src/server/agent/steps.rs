@@ -4,20 +4,18 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::Duration;
 
 use http::{Method, StatusCode};
 use quorumd_base::{Span, lock, log};
 use quorumd_client::messages::LeadAnswer;
-use quorumd_engine::replica::{
-    AgentCandidate, AgentDeparture, AgentDuty, Kept, Survey, Worker, ttl_for_step,
-};
+use quorumd_engine::replica::{AgentCandidate, AgentDeparture, AgentDuty, Worker, ttl_for_step};
 use quorumd_support::os::random_bytes;
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use super::Grants;
-use super::file_writer::{FileWriter, Written};
+use super::candidate_file::{CandidateFile, NO_RESPONSE, Need};
+use super::file_writer::FileWriter;
 use super::forward::{Call, Reply, granted, is_decided, replace_json};
 use super::step_files::{Found, Names};
 use super::uplink::Uplink;
@@ -26,7 +24,6 @@ use crate::node::Clock;
 use crate::sidecar::candidate::{PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity};
 use crate::sidecar::http::params::{Params, path_bytes};
 use crate::sidecar::http::problem::ApiError;
-use crate::sidecar::inherited;
 use crate::sidecar::protocol::{
     OWNER_HEADER, Owner, STEP_HEADER, StepNote, StepOrder, read_header, short_hash, write_header,
 };
@@ -34,8 +31,9 @@ use crate::sidecar::workers::{NamedPid, Workers};
 
 /// Bounds the files of a program that draws a new `id` for each request.
 const CANDIDATES_MAX: usize = 4_096;
-/// The pause before the agent tries again to mark the file of a candidate that has left.
-const MARK_PAUSE: Duration = Duration::from_secs(1);
+/// When the agent looks again at a candidate that is leaving, in case its file cannot be marked.
+const LOOK_AGAIN: Span = Span::from_secs(1);
+const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
 
 /// The candidates behind this agent, by their local names.
 pub(super) struct Candidates {
@@ -56,12 +54,24 @@ struct Entry {
     process: Option<(Worker, String)>,
     /// True if a member may know the identity.
     was_sent: bool,
-    /// What its file says, once the write has succeeded.
-    stored: Option<(Kept, Written)>,
+    file: CandidateFile,
+    /// Is set while its file is being marked. No step is begun or passed on meanwhile. The entry
+    /// stays until then, so that no two files continue the same local name.
+    leaving: Option<watch::Sender<Leaving>>,
     /// Wakes the task that lets it leave.
     changed: Arc<Notify>,
     /// Why the agent has let it leave, for the requests that were open then.
     departure: Arc<OnceLock<AgentDeparture>>,
+}
+
+/// How far a candidate has left. Each open `DELETE` has a receiver, and sends the release itself.
+#[derive(Clone, PartialEq, Eq)]
+enum Leaving {
+    Marking,
+    /// The file could not be marked, so the candidate continues.
+    Failed(String),
+    GivenUp,
+    Released,
 }
 
 /// A request for a step, until it is answered or its caller disconnects.
@@ -71,6 +81,7 @@ struct OpenRequest<'a> {
     departure: Arc<OnceLock<AgentDeparture>>,
     worker: Option<Worker>,
     step: Span,
+    order: StepOrder,
 }
 
 impl Drop for OpenRequest<'_> {
@@ -82,8 +93,7 @@ impl Drop for OpenRequest<'_> {
         if finished.is_none() {
             // The request may have entered the queue again, after the release.
             let departure = self.departure.get().copied();
-            let marked = self.candidates.files.mark_as_left(&self.names);
-            self.candidates.release(self.names.clone(), marked, departure, ttl_for_step(self.step));
+            self.candidates.release(self.names.clone(), departure, ttl_for_step(self.step));
         }
     }
 }
@@ -119,12 +129,14 @@ pub(super) async fn respond(
     })?;
     let patience = params.timeout()?;
     let pid = workers.named_by(caller, &params)?;
-    let (request, stored) = candidates.begin(local, &mut call, &pid, step)?;
+    let is_settled = timeout(patience.as_duration(), candidates.until_not_leaving(&local)).await;
+    is_settled.map_err(|_| file_error(NO_RESPONSE.to_owned()))?;
+    let (mut request, need) = candidates.begin(local, &mut call, &pid, step)?;
     pid.check_alive(grants)?;
 
-    // After a restart, an outdated file could end this step early.
-    let stored = timeout(patience.as_duration(), stored.result()).await;
-    stored.unwrap_or_else(|_| Err("the disk does not respond".to_owned())).map_err(file_error)?;
+    let patience = patience.less(Clock.moment().since(call.arrived));
+    need.until_met(patience.as_duration()).await.map_err(file_error)?;
+    request.write_order(&mut call)?;
 
     let sending = |_: &mut _, _| _ = candidates.update(&request.names, |it| it.was_sent = true);
     let (mut reply, _) = candidates.uplink.forward_with(&call, sending).await?;
@@ -135,30 +147,48 @@ pub(super) async fn respond(
             return Err(ApiError::shutting_down());
         }
     }
-    let recorded = candidates.update(&request.names, |Entry { candidate, leads, .. }| match reply
-        .status()
-    {
-        StatusCode::OK => {
-            *leads = true;
-            candidate.granted(request.worker, step, note.lease.map(Into::into), Clock.instant());
+    let stays = candidates.update(&request.names, |Entry { candidate, leads, leaving, .. }| {
+        match reply.status() {
+            StatusCode::OK => {
+                *leads = true;
+                let lease = note.lease.map(Into::into);
+                candidate.granted(request.worker, step, lease, Clock.instant());
+            }
+            StatusCode::CONFLICT => {
+                // A leader that must leave may still be in its last step.
+                *leads &= note.must_leave;
+                candidate.refused(note.must_leave);
+            }
+            _ => {}
         }
-        StatusCode::CONFLICT => {
-            // A leader that must leave may still be in its last step.
-            *leads &= note.must_leave;
-            candidate.refused(note.must_leave);
-        }
-        _ => {}
+        leaving.is_none()
     });
 
     pid.check_alive(grants)?;
-    if reply.status() == StatusCode::OK && recorded.is_none() {
-        return Err(ApiError::step_refused("the candidate has left the queue meanwhile"));
+    if reply.status() == StatusCode::OK && stays != Some(true) {
+        return Err(ApiError::step_refused(HAS_LEFT));
     }
     if let Some(mut answer) = granted::<LeadAnswer>(&reply) {
         (answer.watches_pid, answer.pid_ignored) = pid.fields();
         replace_json(&mut reply, &answer);
     }
     Ok(reply)
+}
+
+impl OpenRequest<'_> {
+    /// Completes the request just before it is sent, unless its candidate has begun to leave.
+    fn write_order(&mut self, call: &mut Call) -> Result<(), ApiError> {
+        let shortens = self.candidates.update(&self.names, |entry| {
+            let shortening = entry.candidate.kept().shortening;
+            let is_stored = entry.file.is_certain(|it| it.shortening == shortening);
+            entry.leaving.is_none().then(|| entry.candidate.orders_shortening(is_stored))
+        });
+        if !shortens.flatten().ok_or_else(|| ApiError::step_refused(HAS_LEFT))? {
+            self.order.shorten = None;
+        }
+        write_header(&mut call.headers, STEP_HEADER, &self.order);
+        Ok(())
+    }
 }
 
 impl Candidates {
@@ -176,15 +206,15 @@ impl Candidates {
         });
         for Found { names, kept, has_left } in found {
             if has_left {
-                candidates.release(names, Written::already(), None, kept.ttl);
+                candidates.release(names, None, kept.ttl);
                 continue;
             }
             let mut table = candidates.table();
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
-            let stored = Some((kept, Written::already()));
+            let file = CandidateFile::found(kept);
             table.insert(
                 entry.names.local.clone(),
-                Entry { leads: true, was_sent: true, stored, ..entry },
+                Entry { leads: true, was_sent: true, file, ..entry },
             );
         }
         candidates
@@ -208,9 +238,7 @@ impl Candidates {
     /// leaves as usual, which stops late requests.
     async fn survey(self: Arc<Self>, names: Names, exited: Option<String>) {
         let candidate = Some(names.identity.clone());
-        let serve =
-            |it| self.uplink.clone().serve_survey(Survey { candidate: candidate.clone(), ..it });
-        if inherited::survey(serve, exited).await.has_not_led {
+        if self.uplink.until_surveyed(candidate, exited).await.has_not_led {
             self.has_not_led(&names);
         }
     }
@@ -252,34 +280,44 @@ impl Candidates {
     /// Returns true if a candidate leads, or its release is about to be sent.
     pub(super) fn has_leader(&self) -> bool {
         let leaves = |it: &Entry| matches!(it.candidate.duty(Clock.instant()), AgentDuty::Leave(_));
-        self.table().values().any(|entry| entry.leads || leaves(entry))
+        self.table().values().any(|entry| entry.leads || entry.was_sent && leaves(entry))
     }
 
     /// Returns true if this request for a step comes from the leader of its election.
     pub(super) fn leads(&self, caller: &Caller, name: &str, call: &Call) -> bool {
         let params = Params::parse(call.param("id"), &["id"]);
         let local = params.and_then(|params| local_name(caller, name, &params));
-        local.is_ok_and(|local| self.table().get(&local).is_some_and(|entry| entry.leads))
+        let leads = |entry: &Entry| entry.leads && entry.leaving.is_none();
+        local.is_ok_and(|local| self.table().get(&local).is_some_and(leads))
     }
 
     /// `GET /v1/lead/{name}`
     pub(super) async fn probe(&self, call: &Call) -> Result<Reply, ApiError> {
         let (mut reply, _) = self.uplink.forward(call).await?;
-        let is_own = |leader: String| self.table().values().any(|it| it.names.identity == leader);
+        let is_own = |leader: String| {
+            self.table().values().any(|it| it.names.identity == leader && it.leaving.is_none())
+        };
         match take_note(&mut reply).leader.is_none_or(is_own) {
             true => Ok(reply),
             false => Err(ApiError::unavailable("no program behind this agent leads the election")),
         }
     }
 
-    /// Returns the open request, and the write for which it must wait.
+    async fn until_not_leaving(&self, local: &str) {
+        let leaving = || Some(self.table().get(local)?.leaving.as_ref()?.subscribe());
+        while let Some(mut leaving) = leaving() {
+            let _ = leaving.changed().await;
+        }
+    }
+
+    /// Must directly follow [`until_not_leaving`](Self::until_not_leaving), on the only thread.
     fn begin(
         self: &Arc<Self>,
         local: String,
         call: &mut Call,
         pid: &NamedPid,
         step: Span,
-    ) -> Result<(OpenRequest<'_>, Written), ApiError> {
+    ) -> Result<(OpenRequest<'_>, Need), ApiError> {
         let mut table = self.table();
         if !table.contains_key(&local) {
             if table.len() >= CANDIDATES_MAX {
@@ -298,31 +336,16 @@ impl Candidates {
         entry.process = worker.zip(owner.process).or(entry.process.take());
         let is_resumed = entry.candidate.is_resumed();
         let shorten = entry.candidate.begin(worker, step, Clock.instant()).map(Into::into);
-        let stored = self.store(entry);
+        let kept = entry.candidate.kept();
+        let need = entry.file.update(&self.files, &entry.names, kept, ttl_for_step(step));
         let names = entry.names.clone();
         let departure = entry.departure.clone();
         drop(table);
 
         let order =
             StepOrder { identity: names.identity.clone(), shorten, departure: None, is_resumed };
-        write_header(&mut call.headers, STEP_HEADER, &order);
-        let request = OpenRequest { candidates: self, names, departure, worker, step };
-        Ok((request, stored.map_err(file_error)?))
-    }
-
-    /// Returns the write that makes the file current. An earlier request may have begun it.
-    fn store(&self, entry: &mut Entry) -> Result<Written, String> {
-        let kept = entry.candidate.kept();
-        if let Some((stored, written)) = &entry.stored
-            && *stored == kept
-            && !written.has_failed()
-        {
-            return Ok(written.clone());
-        }
-        self.files.check_room()?;
-        let written = self.files.store(&entry.names, kept);
-        entry.stored = Some((kept, written.clone()));
-        Ok(written)
+        let request = OpenRequest { candidates: self, names, departure, worker, step, order };
+        Ok((request, need.map_err(file_error)?))
     }
 
     /// Serves a `DELETE`. The release is sent until it is decided, whatever becomes of the caller.
@@ -332,93 +355,99 @@ impl Candidates {
         mut call: Call,
         patience: Span,
     ) -> Result<Reply, ApiError> {
-        let entry = self.give_up(&mut self.table(), local);
-        let identity =
-            entry.as_ref().map_or_else(new_identity, |(it, _)| it.names.identity.clone());
-        write_header(
-            &mut call.headers,
-            STEP_HEADER,
-            &StepOrder { identity, ..StepOrder::default() },
-        );
-
-        let Some((Entry { names, candidate, .. }, marked)) = entry else {
+        let found =
+            self.table().get_mut(local).map(|it| (it.names.clone(), self.give_up(it, None)));
+        let Some((names, leaving)) = found else {
+            let order = StepOrder { identity: new_identity(), ..StepOrder::default() };
+            write_header(&mut call.headers, STEP_HEADER, &order);
             return Ok(self.uplink.forward(&call).await?.0);
         };
 
-        write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
-        let (candidates, awaited) = (self.clone(), marked.clone());
-        let sending = self.uplink.owe(async move {
-            let reply = match marked.clone().result().await {
-                Ok(()) => candidates.uplink.forward(&call).await.ok().map(|(reply, _)| reply),
-                Err(_) => None,
-            };
-            match &reply {
-                Some(reply) if reply.status().is_success() => candidates.forget(&names),
-                _ => candidates.release(names, marked, None, candidate.kept().ttl),
-            }
-            reply.filter(|reply| is_decided(reply.status()))
-        });
-
-        if timeout(patience.as_duration(), awaited.result()).await != Ok(Ok(())) {
+        let mut progress = leaving.subscribe();
+        if timeout(patience.as_duration(), progress.changed()).await.is_err() {
             return Err(ApiError::outcome_unknown(
                 "the candidate leaves as soon as the agent can change the files beside its socket",
             ));
         }
-        sending.await.ok().flatten().ok_or_else(|| {
+        if let Leaving::Failed(error) = &*progress.borrow() {
+            return Err(file_error(error.clone()));
+        }
+
+        write_release(&mut call, &names, None);
+        let reply = self.uplink.forward(&call).await.ok().map(|(reply, _)| reply);
+        if reply.as_ref().is_some_and(|reply| reply.status().is_success()) {
+            leaving.send_replace(Leaving::Released);
+        }
+        reply.filter(|reply| is_decided(reply.status())).ok_or_else(|| {
             ApiError::outcome_unknown("the candidate leaves as soon as a member can be reached")
         })
     }
 
-    /// Begins to release the queue entry of an identity that was given up. The file must say so
-    /// first, or the release could end a step that the next agent has passed on.
-    fn release(
+    /// Begins to give up a candidate's identity, unless that is under way. The file must say so
+    /// before any release, which could otherwise end a step that the next agent has passed on.
+    fn give_up(
         self: &Arc<Self>,
-        names: Names,
-        marked: Written,
+        entry: &mut Entry,
         departure: Option<AgentDeparture>,
-        ttl: Span,
-    ) {
-        let mut call = Call::delete(names.path.clone());
-        let order =
-            StepOrder { identity: names.identity.clone(), departure, ..StepOrder::default() };
-        write_header(&mut call.headers, OWNER_HEADER, &owner(&names, &NamedPid::Absent));
-        write_header(&mut call.headers, STEP_HEADER, &order);
+    ) -> watch::Sender<Leaving> {
+        if let Some(leaving) = &entry.leaving {
+            return leaving.clone();
+        }
+        let leaving = entry.leaving.insert(watch::Sender::new(Leaving::Marking)).clone();
+        let marked = self.files.mark_as_left(&entry.names);
+        let (candidates, names, progress) = (self.clone(), entry.names.clone(), leaving.clone());
+        let finish = async move {
+            match marked.result().await {
+                Ok(()) => candidates.finish_leaving(names, departure, progress).await,
+                Err(error) => {
+                    log::warn!(
+                        %error,
+                        "cannot remove the file of a candidate, whose lease will expire"
+                    );
+                    candidates.update(&names, |entry| entry.leaving = None);
+                    progress.send_replace(Leaving::Failed(error));
+                }
+            }
+        };
+        match entry.was_sent {
+            true => self.uplink.owe(finish),
+            false => drop(tokio::spawn(finish)),
+        }
+        leaving
+    }
 
+    /// Removes a candidate whose file is marked, and sends its release unless a `DELETE` does.
+    async fn finish_leaving(
+        self: Arc<Self>,
+        names: Names,
+        departure: Option<AgentDeparture>,
+        progress: watch::Sender<Leaving>,
+    ) {
+        let entry = self.table().remove(&names.local).expect("only this removes an entry");
+        entry.changed.notify_one();
+        if let Some(departure) = departure {
+            entry.departure.get_or_init(|| departure);
+        }
+        progress.send_replace(Leaving::GivenUp);
+        progress.closed().await;
+
+        // Releases must not pile up while no member can be reached.
+        if entry.was_sent && *progress.borrow() != Leaving::Released {
+            self.release(names, departure, entry.candidate.kept().ttl);
+        } else {
+            self.files.remove(&names);
+        }
+    }
+
+    /// Begins to release the queue entry of an identity whose file is marked.
+    fn release(self: &Arc<Self>, names: Names, departure: Option<AgentDeparture>, ttl: Span) {
+        let mut call = Call::delete(names.path.clone());
+        write_release(&mut call, &names, departure);
         let candidates = self.clone();
         self.uplink.owe(async move {
-            if candidates.until_marked(&names, marked, ttl).await {
-                candidates.uplink.clone().release(call, ttl).await;
-                candidates.forget(&names);
-            }
+            candidates.uplink.clone().release(call, ttl).await;
+            candidates.files.remove(&names);
         });
-    }
-
-    /// Returns false if the file could not be marked before the lease has expired anyway.
-    async fn until_marked(&self, names: &Names, mut marked: Written, ttl: Span) -> bool {
-        let expiry = Clock.instant() + ttl;
-        while let Err(error) = marked.result().await {
-            log::warn!(%error, "cannot remove the file of a candidate, whose lease will expire");
-            if Clock.instant() >= expiry {
-                return false;
-            }
-            sleep(MARK_PAUSE).await;
-            marked = self.files.mark_as_left(names);
-        }
-        true
-    }
-
-    fn forget(&self, names: &Names) {
-        // If the file stays, the next agent repeats the release, which does nothing.
-        self.uplink.owe(self.files.remove(names).result());
-    }
-
-    /// Makes sure that no step is passed on under a candidate's identity again. That also holds
-    /// for the next agent once the returned write has succeeded.
-    fn give_up(&self, table: &mut HashMap<String, Entry>, local: &str) -> Option<(Entry, Written)> {
-        let entry = table.remove(local)?;
-        entry.changed.notify_one();
-        let marked = self.files.mark_as_left(&entry.names);
-        Some((entry, marked))
     }
 
     /// The caller holds the table until it has inserted the entry.
@@ -431,7 +460,8 @@ impl Candidates {
             leads: false,
             process: None,
             was_sent: false,
-            stored: None,
+            file: CandidateFile::default(),
+            leaving: None,
             changed,
             departure: Arc::default(),
         }
@@ -447,26 +477,20 @@ impl Candidates {
     /// Returns when to look again, or `None` if the candidate has left.
     fn do_duty(self: &Arc<Self>, names: &Names) -> Option<Span> {
         let mut table = self.table();
-        let entry = table.get(&names.local).filter(|it| it.names.identity == names.identity)?;
-        let (ttl, was_sent) = (entry.candidate.kept().ttl, entry.was_sent);
+        let entry = table.get_mut(&names.local).filter(|it| it.names.identity == names.identity)?;
         let now = Clock.instant();
-        let departure = match entry.candidate.duty(now) {
-            AgentDuty::Leave(departure) => *entry.departure.get_or_init(|| departure),
-            AgentDuty::Stay(until) => return Some(until.map_or(ttl, |until| until.since(now))),
-        };
-
-        let (_, marked) = self.give_up(&mut table, &names.local)?;
-        // Releases must not pile up while no member can be reached.
-        if was_sent {
-            self.release(names.clone(), marked, Some(departure), ttl);
-        } else {
-            self.forget(names);
+        match entry.candidate.duty(now) {
+            AgentDuty::Stay(Some(until)) => Some(until.since(now)),
+            AgentDuty::Stay(None) => Some(entry.candidate.kept().ttl),
+            AgentDuty::Leave(departure) => {
+                self.give_up(entry, Some(departure));
+                Some(LOOK_AGAIN)
+            }
         }
-        None
     }
 
     /// Returns `None` if the candidate's identity was given up.
-    fn update(&self, names: &Names, change: impl FnOnce(&mut Entry)) -> Option<()> {
+    fn update<T>(&self, names: &Names, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut table = self.table();
         table.get_mut(&names.local).filter(|it| it.names.identity == names.identity).map(change)
     }
@@ -486,6 +510,12 @@ fn local_name(caller: &Caller, name: &str, params: &Params<'_>) -> Result<String
 /// The number follows from the identity, so that a restarted agent can give it up.
 fn owner(names: &Names, pid: &NamedPid) -> Owner {
     Owner { number: Some(short_hash(&names.identity)), ..pid.owner() }
+}
+
+fn write_release(call: &mut Call, names: &Names, departure: Option<AgentDeparture>) {
+    let order = StepOrder { identity: names.identity.clone(), departure, ..StepOrder::default() };
+    write_header(&mut call.headers, OWNER_HEADER, &owner(names, &NamedPid::Absent));
+    write_header(&mut call.headers, STEP_HEADER, &order);
 }
 
 fn new_identity() -> String {

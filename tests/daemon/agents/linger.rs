@@ -1,13 +1,14 @@
 //! Tests `quorumd agent --linger`.
 
 use std::io::BufReader;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::grants::until_granted;
+use super::grants::{caller, until_granted};
 use super::port::one_voter;
 use crate::support::agents::{ALL, Agent, AgentCluster};
-use crate::support::harness::{signal, wait_until};
+use crate::support::harness::{has, signal, wait_for, wait_until};
 use crate::support::http::{Stream, ask, get, post, put, read_answer, request, send};
 
 const STEP: &str = "/v1/lead/x?for=1h&id=a";
@@ -18,7 +19,7 @@ fn start(linger: &str) -> (AgentCluster, Agent) {
     (site, agent)
 }
 
-fn terminate(agent: &Agent) {
+pub(super) fn terminate(agent: &Agent) {
     signal(agent.process.as_ref().unwrap().0.id(), Signal::TERM);
 }
 
@@ -29,7 +30,7 @@ pub(super) fn begin_to_linger(agent: &Agent) {
     });
 }
 
-fn assert_exits(agent: &mut Agent) {
+pub(super) fn assert_exits(agent: &mut Agent) {
     assert!(agent.process.as_mut().unwrap().until_ended().success());
 }
 
@@ -190,4 +191,72 @@ fn an_abandoned_revocation_is_delivered() {
         format!("/v1/leases/{}", lease.as_str().unwrap())
     };
     check_abandoned_release(acquire, "/v1/locks/x?for=1h");
+}
+
+/// Returns the path of a new lease.
+fn lease(agent: &Agent) -> String {
+    let lease = &post(&agent.socket, "/v1/leases", r#"{"ttl": "1h"}"#).json()["lease"];
+    format!("/v1/leases/{}", lease.as_str().unwrap())
+}
+
+#[test]
+fn a_release_with_an_unknown_outcome_is_delivered() {
+    let (mut site, agent) = start("1h");
+    let socket = &agent.socket;
+    let token = &post(socket, "/v1/locks/x?for=1h", "").expect(200).json()["token"];
+    let lease = lease(&agent);
+
+    signal(site.cluster.nodes[0].pid(), Signal::STOP);
+    let callers = [&format!("/v1/locks/x?token={token}"), &lease]
+        .map(|it| send(socket, &request(&format!("DELETE {it}"), &[], b"")).unwrap());
+    get(socket, "/healthz").expect(200);
+    site.cluster.nodes[0].kill();
+    for caller in callers {
+        read_answer(&mut BufReader::new(caller), false).unwrap().expect(504);
+    }
+
+    site.cluster.run(0);
+    until_granted(socket, "/v1/locks/x?for=1h");
+    wait_until("the lease has ended", || (get(socket, &lease).status == 404).then_some(()));
+}
+
+/// Lets a caller give up on `release` during an outage. The member refuses it afterwards.
+fn abandon_invalid_release(site: &mut AgentCluster, agent: &Agent, release: &str) {
+    site.cluster.nodes[0].kill();
+    let is_cut_off = || (get(&agent.socket, "/readyz").status == 503).then_some(());
+    wait_until("the agent has no member", is_cut_off);
+    let caller = send(&agent.socket, &request(&format!("DELETE {release}"), &[], b"")).unwrap();
+    get(&agent.socket, "/healthz").expect(200);
+    drop(caller);
+
+    site.cluster.run(0);
+    agent.until_ready();
+    wait_for(Duration::from_secs(1), "the agent repeats the release");
+}
+
+#[test]
+fn a_timed_lock_whose_abandoned_release_is_refused_still_ends_with_its_process() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let (mut site, agent) = start("1h");
+    let lock = "/v1/locks/x?for=1h";
+    let (process, token) = caller(&agent.socket, lock);
+    abandon_invalid_release(&mut site, &agent, &format!("/v1/locks/x?token={token}&typo=1"));
+
+    post(&agent.socket, lock, "").expect(409);
+    drop(process);
+    until_granted(&agent.socket, lock);
+}
+
+#[test]
+fn a_lease_whose_abandoned_revocation_is_refused_is_still_served() {
+    let (mut site, mut agent) = start("1h");
+    let lease = lease(&agent);
+    abandon_invalid_release(&mut site, &agent, &format!("{lease}?typo=1"));
+
+    begin_to_linger(&agent);
+    post(&agent.socket, &format!("{lease}/keepalive"), "").expect(200);
+    ask(&agent.socket, &format!("DELETE {lease}"), &[], b"").expect(200);
+    assert_exits(&mut agent);
 }

@@ -128,6 +128,29 @@ fn a_late_request_shortens_no_later_step() {
 caught_by!(AgentForgetsShortening, a_late_request_shortens_no_later_step());
 
 #[test]
+fn a_shortening_is_called_off_unless_it_was_stored_or_ordered() {
+    let mut agent = Agent::new();
+    agent.step(0, LONG, None);
+    agent.cluster.advance(Span::from_secs(24));
+    let now = agent.cluster.now;
+    assert!(agent.candidate.begin(None, SHORT, now).is_some());
+    agent.candidate.begin(None, LONG, now);
+
+    // The long step may now be granted under the old generation, which must therefore last.
+    assert!(!agent.candidate.orders_shortening(false));
+    assert!(!agent.candidate.orders_shortening(true));
+    agent.candidate.granted(None, SHORT, Some(agent.lease()), now);
+    agent.candidate.finish(SHORT, now);
+    agent.candidate.finish(LONG, now);
+
+    assert!(agent.candidate.begin(None, SHORT, now).is_some());
+    assert!(agent.candidate.orders_shortening(true));
+    assert!(agent.candidate.orders_shortening(false));
+    agent.restart();
+    assert!(agent.candidate.orders_shortening(false));
+}
+
+#[test]
 fn an_order_for_a_generation_to_come_causes_no_writes() {
     let mut agent = Agent::new();
     agent.step(0, LONG, None);

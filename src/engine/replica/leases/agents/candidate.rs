@@ -23,9 +23,12 @@ pub struct AgentCandidate {
     /// The lease of the last granted step.
     lease: Option<CandidateLease>,
     must_leave: bool,
+    /// True if a member may have got the order in `kept.shortening`.
+    has_ordered: bool,
 }
 
-/// What a restarted agent must know. It is stored before each request is sent.
+/// What a restarted agent must know. An earlier value will do for a request if its `ttl` covers
+/// the step, and it names the shortening that is ordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// A time to live that covers all steps.
@@ -61,7 +64,8 @@ impl AgentCandidate {
         mutant!(AgentForgetsShortening, let kept = Kept { shortening: None, ..kept });
         let end = now + kept.ttl;
         mutant!(AgentForgetsStep, let end = now);
-        Self { kept, inherited_until: end, is_resumed: true, ..Self::default() }
+        let has_ordered = kept.shortening.is_some();
+        Self { kept, inherited_until: end, is_resumed: true, has_ordered, ..Self::default() }
     }
 
     /// Returns true until a member has responded after a restart of the agent.
@@ -105,6 +109,17 @@ impl AgentCandidate {
         Some(CandidateLease { token, generation, ttl: ttl.max(granted_ttl) })
     }
 
+    /// Returns true if an open request must carry the order that [`begin`](Self::begin) returned.
+    /// `is_stored` says that a restarted agent would know of the shortening. If not, it is called
+    /// off, because this request could be granted a step under the old generation.
+    pub fn orders_shortening(&mut self, is_stored: bool) -> bool {
+        self.has_ordered |= is_stored && self.kept.shortening.is_some();
+        if !self.has_ordered {
+            self.kept.shortening = None;
+        }
+        self.has_ordered
+    }
+
     /// Notes that an open request was granted its step, before the caller learns of that.
     pub fn granted(
         &mut self,
@@ -117,6 +132,7 @@ impl AgentCandidate {
         self.ends.grant(worker, end);
         self.is_resumed = false;
         self.kept.shortening = None;
+        self.has_ordered = false;
         self.lease = lease;
         self.must_leave = false;
     }
