@@ -21,6 +21,9 @@ use tracing_subscriber::layer::{Context, Layer};
 const QUICK: Duration = Duration::from_secs(3);
 /// How often a line is logged in quick succession.
 const QUICK_MAX: u64 = 8;
+/// Nobody repeats an action within this time, so such a line weighs more against `QUICK_MAX`.
+const RAPID: Duration = Duration::from_millis(250);
+const RAPID_WEIGHT: u64 = 3;
 /// How often a line is logged at any pace, until it is new again.
 const LOGGED_MAX: u64 = 60;
 /// A line that has not occurred for this long is new again.
@@ -129,7 +132,7 @@ struct Statement {
 /// The occurrences of one line.
 struct Series {
     logged: u64,
-    /// How many of the latest occurrences came in quick succession.
+    /// The weight of the latest occurrences that came in quick succession.
     quick: u64,
     last_at: Instant,
     pause: Duration,
@@ -177,7 +180,11 @@ impl Statement {
             *series = Series::new(now, series.count.take());
         }
 
-        series.quick = if now < series.last_at + QUICK { series.quick + 1 } else { 1 };
+        series.quick = match now.saturating_duration_since(series.last_at) {
+            pause if series.logged == 0 || pause >= QUICK => 1,
+            pause if pause >= RAPID => series.quick + 1,
+            _ => series.quick + RAPID_WEIGHT,
+        };
         series.last_at = now;
         if series.quick <= QUICK_MAX && series.logged < LOGGED_MAX {
             series.logged += 1;
@@ -268,7 +275,7 @@ mod tests {
     #[test]
     fn a_flood_of_one_line_hides_no_other() {
         let (mut statement, now) = (Statement::default(), Instant::now());
-        assert_eq!((0..5_000).filter(|_| is_logged(&mut statement, 0, now)).count(), 8);
+        assert_eq!((0..5_000).filter(|_| is_logged(&mut statement, 0, now)).count(), 3);
         assert!((1..LINES_MAX).all(|value| is_logged(&mut statement, value, now)));
     }
 
@@ -276,7 +283,7 @@ mod tests {
     fn a_flood_of_different_lines_is_bounded_too() {
         let (mut statement, now) = (Statement::default(), Instant::now());
         let logged = (0..2_000).filter(|value| is_logged(&mut statement, *value, now)).count();
-        assert_eq!((logged, statement.lines.len()), (LINES_MAX + 8, LINES_MAX + 1));
+        assert_eq!((logged, statement.lines.len()), (LINES_MAX + 3, LINES_MAX + 1));
 
         let count = statement.take_counts(now + FIRST_PAUSE).next().unwrap();
         assert_eq!((count.times, count.last.as_str()), (2_000 - logged as u64, "1999"));

@@ -23,7 +23,7 @@ fn a_lack_of_descriptors_is_logged_a_few_times_and_then_counted() {
         let lines = Vec::from_iter(log.lines().filter(|it| it.contains("cannot accept")));
         lines.iter().position(is_count)
     });
-    assert_eq!(lines, 8);
+    assert_eq!(lines, 3);
 
     drop(leaked);
     agent.until_ready();
