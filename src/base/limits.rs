@@ -364,6 +364,9 @@ pub const HANDSHAKES_MAX: usize = 64;
 pub const HANDSHAKES_PER_ADDRESS_MAX: usize = 16;
 /// Maximum duration of a handshake and the hello after it.
 pub const HANDSHAKE_TIMEOUT: Span = Span::from_secs(5);
+/// Maximum size of the TCP segments of members and agents, except on loopback. A packet then has at
+/// most 1,200 bytes, which passes VPNs and overlay networks even if path MTU discovery fails.
+pub const SEGMENT_BYTES_MAX: usize = 1_140;
 /// Maximum age of a connection between members before it is replaced, so that a certificate is not
 /// accepted much longer than it is valid. One of the two nodes replaces the connection in the last
 /// quarter of this time.

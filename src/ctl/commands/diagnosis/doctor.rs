@@ -19,7 +19,8 @@ use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::findings::{Check, Facts, Finding, findings, silent_agent};
+use super::findings::{Check, Facts, Finding, findings, silent_agent, tiny_mtu};
+use super::mtu::{self, Dropped};
 use super::notes;
 use crate::session::Session;
 
@@ -81,16 +82,26 @@ impl Doctor {
     pub async fn run(self, session: &Session) -> Result<u8, Failure> {
         let facts = collect(&session.client, &self.config).await?;
         let platform = Platform::detect();
+        let paths = match &facts.cluster {
+            Ok(cluster) => mtu::probe(cluster).await,
+            Err(_) => Vec::new(),
+        };
+        let dropping = |dropped: Dropped| {
+            Vec::from_iter(paths.iter().filter(|it| it.1 == dropped).map(|it| it.0.clone()))
+        };
+
         let findings = match &facts.cluster {
             Err(error) if self.config.is_agent_host() => vec![silent_agent(error)],
             _ => findings(&facts),
         };
-        let findings = Vec::from_iter(findings.into_iter().map(|it| it.on(platform)));
+        let findings = tiny_mtu(&dropping(Dropped::Segments)).into_iter().chain(findings);
+        let findings = Vec::from_iter(findings.map(|it| it.on(platform)));
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
         let mut notes = notes::collect(&session.client, &facts.services).await;
         notes.extend(notes::notices(&facts));
         notes.extend(notes::even_voters(&facts));
+        notes.extend(notes::small_mtu(&dropping(Dropped::Large)));
         session.output.print(&Report { findings, notes: &notes }, text)?;
         for note in &notes {
             print_note(note);

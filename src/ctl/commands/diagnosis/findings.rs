@@ -162,6 +162,22 @@ pub(super) fn silent_agent(error: &str) -> Finding {
     }
 }
 
+/// Reports the members to which not even the segments of quorumd get through.
+pub(super) fn tiny_mtu(members: &[String]) -> Option<Finding> {
+    (!members.is_empty()).then(|| Finding {
+        what: format!(
+            "only very small packets get from this host to {}: the MTU of the path is probably \
+             below 1200 bytes",
+            names(members)
+        ),
+        why: "connections stall at their first large message; lower the MTU of the interfaces to \
+              that of the path, or let ICMP pass"
+            .to_owned(),
+        command: "ip link".to_owned(),
+        hosts: Vec::new(),
+    })
+}
+
 fn silent_daemon(facts: &Facts) -> Vec<Finding> {
     let finding = |error: &String| Finding {
         what: format!("the daemon of this host does not answer: {error}"),
@@ -413,7 +429,7 @@ fn answers(facts: &Facts) -> impl Iterator<Item = (&ClusterMemberView, &StatusAn
 }
 
 /// Lists names for a sentence, such as `web1, web2 and 7 others`.
-fn names(names: &[String]) -> String {
+pub(super) fn names(names: &[String]) -> String {
     let shown = names[..names.len().min(NAMES_MAX)].join(", ");
     match names.len().saturating_sub(NAMES_MAX) {
         0 => shown,

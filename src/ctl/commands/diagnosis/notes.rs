@@ -14,7 +14,7 @@ use quorumd_client::{
 };
 use quorumd_support::terminal::escaped;
 
-use super::findings::{Facts, headline, known_problems};
+use super::findings::{Facts, headline, known_problems, names};
 
 /// For each service, the hosts that need a longer `ttl`, and which.
 type NeededTtls = BTreeMap<ServiceId, Vec<(Duration, String)>>;
@@ -52,6 +52,18 @@ pub(super) fn even_voters(facts: &Facts) -> Option<String> {
             "{voters} voters tolerate no more failures than {}, and stop if the network splits \
              them in half: add or remove a voter (`quorumctl members --help`)",
             voters - 1
+        )
+    })
+}
+
+/// Mentions the members to which only the small segments of quorumd get through.
+pub(super) fn small_mtu(members: &[String]) -> Option<String> {
+    (!members.is_empty()).then(|| {
+        format!(
+            "large packets from this host to {} are dropped silently, probably because the MTU of \
+             the path is below that of the interface; quorumd sends smaller ones, but other \
+             programs may hang",
+            names(members)
         )
     })
 }
