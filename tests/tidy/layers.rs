@@ -39,11 +39,12 @@ const LAYERS: &[(&str, &str)] = &[
         server::node server::host"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
         engine::wire::Backup* engine::wire::BOLT_* \
-        server::pki::agent_key server::pki::Urgency \
+        server::pki::agent_key server::pki::Urgency server::peer::transport \
         server::node server::enroll server::host server::telemetry server::sidecar"),
     // Of a member's API, an agent needs only the table of routes.
     ("server/agent", "support client::messages engine::replica server::pki server::peer::resolve \
-        server::node::Clock server::host server::sidecar server::api::routes::route"),
+        server::peer::transport server::node::Clock server::host server::sidecar \
+        server::api::routes::route"),
     // A file that is the same on all hosts leaves names and addresses to the node's other files.
     ("server/config", "support::secrets support::yaml engine::*::*Options server::*::*Options \
         server::telemetry::Log* server::pki server::enroll::MemberFile server::node::saved_ips \

@@ -16,12 +16,17 @@ use quorumd_client::messages::Problem;
 use quorumd_support::os::random_u64;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::names::MemberNames;
+use crate::peer::transport::socket::connect_to;
+use crate::peer::transport::stall::OneWayStall;
+use crate::peer::transport::tcp_info::sending;
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
-use crate::sidecar::protocol::{Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER};
+use crate::sidecar::protocol::{
+    BEAT_EVERY, Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER,
+};
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
@@ -48,6 +53,8 @@ pub(super) enum Fault {
     Refused(String),
     #[error("it does not respond")]
     Silent,
+    #[error("its beats arrive, but it receives nothing; check the MTU of the path")]
+    Stalled,
     #[error("{0}")]
     Token(#[from] PkiError),
     #[error("it is not ready")]
@@ -92,7 +99,9 @@ pub(super) struct Session {
     /// hyper's task that sends the requests, until it has ended.
     dispatcher: Option<JoinHandle<hyper::Result<()>>>,
     unread: BytesMut,
-    _socket: Closing,
+    socket: Closing,
+    stall: OneWayStall,
+    last_beat_at: Instant,
 }
 
 /// Closes a socket that hyper's tasks would keep open.
@@ -158,6 +167,12 @@ impl Session {
         }
     }
 
+    /// Returns true if the member receives nothing from this agent. Must follow each beat.
+    pub(super) fn has_stalled(&mut self) -> bool {
+        let gap = std::mem::replace(&mut self.last_beat_at, Instant::now()).elapsed();
+        self.stall.beat(gap, sending(&self.socket.0))
+    }
+
     /// Waits until the member is ready.
     pub(super) async fn ready(mut self) -> Result<Self, Fault> {
         let ready = async {
@@ -221,7 +236,9 @@ impl Session {
             beats,
             dispatcher,
             unread: BytesMut::new(),
-            _socket: socket,
+            socket,
+            stall: OneWayStall::new(BEAT_EVERY),
+            last_beat_at: Instant::now(),
         })
     }
 }
@@ -233,7 +250,7 @@ pub(super) async fn connect(
     pass: usize,
 ) -> Result<TcpStream, Fault> {
     let ips = names.resolve(&address).await.ok_or(Fault::Unresolved)?;
-    let connecting = timeout(ATTEMPT_TIMEOUT, TcpStream::connect(ips[pass % ips.len()]));
+    let connecting = timeout(ATTEMPT_TIMEOUT, connect_to(ips[pass % ips.len()]));
     Ok(connecting.await.map_err(|_| Fault::Silent)??)
 }
 

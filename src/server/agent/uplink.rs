@@ -1,5 +1,5 @@
-//! Keeps one connection to a member, and replaces it when that member is silent or not ready, or
-//! when the token was replaced.
+//! Keeps one connection to a member, and replaces it when that member is silent or not ready,
+//! when the connection has stalled, or when the token was replaced.
 //!
 //! The agent leaves a member only for one that is ready. So an election among the voters, or a
 //! pause of the agent itself, usually breaks no stream.
@@ -36,6 +36,7 @@ const SEARCHING: NotifyState<'static> = NotifyState::Status("looking for a membe
 /// What the member's last beat has said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Health {
+    /// No beats arrive, or no requests.
     Silent,
     Unready,
     Ready,
@@ -149,6 +150,10 @@ impl Uplink {
     async fn next_health(&self, session: &mut Session, last: Health) -> Option<Health> {
         let patience = if last == Health::Silent { DEAD_AFTER } else { SILENT_AFTER };
         let next = match timeout(patience, session.next_beat()).await {
+            Ok(Ok(_)) if session.has_stalled() => {
+                self.report(&session.link.address, &Fault::Stalled);
+                Ok(Health::Silent)
+            }
             Ok(Ok(true)) => Ok(Health::Ready),
             Ok(Ok(false)) => Ok(Health::Unready),
             Ok(Err(error)) => Err(error),

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::hello::{self, Accepted};
 use super::links::{LinkContext, Peer};
+use super::renewal::open_after_stall;
 use super::transport::outbox::Outbox;
 use super::{PeerError, link};
 
@@ -38,10 +39,16 @@ pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
 }
 
 async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
-    let opened = hello::open_connection(shared, peer, peer.ip()).await?;
-    let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
-    log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
-    dialed.connection.carry(&peer.bulk, shared).await
+    let mut opened = hello::open_connection(shared, peer, peer.ip(), None).await?;
+    loop {
+        let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
+        log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
+        let monitor = dialed.connection.monitor();
+        opened = tokio::select! {
+            ended = dialed.connection.carry(&peer.bulk, shared) => return ended,
+            replacement = open_after_stall(shared, peer, &monitor) => replacement,
+        };
+    }
 }
 
 /// Receives on a connection that the peer has dialed for snapshots. Ends it with the link, and when

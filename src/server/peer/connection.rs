@@ -3,7 +3,7 @@
 //! `link.rs` decides which connection is used, and `transport/framer.rs` what is written next.
 
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -17,6 +17,7 @@ use tokio_rustls::TlsStream;
 
 use super::links::LinkContext;
 use super::transport::framer::Framer;
+use super::transport::monitor::Monitor;
 use super::transport::outbox::Outbox;
 use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 
@@ -40,6 +41,7 @@ pub(super) struct Connection {
     /// Encoded frames that are not written yet.
     unsent: BytesMut,
     flow: Flow,
+    monitor: Arc<Monitor>,
 }
 
 /// The receiving half of a connection.
@@ -70,6 +72,7 @@ impl Connection {
         node: NodeId,
         format: u32,
         stream: TlsStream<TcpStream>,
+        monitor: Arc<Monitor>,
         received: BytesMut,
         unsent: BytesMut,
     ) -> Self {
@@ -79,7 +82,12 @@ impl Connection {
         let receiving =
             Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST, last_read };
         let framer = Mutex::new(Framer::new(format, Instant::now()));
-        Self { receiving, writer, unsent, flow: Flow { framer, changed: Notify::new() } }
+        let flow = Flow { framer, changed: Notify::new() };
+        Self { receiving, writer, unsent, flow, monitor }
+    }
+
+    pub(super) fn monitor(&self) -> Arc<Monitor> {
+        Arc::clone(&self.monitor)
     }
 
     /// Sends the messages of `outbox`, and passes received messages to the node. Returns `Ok` when
@@ -89,9 +97,9 @@ impl Connection {
         outbox: &Outbox,
         shared: &LinkContext,
     ) -> Result<(), PeerError> {
-        let Self { receiving, writer, unsent, flow } = self;
+        let Self { receiving, writer, unsent, flow, monitor } = self;
         let reading = when_woken(receiving.run(flow, &shared.inbound));
-        let writing = when_woken(write(writer, unsent, flow, outbox, shared));
+        let writing = when_woken(write(writer, unsent, flow, monitor, outbox, shared));
         tokio::select! {
             biased;
             ended = reading => ended.and(Err(PeerError::Closed)),
@@ -116,7 +124,7 @@ impl Connection {
     /// Writes the rest, closes the connection, and receives until the peer has closed it too.
     /// Returns `Ok` if no frame was lost in either direction.
     pub(super) async fn finish(mut self, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
-        let Self { receiving, writer, unsent, flow } = &mut self;
+        let Self { receiving, writer, unsent, flow, .. } = &mut self;
         let closing = async {
             writer.write_all_buf(unsent).await?;
             Ok(writer.shutdown().await?)
@@ -131,6 +139,7 @@ async fn write(
     writer: &mut WriteHalf<TlsStream<TcpStream>>,
     unsent: &mut BytesMut,
     flow: &Flow,
+    monitor: &Monitor,
     outbox: &Outbox,
     shared: &LinkContext,
 ) -> io::Result<()> {
@@ -149,6 +158,7 @@ async fn write(
             let share = shared.window_share();
             lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
             if !unsent.is_empty() {
+                monitor.before_write(unsent.len());
                 break;
             }
             if is_closed {

@@ -119,7 +119,7 @@ impl<'a> Dialer<'a> {
             let new = Schedule { due: Some(first), pauses: PAUSES, hello_error: None };
             let schedule = self.schedules.entry(route.address.clone()).or_insert(new);
             if schedule.due.take_if(|due| *due <= now).is_some() {
-                let opening = hello::open_at(self.shared, self.peer, route.clone());
+                let opening = hello::open_at(self.shared, self.peer, route.clone(), None);
                 self.attempts.spawn(async move { (route, opening.await) });
             }
         }

@@ -29,6 +29,7 @@ use super::handshakes::Slot;
 use super::incumbent::{Conflict, Remote};
 use super::ips::with_ip;
 use super::links::{LinkContext, Peer};
+use super::transport::monitor::Monitor;
 use super::transport::socket;
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join};
 use crate::pki::{
@@ -72,6 +73,7 @@ pub(super) struct OpenedConnection {
     route: Route,
     verified: VerifiedChain,
     stream: TlsStream<TcpStream>,
+    pub(super) monitor: Arc<Monitor>,
 }
 
 /// A connection that was not accepted.
@@ -121,11 +123,12 @@ pub(crate) async fn identify(
 }
 
 /// Opens a further connection to a peer with which there is a link. `ip` is dialed after the
-/// peer's addresses.
+/// peer's addresses. `connect_within` limits the time until the TLS handshake begins.
 pub(super) async fn open_connection(
     shared: &LinkContext,
     peer: &Peer,
     ip: Option<IpAddr>,
+    connect_within: Option<Duration>,
 ) -> Result<OpenedConnection, PeerError> {
     let recorded = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
     let stated =
@@ -139,7 +142,8 @@ pub(super) async fn open_connection(
     let stale = lock(&peer.stale_address).clone();
     routes.sort_by_key(|route| Some(&route.address) == stale.as_ref());
 
-    let opened = socket::dial_member(routes, |route| open_at(shared, peer, route)).await;
+    let open = |route| open_at(shared, peer, route, connect_within);
+    let opened = socket::dial_member(routes, open).await;
     opened.inspect_err(|_| *lock(&peer.stale_address) = None)
 }
 
@@ -149,18 +153,24 @@ pub(super) fn open_at(
     shared: &LinkContext,
     peer: &Peer,
     route: Route,
+    connect_within: Option<Duration>,
 ) -> impl Future<Output = Result<OpenedConnection, PeerError>> + use<> {
     let mut tls = shared.tls.follow();
     let (cluster_name, name) = (shared.options.cluster_name.clone(), peer.name.clone());
     let hints = Arc::clone(&shared.options.hints);
     async move {
-        let socket = hints.originals.connect(&name, &route.address).await?;
+        let connecting = hints.originals.connect(&name, &route.address);
+        let socket = match connect_within {
+            Some(limit) => timeout(limit, connecting).await.map_err(|_| PeerError::TimedOut)??,
+            None => connecting.await?,
+        };
+        let monitor = Arc::new(Monitor::new(&socket)?);
         let current = tls.current();
         let securing = tls_handshake(&current, socket, route.origin, &cluster_name, &name);
         let stream =
             timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
         let verified = VerifiedChain { chain: chain(&stream), tls };
-        Ok(OpenedConnection { route, verified, stream })
+        Ok(OpenedConnection { route, verified, stream, monitor })
     }
 }
 
@@ -171,7 +181,7 @@ pub(super) async fn exchange_hello(
     opened: OpenedConnection,
     class: LinkClass,
 ) -> Result<Accepted, PeerError> {
-    let OpenedConnection { route, verified, mut stream } = opened;
+    let OpenedConnection { route, verified, mut stream, monitor } = opened;
     let ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
     let hello = Hello {
         class,
@@ -226,8 +236,8 @@ pub(super) async fn exchange_hello(
         *lock(&peer.listens_at) = Some(ip);
     }
     let remote = Remote { boot: claim.boot, ip };
-    let connection =
-        Connection::new(node, format(&hello, &response), stream, received, BytesMut::new());
+    let format = format(&hello, &response);
+    let connection = Connection::new(node, format, stream, monitor, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote })
 }
 
@@ -374,7 +384,8 @@ async fn receive_hello(
         let format = format(&hello, &response);
         let node = hello.claim.node;
         let name = hello.name;
-        let connection = Connection::new(node, format, stream, buffer, encoded.into());
+        let monitor = Arc::new(Monitor::new(stream.get_ref().0)?);
+        let connection = Connection::new(node, format, stream, monitor, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },

@@ -1,5 +1,5 @@
 //! Keeps the link with one peer: dials it, accepts its connections, and replaces the connection
-//! when it is too old.
+//! when it has stalled or is too old.
 //!
 //! `hello.rs` checks who the peer is. `connection.rs` carries the frames.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorumd_base::{Rng, log};
 use quorumd_engine::wire::{HelloRefusal, LinkClass};
 use quorumd_support::when_woken::when_woken;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::connection::Connection;
@@ -17,7 +17,7 @@ use super::dialer::{Dialer, Origin, PAUSES};
 use super::hello::{self, Accepted, OpenedConnection};
 use super::incumbent::Remote;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
-use super::renewal::Renewal;
+use super::renewal::{Renewal, open_after_stall};
 use super::transport::jitter::upper_half;
 use super::{Inbound, LinkChange, PeerError, bulk};
 
@@ -157,8 +157,15 @@ async fn carry_frames(
     loop {
         let Accepted { mut connection, verified, remote } = newest;
         let mut renewal = Renewal::new(shared, peer, verified, rng);
+        let monitor = connection.monitor();
 
         let next = loop {
+            let replacement = async {
+                tokio::select! {
+                    opened = renewal.open_connection() => opened,
+                    opened = open_after_stall(shared, peer, &monitor) => Ok(opened),
+                }
+            };
             tokio::select! {
                 biased;
                 ended = connection.carry(&peer.outbox, shared) => {
@@ -177,11 +184,13 @@ async fn carry_frames(
                         break Ok(newer);
                     }
                 }
-                opened = when_woken(renewal.open_connection()) => {
-                    let newer = match opened {
-                        Ok(opened) => exchange_hello(shared, peer, opened, accepted),
+                opened = when_woken(replacement) => {
+                    let opened = match opened {
+                        Ok(opened) => opened,
                         Err(error) => break Err(error),
                     };
+                    let hello = Arc::clone(&opened.monitor);
+                    let newer = exchange_hello(shared, peer, opened, accepted);
                     match timeout(RENEWAL_TIMEOUT, newer).await {
                         Ok(Ok(newer)) => break Ok(newer),
                         Ok(Err(error @ PeerError::Refused(HelloRefusal::Removed))) => {
@@ -196,6 +205,10 @@ async fn carry_frames(
                             | PeerError::Refused(_)),
                         )) => renewal.failed(error),
                         Ok(Err(error)) => break Err(error),
+                        // The same holds for a hello that has not arrived, and is withdrawn.
+                        Err(_) if !hello.is_delivered() && hello.discard_unsent().is_ok() => {
+                            renewal.failed(PeerError::TimedOut);
+                        }
                         Err(_) => break Err(PeerError::TimedOut),
                     }
                 }
@@ -213,16 +226,29 @@ async fn carry_frames(
     }
 }
 
-/// Writes and reads the rest of a connection that was replaced. If messages may have been lost,
-/// reports the link again, so that their senders repeat them.
+/// Writes and reads the rest of a connection that was replaced. As soon as messages may have been
+/// lost, reports the link again, so that their senders repeat them.
 async fn finish_replaced(shared: Arc<LinkContext>, peer: Arc<Peer>, connection: Connection) {
-    let finished = timeout(FINISH_TIMEOUT, connection.finish(&shared.inbound)).await;
-    if matches!(finished, Ok(Ok(()))) {
-        shared.peer_auth.link_changed(&peer.name, LinkChange::Renewed);
-    } else {
-        shared.peer_auth.link_changed(&peer.name, LinkChange::Interrupted);
-        report_up(&shared, &peer).await;
-    }
+    let monitor = connection.monitor();
+    let (is_finished, finished) = oneshot::channel();
+    let finishing = async {
+        let result = timeout(FINISH_TIMEOUT, connection.finish(&shared.inbound)).await;
+        let is_clean = matches!(result, Ok(Ok(())));
+        let change = if is_clean { LinkChange::Renewed } else { LinkChange::Interrupted };
+        shared.peer_auth.link_changed(&peer.name, change);
+        // The receiver is gone if the link was reported already.
+        let _ = is_finished.send(is_clean);
+    };
+    let reporting = async {
+        let may_have_lost = tokio::select! {
+            is_clean = finished => is_clean != Ok(true),
+            () = monitor.until_overdue() => true,
+        };
+        if may_have_lost {
+            report_up(&shared, &peer).await;
+        }
+    };
+    tokio::join!(finishing, reporting);
 }
 
 async fn report_up(shared: &LinkContext, peer: &Peer) {

@@ -84,6 +84,16 @@
 //! This limit makes the removal of a CA effective, and leaves the peer time to get its new
 //! certificate.
 //!
+//! # Replacing a connection that delivers nothing
+//!
+//! A firewall or NAT that has forgotten a connection drops its packets, but admits a new one. When
+//! the kernel's retransmissions fail (`stall.rs`), the node renews the link in the same way, with
+//! the same checks. Both nodes then report [`Inbound::Up`], because frames were lost. If the new
+//! connection cannot be made, the old one stays in use until the kernel ends it.
+//!
+//! The dialer limits the size of the segments in both directions, so that no path with a small MTU
+//! drops them (`socket.rs`). The listener does not, so that `quorumctl doctor` can test the path.
+//!
 //! # Tasks
 //!
 //! All tasks belong to [`Links`], and end with it.

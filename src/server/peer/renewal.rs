@@ -1,5 +1,5 @@
-//! Decides when a connection must be replaced by a new one, because it is too old or its
-//! certificate is no longer trusted.
+//! Decides when a connection must be replaced by a new one, because it has stalled or is too old,
+//! or because its certificate is no longer trusted.
 //!
 //! `link.rs` moves the link to its new connection.
 
@@ -14,12 +14,35 @@ use super::PeerError;
 use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::links::{LinkContext, Peer};
 use super::transport::jitter::{between, upper_half};
+use super::transport::monitor::Monitor;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
 const SPREAD_MAX: Duration = Duration::from_millis(200);
 /// The longest waits between attempts to renew.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
+
+/// Waits until a connection has stalled although a new one can be opened, and returns the new one.
+pub(super) async fn open_after_stall(
+    shared: &LinkContext,
+    peer: &Peer,
+    monitor: &Monitor,
+) -> OpenedConnection {
+    loop {
+        let connect_within = monitor.until_stalled().await;
+        match hello::open_connection(shared, peer, peer.ip(), Some(connect_within)).await {
+            Ok(opened) if monitor.is_overdue() => {
+                log::info!(peer = %peer.name, "a connection delivers nothing; replacing it");
+                return opened;
+            }
+            Ok(_) => log::debug!(peer = %peer.name, "a stalled connection delivers again"),
+            // If the peer stays unreachable, the kernel ends the connection, which is reported.
+            Err(error) => {
+                log::debug!(peer = %peer.name, reason = %error, "cannot replace a connection");
+            }
+        }
+    }
+}
 
 /// The renewal of one connection.
 pub(super) struct Renewal<'a> {
@@ -77,7 +100,7 @@ impl<'a> Renewal<'a> {
             if now < self.due {
                 continue;
             }
-            match hello::open_connection(self.shared, self.peer, ip).await {
+            match hello::open_connection(self.shared, self.peer, ip, None).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => self.failed(error),
             }
@@ -93,17 +116,20 @@ impl<'a> Renewal<'a> {
         });
     }
 
-    /// Records that an attempt to renew the connection failed, and chooses the time of the next
-    /// one.
+    /// Records that an attempt to replace the connection failed. If its renewal was due, chooses
+    /// the time of the next attempt. After a stall, only the kernel's next failure causes one.
     pub(super) fn failed(&mut self, error: PeerError) {
-        self.due = Instant::now() + upper_half(self.rng, self.pauses.pause());
+        let now = Instant::now();
+        if self.due <= now {
+            self.due = now + upper_half(self.rng, self.pauses.pause());
+        }
         if error == PeerError::Refused(HelloRefusal::NotReady) {
             return self.peer.expect_callback();
         }
 
         let Peer { name, .. } = self.peer;
         self.peer.failed(error);
-        if !self.shared.refusals.record(error, name, Instant::now()) {
+        if !self.shared.refusals.record(error, name, now) {
             return;
         }
         if error.is_ordinary() {

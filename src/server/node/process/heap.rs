@@ -1,7 +1,7 @@
 //! The daemon's allocator. It is mimalloc, which returns freed memory to the system, while glibc
 //! keeps most of it.
 //!
-//! This is the only unsafe code in the library. It passes calls on, and dereferences no pointer.
+//! The unsafe code passes calls on, and dereferences no pointer.
 
 #![expect(unsafe_code, reason = "mimalloc is a C library")]
 

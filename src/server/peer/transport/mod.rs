@@ -2,13 +2,16 @@
 //!
 //! Nothing here knows who the peer is. Start at `socket.rs` for a connection, and at `framer.rs`,
 //! which takes messages from `outbox.rs` within the limit of `window.rs`. `error.rs` has the
-//! reasons why a link is refused or lost.
+//! reasons why a link is refused or lost. `stall.rs` decides whether a connection still delivers.
 
 pub(super) mod error;
 pub(super) mod framer;
 pub(super) mod jitter;
+pub(super) mod monitor;
 pub(super) mod outbox;
 pub(crate) mod own_ips;
 pub(super) mod resolver;
-pub(super) mod socket;
+pub(crate) mod socket;
+pub(crate) mod stall;
+pub(crate) mod tcp_info;
 pub(super) mod window;

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::TcpMaxSeg;
+use quorumd_base::limits::SEGMENT_BYTES_MAX;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -46,6 +50,29 @@ pub(crate) fn prepare(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Limits the segments of a socket that will connect to `ip`, or that listens there. The limit
+/// holds for both directions, because the kernel announces it to the other side.
+///
+/// Many tunnels silently drop large packets, and the segments of an open connection cannot be made
+/// smaller. So they are small from the start, which adds 1.5 % to the bytes on an Ethernet.
+pub(crate) fn limit_segments(socket: &impl AsFd, ip: IpAddr) -> io::Result<()> {
+    if !ip.to_canonical().is_loopback() {
+        setsockopt(socket, TcpMaxSeg, &(SEGMENT_BYTES_MAX as u32))?;
+    }
+    Ok(())
+}
+
+/// Opens a connection with small segments.
+pub(crate) async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = new_socket(address)?;
+    limit_segments(&socket, address.ip())?;
+    socket.connect(address).await
+}
+
+fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }
+}
+
 /// Listens on a TCP port. `[::]` means all addresses of IPv4 and IPv6, whatever `bindv6only` says,
 /// and also on a host without IPv6. Needs a running tokio runtime.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
@@ -61,7 +88,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv6() { TcpSocket::new_v6()? } else { TcpSocket::new_v4()? };
+    let socket = new_socket(address)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
@@ -79,7 +106,7 @@ pub(crate) async fn connect(address: &str) -> Result<TcpStream, PeerError> {
 
 /// Connects to one of the IP addresses of a name. Fails with the error of the last address.
 async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, PeerError> {
-    let connect = |address| reach(CONNECT_TIMEOUT, TcpStream::connect(address));
+    let connect = |address| reach(CONNECT_TIMEOUT, connect_to(address));
     let connected = first_success(addresses, connect).await;
     connected.map_err(|errors| errors.into_values().next_back().unwrap_or(NO_ADDRESS))
 }
