@@ -1,9 +1,10 @@
-//! Makes hosts in network namespaces on one bridge, for the tests of virtual IPs and slow links.
+//! Makes hosts in network namespaces on one bridge, for the tests of virtual IPs and bad links.
 //!
 //! Needs `ip` of iproute2.
 
 mod address;
 mod flood;
+mod paths;
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -102,6 +102,8 @@ impl Site {
         for host in &self.cluster.hosts {
             let log = fs::read_to_string(host.home.join("address.log")).unwrap();
             assert!(!log.contains("gave up"), "{what}: {}: {log}", host.name);
+            let log = fs::read_to_string(host.home.join("log")).unwrap();
+            assert!(!log.contains("delivers nothing"), "{what}: {}: {log}", host.name);
         }
         assert_eq!(self.status(self.leader)["term"], self.term, "{what}: there was an election");
     }
