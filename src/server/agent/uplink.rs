@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumd_base::{lock, log};
 use quorumd_support::systemd::{NotifyState, notify};
@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dial::{Fault, Link, Session, jittered};
 use super::search::Dialer;
+use crate::peer::transport::replacement::StallSeries;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::protocol::BEAT_EVERY;
 
@@ -47,6 +48,9 @@ pub(super) struct Uplink {
     current: watch::Sender<Option<(Arc<Link>, Health)>>,
     /// Each address that has failed since the last member was found, and why, latest first.
     faults: Mutex<VecDeque<(String, String)>>,
+    /// Limits only the log. Unlike a member, an agent does not repeat what has stalled, so a new
+    /// connection helps until a caller does. A pause would cost the other callers their leases.
+    stalls: Mutex<StallSeries>,
     /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
     pub(super) releases: Arc<RwLock<()>>,
 }
@@ -56,6 +60,7 @@ impl Uplink {
         Self {
             current: watch::Sender::new(None),
             faults: Mutex::default(),
+            stalls: Mutex::new(StallSeries::new()),
             releases: Arc::default(),
         }
     }
@@ -100,7 +105,11 @@ impl Uplink {
         let mut session = dialer.search(|at, fault| self.report(at, fault)).await;
         loop {
             let Session { link, name, token, .. } = &session;
-            log::info!(member = %link.address, %name, key = %token.key(), "connected to a member");
+            if lock(&self.stalls).replaced(Instant::now()) {
+                log::info!(
+                    member = %link.address, %name, key = %token.key(), "connected to a member"
+                );
+            }
             let status =
                 format!("connected to {} as {name} with key {}", link.address, token.key());
             notify(&[NotifyState::Status(&status)]);
@@ -151,6 +160,7 @@ impl Uplink {
         let patience = if last == Health::Silent { DEAD_AFTER } else { SILENT_AFTER };
         let next = match timeout(patience, session.next_beat()).await {
             Ok(Ok(_)) if session.has_stalled() => {
+                lock(&self.stalls).stalled(Instant::now());
                 self.report(&session.link.address, &Fault::Stalled);
                 Ok(Health::Silent)
             }

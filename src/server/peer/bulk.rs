@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use quorumd_base::log;
 use quorumd_engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::hello::{self, Accepted};
+use super::hello::{self, Accepted, HANDSHAKE_TIMEOUT};
 use super::links::{LinkContext, Peer};
 use super::renewal::open_after_stall;
 use super::transport::outbox::Outbox;
+use super::transport::replacement::StallSeries;
 use super::{PeerError, link};
 
 /// Wait after the connection failed.
@@ -28,9 +29,10 @@ pub(super) fn is_bulk(message: &PeerMessage) -> bool {
 
 /// Sends queued messages on a connection of their own. The link drops this future when it ends.
 pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
+    let mut stalls = StallSeries::new();
     loop {
         peer.bulk.filled().await;
-        if let Err(error) = dial_and_send(shared, peer).await {
+        if let Err(error) = dial_and_send(shared, peer, &mut stalls).await {
             link::record_failure(shared, peer, error);
         }
         peer.bulk.clear();
@@ -38,15 +40,21 @@ pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
     }
 }
 
-async fn dial_and_send(shared: &LinkContext, peer: &Peer) -> Result<(), PeerError> {
+async fn dial_and_send(
+    shared: &LinkContext,
+    peer: &Peer,
+    stalls: &mut StallSeries,
+) -> Result<(), PeerError> {
     let mut opened = hello::open_connection(shared, peer, peer.ip(), None).await?;
     loop {
-        let mut dialed = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk).await?;
+        let hello = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk);
+        let mut dialed =
+            timeout(HANDSHAKE_TIMEOUT, hello).await.map_err(|_| PeerError::TimedOut)??;
         log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
         let monitor = dialed.connection.monitor();
         opened = tokio::select! {
             ended = dialed.connection.carry(&peer.bulk, shared) => return ended,
-            replacement = open_after_stall(shared, peer, &monitor) => replacement,
+            replacement = open_after_stall(shared, peer, &monitor, stalls) => replacement,
         };
     }
 }

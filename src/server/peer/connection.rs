@@ -10,15 +10,14 @@ use bytes::BytesMut;
 use quorumd_base::{NodeId, lock};
 use quorumd_engine::wire::{LinkDecoder, LinkFrame};
 use quorumd_support::when_woken::when_woken;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
-use tokio_rustls::TlsStream;
 
 use super::links::LinkContext;
 use super::transport::framer::Framer;
 use super::transport::monitor::Monitor;
 use super::transport::outbox::Outbox;
+use super::transport::shared_stream::SharedStream;
 use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 
 /// A write buffer that has grown beyond this size is freed after use. A leader has one for each of
@@ -37,7 +36,7 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 ///   frames stay in the two buffers.
 pub(super) struct Connection {
     receiving: Receiving,
-    writer: WriteHalf<TlsStream<TcpStream>>,
+    writer: SharedStream,
     /// Encoded frames that are not written yet.
     unsent: BytesMut,
     flow: Flow,
@@ -47,7 +46,7 @@ pub(super) struct Connection {
 /// The receiving half of a connection.
 struct Receiving {
     node: NodeId,
-    reader: ReadHalf<TlsStream<TcpStream>>,
+    reader: SharedStream,
     decoder: LinkDecoder,
     /// Received bytes that are not decoded yet.
     received: BytesMut,
@@ -71,12 +70,12 @@ impl Connection {
     pub(super) fn new(
         node: NodeId,
         format: u32,
-        stream: TlsStream<TcpStream>,
-        monitor: Arc<Monitor>,
+        stream: SharedStream,
         received: BytesMut,
         unsent: BytesMut,
     ) -> Self {
-        let (reader, writer) = split(stream);
+        let monitor = Arc::new(Monitor::new(stream.clone()));
+        let (reader, writer) = (stream.clone(), stream);
         let decoder = LinkDecoder::default();
         let last_read = (!received.is_empty()).then(Instant::now);
         let receiving =
@@ -136,7 +135,7 @@ impl Connection {
 /// Writes `unsent`, and then the messages of the outbox until it is closed. All frames that may be
 /// sent are written at once.
 async fn write(
-    writer: &mut WriteHalf<TlsStream<TcpStream>>,
+    writer: &mut SharedStream,
     unsent: &mut BytesMut,
     flow: &Flow,
     monitor: &Monitor,

@@ -31,13 +31,19 @@ pub(super) struct TestPeerAuth {
     members: BTreeMap<String, NodeId>,
     /// The class of each hello that was checked. Second connections are not checked.
     classes: Arc<Mutex<Vec<LinkClass>>>,
+    rolled_back: Arc<Mutex<Vec<(String, Boot)>>>,
 }
 
 impl TestPeerAuth {
     pub(super) fn of(name: &str) -> TestPeerAuth {
         let members = [("alpha", 1), ("beta", 2), ("gamma", 3)]
             .map(|(name, number)| (name.to_owned(), node(number)));
-        TestPeerAuth { name: name.to_owned(), members: members.into(), classes: Arc::default() }
+        TestPeerAuth {
+            name: name.to_owned(),
+            members: members.into(),
+            classes: Arc::default(),
+            rolled_back: Arc::default(),
+        }
     }
 }
 
@@ -58,6 +64,10 @@ impl PeerAuth for TestPeerAuth {
             }
             Some(_) => HelloAnswer::Accepted { claim: self.claim() },
         }
+    }
+
+    fn dialer_rolled_back(&self, hello: &Hello) {
+        self.rolled_back.lock().unwrap().push((hello.name.clone(), hello.claim.boot));
     }
 
     fn accept_answer(&self, name: &str, response: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
@@ -119,6 +129,7 @@ impl Cluster {
         let name = credentials.identity().name();
         let peer_auth = TestPeerAuth::of(name);
         let classes = Arc::clone(&peer_auth.classes);
+        let rolled_back = Arc::clone(&peer_auth.rolled_back);
         let (sender, events) = mpsc::channel(inbound);
         let tls = LiveTls::new(credentials).unwrap();
         let links = Links::start(
@@ -130,7 +141,7 @@ impl Cluster {
             super::join_queue().0,
         )
         .unwrap();
-        Node { links, events, classes, tls }
+        Node { links, events, classes, rolled_back, tls }
     }
 
     /// Starts alpha and beta, and waits for the link between them.
@@ -212,6 +223,8 @@ pub(super) struct Node {
     pub(super) tls: LiveTls,
     /// The class of each hello that this node checked.
     pub(super) classes: Arc<Mutex<Vec<LinkClass>>>,
+    /// The dialers that this node has recorded as rolled back.
+    pub(super) rolled_back: Arc<Mutex<Vec<(String, Boot)>>>,
 }
 
 impl Node {

@@ -18,7 +18,7 @@ use quorumd_engine::wire::{
 use rustls::AlertDescription::{BadCertificate, DecryptError, UnknownCA};
 use rustls::pki_types::{CertificateDer, DnsName, ServerName};
 use rustls::server::Acceptor;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
@@ -30,6 +30,7 @@ use super::incumbent::{Conflict, Remote};
 use super::ips::with_ip;
 use super::links::{LinkContext, Peer};
 use super::transport::monitor::Monitor;
+use super::transport::shared_stream::SharedStream;
 use super::transport::socket;
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join};
 use crate::pki::{
@@ -72,8 +73,13 @@ pub(super) enum Received {
 pub(super) struct OpenedConnection {
     route: Route,
     verified: VerifiedChain,
-    stream: TlsStream<TcpStream>,
-    pub(super) monitor: Arc<Monitor>,
+    stream: SharedStream,
+}
+
+impl OpenedConnection {
+    pub(super) fn monitor(&self) -> Monitor {
+        Monitor::new(self.stream.clone())
+    }
 }
 
 /// A connection that was not accepted.
@@ -164,25 +170,25 @@ pub(super) fn open_at(
             Some(limit) => timeout(limit, connecting).await.map_err(|_| PeerError::TimedOut)??,
             None => connecting.await?,
         };
-        let monitor = Arc::new(Monitor::new(&socket)?);
         let current = tls.current();
         let securing = tls_handshake(&current, socket, route.origin, &cluster_name, &name);
         let stream =
             timeout(HANDSHAKE_TIMEOUT, securing).await.map_err(|_| PeerError::TimedOut)??;
         let verified = VerifiedChain { chain: chain(&stream), tls };
-        Ok(OpenedConnection { route, verified, stream, monitor })
+        Ok(OpenedConnection { route, verified, stream: SharedStream::new(stream) })
     }
 }
 
 /// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
+/// The caller limits the wait.
 pub(super) async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
     class: LinkClass,
 ) -> Result<Accepted, PeerError> {
-    let OpenedConnection { route, verified, mut stream, monitor } = opened;
-    let ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+    let OpenedConnection { route, verified, mut stream } = opened;
+    let ip = stream.with_socket(TcpStream::peer_addr)?.ip().to_canonical();
     let hello = Hello {
         class,
         cluster_name: shared.options.cluster_name.clone(),
@@ -192,8 +198,7 @@ pub(super) async fn exchange_hello(
         claim: shared.peer_auth.claim(),
         overlap: None,
     };
-    let response = timeout(HANDSHAKE_TIMEOUT, send_hello(&mut stream, &hello));
-    let (response, received) = response.await.map_err(|_| PeerError::TimedOut)??;
+    let (response, received) = send_hello(&mut stream, &hello).await?;
 
     if may_be_other_incarnation(&response, peer.node) {
         *lock(&peer.stale_address) = Some(route.address);
@@ -237,7 +242,7 @@ pub(super) async fn exchange_hello(
     }
     let remote = Remote { boot: claim.boot, ip };
     let format = format(&hello, &response);
-    let connection = Connection::new(node, format, stream, monitor, received, BytesMut::new());
+    let connection = Connection::new(node, format, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote })
 }
 
@@ -294,7 +299,7 @@ async fn tls_handshake(
 
 /// The dialer's side: sends the hello and returns the response, and the bytes after it.
 async fn send_hello(
-    stream: &mut TlsStream<TcpStream>,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello,
 ) -> Result<(HelloAnswer, BytesMut), PeerError> {
     stream.write_all(&encode_hello(hello)).await?;
@@ -370,22 +375,28 @@ async fn receive_hello(
     let remote = Remote { boot: hello.claim.boot, ip: from };
     let names = check_names(&shared.options, identity, &hello);
     let conflict = names.ok().and_then(|()| check_incumbent(shared, &hello, remote));
-    let response = match names {
+    let mut response = match names {
         Ok(()) if conflict.is_some() => refuse_second_daemon(&*shared.peer_auth, &hello),
-        Ok(()) if is_introduction_by_incumbent(shared, &hello, remote) => {
-            authorize_incumbent(&*shared.peer_auth, &hello)
-        }
         Ok(()) => authorize(&*shared.peer_auth, &hello),
         Err(refusal) => HelloAnswer::Refused(refusal),
     };
+
+    let looks_rolled_back = response == HelloAnswer::Refused(HelloRefusal::RolledBack);
+    let is_overtaken = looks_rolled_back && may_be_overtaken(shared, &hello, remote);
+    if is_overtaken && hello.class == LinkClass::Bootstrap {
+        response =
+            check_addressee(&hello, HelloAnswer::Accepted { claim: shared.peer_auth.claim() });
+    } else if looks_rolled_back && !is_overtaken && conflict.is_none() {
+        shared.peer_auth.dialer_rolled_back(&hello);
+    }
     let encoded = encode_hello_answer(&locate_newer_data(shared, &hello, from, &response));
 
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
         let format = format(&hello, &response);
         let node = hello.claim.node;
         let name = hello.name;
-        let monitor = Arc::new(Monitor::new(stream.get_ref().0)?);
-        let connection = Connection::new(node, format, stream, monitor, buffer, encoded.into());
+        let stream = SharedStream::new(stream);
+        let connection = Connection::new(node, format, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
@@ -401,6 +412,7 @@ async fn receive_hello(
     stream.shutdown().await?;
     match response {
         _ if conflict == Some(Conflict::OtherBoot) => Err(PeerFault::SecondDaemon.into()),
+        HelloAnswer::Refused(HelloRefusal::RolledBack) if is_overtaken => Ok(None),
         // Every joining host dials before the leader has added it.
         HelloAnswer::Refused(HelloRefusal::Unknown) if shared.peer_auth.is_joining(&hello.name) => {
             Ok(None)
@@ -470,21 +482,15 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
     Some(conflict)
 }
 
-fn is_introduction_by_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> bool {
-    let incumbent = || shared.peer(hello.claim.node, &hello.name)?.incumbent();
-    hello.class == LinkClass::Bootstrap && incumbent().is_some_and(|it| it.remote == dialer)
-}
-
-/// Acknowledgements on the link can overtake an introduction, whose claim then looks rolled back.
-/// The link's own hello has passed that check. A copy with the same boot and IP address is accepted
-/// too while the old link lingers, but an introduction gives it no link.
-fn authorize_incumbent(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
-    match authorize(peer_auth, hello) {
-        HelloAnswer::Refused(HelloRefusal::RolledBack) => {
-            check_addressee(hello, HelloAnswer::Accepted { claim: peer_auth.claim() })
-        }
-        response => response,
-    }
+/// Returns true if acknowledgements on a link with the dialer can have overtaken its hello. An
+/// outdated claim is then no sign of a rollback, and is neither recorded nor logged.
+///
+/// An introduction is accepted, which gives no link, even to a copy with the same boot and IP
+/// address. A further connection is still refused: a healthy dialer has given it up before it
+/// acknowledged more, so only one that was restored with its memory reads that.
+fn may_be_overtaken(shared: &LinkContext, hello: &Hello, dialer: Remote) -> bool {
+    let incumbent = shared.peer(hello.claim.node, &hello.name).and_then(|peer| peer.incumbent());
+    incumbent.is_some_and(|incumbent| incumbent.remote == dialer)
 }
 
 /// Returns a refusal after which every release dials again, unless there is a more serious one.

@@ -10,15 +10,17 @@ use quorumd_base::{Rng, log};
 use quorumd_engine::wire::{HelloRefusal, LinkClass};
 use quorumd_support::when_woken::when_woken;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
 use super::dialer::{Dialer, Origin, PAUSES};
-use super::hello::{self, Accepted, OpenedConnection};
+use super::hello::{self, Accepted, HANDSHAKE_TIMEOUT, OpenedConnection};
 use super::incumbent::Remote;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::{Renewal, open_after_stall};
 use super::transport::jitter::upper_half;
+use super::transport::monitor::Monitor;
+use super::transport::replacement::{GiveUp, StallSeries};
 use super::{Inbound, LinkChange, PeerError, bulk};
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
@@ -26,9 +28,6 @@ use super::{Inbound, LinkChange, PeerError, bulk};
 const HEALTHY_AFTER: Duration = Duration::from_secs(1);
 /// Timeout of the wait for the other connection, if both nodes have dialed at the same time.
 const CROSSING_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout of the hello on a connection that replaces another one. Meanwhile, the peer receives
-/// nothing from this node.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for writing and reading the rest on a connection that was replaced.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -42,6 +41,7 @@ pub(super) async fn run(
 ) {
     let mut rng = Rng::new(shared.options.seed ^ peer.node.get());
     let mut pauses = PAUSES;
+    let mut stalls = StallSeries::new();
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
 
@@ -57,7 +57,7 @@ pub(super) async fn run(
         shared.peer_auth.link_changed(&peer.name, LinkChange::Began);
         log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
         report_up(&shared, &peer).await;
-        let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut rng).await;
+        let ended = carry_frames(&shared, &peer, first, &mut accepted, &mut stalls, &mut rng).await;
         peer.unlinked();
 
         if since.elapsed() >= HEALTHY_AFTER {
@@ -88,10 +88,13 @@ async fn connect(
             ended = dialer.next() => ended,
         };
         let reason = match opened {
-            Ok(opened) => match exchange_hello(shared, peer, opened, accepted).await {
-                Ok(first) => return Some(first),
-                Err(error) => dialer.hello_failed(&route, error),
-            },
+            Ok(opened) => {
+                let hello = exchange_hello(shared, peer, opened, accepted);
+                match timeout(HANDSHAKE_TIMEOUT, hello).await.unwrap_or(Err(PeerError::TimedOut)) {
+                    Ok(first) => return Some(first),
+                    Err(error) => dialer.hello_failed(&route, error),
+                }
+            }
             Err(error) => dialer.dial_failed(&route, error),
         };
 
@@ -150,6 +153,7 @@ async fn carry_frames(
     peer: &Arc<Peer>,
     mut newest: Accepted,
     accepted: &mut mpsc::Receiver<Accepted>,
+    stalls: &mut StallSeries,
     rng: &mut Rng,
 ) -> Result<(), PeerError> {
     let sending_bulk = when_woken(bulk::send(shared, peer));
@@ -163,7 +167,7 @@ async fn carry_frames(
             let replacement = async {
                 tokio::select! {
                     opened = renewal.open_connection() => opened,
-                    opened = open_after_stall(shared, peer, &monitor) => Ok(opened),
+                    opened = open_after_stall(shared, peer, &monitor, stalls) => Ok(opened),
                 }
             };
             tokio::select! {
@@ -189,27 +193,10 @@ async fn carry_frames(
                         Ok(opened) => opened,
                         Err(error) => break Err(error),
                     };
-                    let hello = Arc::clone(&opened.monitor);
-                    let newer = exchange_hello(shared, peer, opened, accepted);
-                    match timeout(RENEWAL_TIMEOUT, newer).await {
-                        Ok(Ok(newer)) => break Ok(newer),
-                        Ok(Err(error @ PeerError::Refused(HelloRefusal::Removed))) => {
-                            break Err(error);
-                        }
-                        // The peer has processed the hello, or never will. So this connection can
-                        // be used again.
-                        Ok(Err(
-                            error @ (PeerError::Alert(_)
-                            | PeerError::Closed
-                            | PeerError::Fault(_)
-                            | PeerError::Refused(_)),
-                        )) => renewal.failed(error),
-                        Ok(Err(error)) => break Err(error),
-                        // The same holds for a hello that has not arrived, and is withdrawn.
-                        Err(_) if !hello.is_delivered() && hello.discard_unsent().is_ok() => {
-                            renewal.failed(PeerError::TimedOut);
-                        }
-                        Err(_) => break Err(PeerError::TimedOut),
+                    match replace(shared, peer, &monitor, opened, accepted).await {
+                        Replacement::Accepted(newer) => break Ok(*newer),
+                        Replacement::Failed(error) => renewal.failed(error),
+                        Replacement::LinkLost(error) => break Err(error),
                     }
                 }
                 never = &mut sending_bulk => match never {},
@@ -223,6 +210,47 @@ async fn carry_frames(
         set_remote(shared, peer, newest.remote);
         connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
+    }
+}
+
+/// The result of the hello on a connection that is to replace another one.
+enum Replacement {
+    Accepted(Box<Accepted>),
+    /// The old connection is used again.
+    Failed(PeerError),
+    LinkLost(PeerError),
+}
+
+/// Exchanges the hello on `opened`, which is to replace the connection that `old` watches.
+///
+/// A hello without an acknowledgement may still arrive after it was given up. If the old connection
+/// has overtaken it by then, the peer refuses it (`hello.rs`). If the peer accepts it, the peer
+/// closes the old connection, and the link is dialed again.
+async fn replace(
+    shared: &LinkContext,
+    peer: &Peer,
+    old: &Monitor,
+    opened: OpenedConnection,
+    accepted: &mut mpsc::Receiver<Accepted>,
+) -> Replacement {
+    let failing = old.until_hello_fails(opened.monitor());
+    tokio::select! {
+        biased;
+        response = exchange_hello(shared, peer, opened, accepted) => match response {
+            Ok(newer) => Replacement::Accepted(Box::new(newer)),
+            Err(error @ PeerError::Refused(HelloRefusal::Removed)) => Replacement::LinkLost(error),
+            Err(error) if old.is_open() => Replacement::Failed(error),
+            Err(error) => Replacement::LinkLost(error),
+        },
+        reason = failing => match reason {
+            GiveUp::HelloLost => Replacement::Failed(PeerError::TimedOut),
+            GiveUp::LinkLost => Replacement::LinkLost(PeerError::TimedOut),
+        },
+        // A paused peer must not keep the link of a removed target.
+        () = async {
+            peer.outbox.closed().await;
+            sleep(FLUSH_TIMEOUT).await;
+        } => Replacement::Failed(PeerError::Closed),
     }
 }
 

@@ -33,6 +33,9 @@ pub trait PeerAuth: Send + Sync {
     /// Returns the response to a hello whose certificate, names and versions are correct.
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer;
 
+    /// Notes that a hello was refused as rolled back, and that no delay explains its claim.
+    fn dialer_rolled_back(&self, _hello: &Hello) {}
+
     /// Checks the response to this node's own hello, and returns the incarnation that responded.
     /// Consensus messages are sent only if this succeeds. The responding node has proved that its
     /// name is `peer_name`.

@@ -405,7 +405,7 @@ async fn options_that_differ_from_the_certificate() {
 }
 
 #[tokio::test]
-async fn only_the_introduction_of_the_linked_daemon_may_have_an_outdated_claim() {
+async fn an_outdated_claim_of_the_linked_daemon_is_no_rollback_and_gets_no_link() {
     let cluster = Cluster::new();
     let (alpha, _beta) = cluster.pair().await;
     let send = async |name, number, class, boot| {
@@ -418,11 +418,13 @@ async fn only_the_introduction_of_the_linked_daemon_may_have_an_outdated_claim()
     };
     let overtaken = send("beta", 2, LinkClass::Bootstrap, 1).await;
     assert!(matches!(overtaken, HelloAnswer::Accepted { .. }), "{overtaken:?}");
-    assert_eq!(alpha.links.status().refusals, []);
-
     let refused = HelloAnswer::Refused(HelloRefusal::RolledBack);
     assert_eq!(send("beta", 2, LinkClass::Consensus, 1).await, refused, "it wants a link");
+    assert_eq!(alpha.links.status().refusals, []);
+
     assert_eq!(send("beta", 2, LinkClass::Bootstrap, 2).await, refused, "it is another daemon");
     assert_eq!(send("gamma", 3, LinkClass::Bootstrap, 1).await, refused, "it has no link");
-    alpha.until_refused(PeerFault::HelloRefused(HelloRefusal::RolledBack).into(), 3).await;
+    alpha.until_refused(PeerFault::HelloRefused(HelloRefusal::RolledBack).into(), 2).await;
+    let recorded = [("beta".to_owned(), Boot(2)), ("gamma".to_owned(), Boot(1))];
+    assert_eq!(*alpha.rolled_back.lock().unwrap(), recorded);
 }

@@ -15,6 +15,7 @@ use super::hello::{self, OpenedConnection, VerifiedChain};
 use super::links::{LinkContext, Peer};
 use super::transport::jitter::{between, upper_half};
 use super::transport::monitor::Monitor;
+use super::transport::replacement::StallSeries;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
@@ -27,12 +28,20 @@ pub(super) async fn open_after_stall(
     shared: &LinkContext,
     peer: &Peer,
     monitor: &Monitor,
+    stalls: &mut StallSeries,
 ) -> OpenedConnection {
     loop {
         let connect_within = monitor.until_stalled().await;
+        stalls.stalled(Instant::now());
+        if stalls.is_paused(Instant::now()) {
+            continue;
+        }
+
         match hello::open_connection(shared, peer, peer.ip(), Some(connect_within)).await {
             Ok(opened) if monitor.is_overdue() => {
-                log::info!(peer = %peer.name, "a connection delivers nothing; replacing it");
+                if stalls.replaced(Instant::now()) {
+                    log::info!(peer = %peer.name, "a connection delivers nothing; replacing it");
+                }
                 return opened;
             }
             Ok(_) => log::debug!(peer = %peer.name, "a stalled connection delivers again"),

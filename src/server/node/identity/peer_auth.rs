@@ -310,15 +310,16 @@ impl PeerAuth for NodePeerAuth {
                 }
             }
             HelloAnswer::Refused(HelloRefusal::ClusterIdentity) => self.dialed_by_stranger(hello),
-            HelloAnswer::Refused(HelloRefusal::RolledBack)
-                if hello.class == LinkClass::Consensus =>
-            {
-                self.refuses_as_rolled_back(&hello.name, &known_peers);
-            }
             HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
             HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
         }
         response
+    }
+
+    fn dialer_rolled_back(&self, hello: &Hello) {
+        if hello.class == LinkClass::Consensus {
+            self.refuses_as_rolled_back(&hello.name, &lock(&self.known_peers()));
+        }
     }
 
     fn accept_answer(

@@ -2,7 +2,8 @@
 //!
 //! Nothing here knows who the peer is. Start at `socket.rs` for a connection, and at `framer.rs`,
 //! which takes messages from `outbox.rs` within the limit of `window.rs`. `error.rs` has the
-//! reasons why a link is refused or lost. `stall.rs` decides whether a connection still delivers.
+//! reasons why a link is refused or lost. `stall.rs` decides whether a connection still delivers,
+//! and `replacement.rs` when a new one is worth dialing and waiting for.
 
 pub(super) mod error;
 pub(super) mod framer;
@@ -10,7 +11,9 @@ pub(super) mod jitter;
 pub(super) mod monitor;
 pub(super) mod outbox;
 pub(crate) mod own_ips;
+pub(crate) mod replacement;
 pub(super) mod resolver;
+pub(super) mod shared_stream;
 pub(crate) mod socket;
 pub(crate) mod stall;
 pub(crate) mod tcp_info;

@@ -4,28 +4,27 @@
 //! finds an acknowledgement overdue starts one. Consensus repeats what gets no response, so such a
 //! write follows every loss that matters.
 
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumd_base::limits::SEGMENT_BYTES_MAX;
 use quorumd_base::lock;
 use rustix::net::sockopt::set_socket_linger;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::stall::{Redials, Verdict};
+use super::replacement::{GiveUp, HelloWait};
+use super::shared_stream::SharedStream;
+use super::stall::{Redials, Sending, Verdict};
 use super::tcp_info::sending;
 
-/// The time between two reports for [`Monitor::until_overdue`].
-const OVERDUE_POLL: Duration = Duration::from_millis(25);
+/// The time between two reports while a connection is being replaced.
+const POLL_EVERY: Duration = Duration::from_millis(25);
 
 /// Watches one connection, which stays open as long as this exists.
 pub(in crate::peer) struct Monitor {
-    socket: OwnedFd,
+    stream: SharedStream,
     /// True until the kernel reports that everything was delivered.
     is_watching: AtomicBool,
     began_watching: Notify,
@@ -33,13 +32,17 @@ pub(in crate::peer) struct Monitor {
 }
 
 impl Monitor {
-    pub(in crate::peer) fn new(socket: &TcpStream) -> io::Result<Self> {
-        Ok(Self {
-            socket: socket.as_fd().try_clone_to_owned()?,
+    pub(in crate::peer) fn new(stream: SharedStream) -> Self {
+        Self {
+            stream,
             is_watching: AtomicBool::new(false),
             began_watching: Notify::new(),
             redials: Mutex::default(),
-        })
+        }
+    }
+
+    fn sending(&self) -> Sending {
+        self.stream.with_socket(|socket| sending(socket))
     }
 
     /// Must precede each write. A large one is always watched, because it can block all later ones.
@@ -60,7 +63,7 @@ impl Monitor {
                 self.began_watching.notified().await;
             }
 
-            let verdict = lock(&self.redials).judge(sending(&self.socket));
+            let verdict = lock(&self.redials).judge(self.sending());
             match verdict {
                 Verdict::Delivered => self.is_watching.store(false, Ordering::Relaxed),
                 Verdict::Dial(connect_within) => return connect_within,
@@ -69,25 +72,34 @@ impl Monitor {
         }
     }
 
-    /// Returns true if the other kernel has acknowledged everything.
-    pub(in crate::peer) fn is_delivered(&self) -> bool {
-        sending(&self.socket).is_delivered()
+    /// Returns true if neither side nor the kernel has ended the connection.
+    pub(in crate::peer) fn is_open(&self) -> bool {
+        self.sending().is_open
     }
 
     /// Returns true if written data may have been lost.
     pub(in crate::peer) fn is_overdue(&self) -> bool {
-        sending(&self.socket).is_overdue()
+        self.sending().is_overdue()
     }
 
     /// Waits until written data may have been lost. Polls, so it suits only a short wait.
     pub(in crate::peer) async fn until_overdue(&self) {
         while !self.is_overdue() {
-            sleep(OVERDUE_POLL).await;
+            sleep(POLL_EVERY).await;
         }
     }
 
-    /// Makes sure that the kernel sends nothing more after the connection was closed.
-    pub(in crate::peer) fn discard_unsent(&self) -> io::Result<()> {
-        Ok(set_socket_linger(&self.socket, Some(Duration::ZERO))?)
+    /// Waits until the hello on `new`, which is to replace this connection, must be given up. The
+    /// kernel then does not send it again after `new` is closed.
+    pub(in crate::peer) async fn until_hello_fails(&self, new: Monitor) -> GiveUp {
+        let (mut wait, began) = (HelloWait::default(), Instant::now());
+        loop {
+            sleep(POLL_EVERY).await;
+            if let Some(reason) = wait.judge(began.elapsed(), self.sending(), new.sending()) {
+                // If this fails, the hello may arrive late, as it may after a delay on the path.
+                let _ = new.stream.with_socket(|it| set_socket_linger(it, Some(Duration::ZERO)));
+                return reason;
+            }
+        }
     }
 }

@@ -17,6 +17,8 @@ const LATE: f32 = 1.5;
 /// What the kernel reports about the data that was sent on a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sending {
+    /// True until either side closes the connection, or the kernel gives it up.
+    pub(super) is_open: bool,
     /// Segments that were sent, and are not acknowledged.
     pub(super) unacknowledged: u32,
     /// How often the oldest of them was sent again after a timeout.
@@ -41,6 +43,10 @@ impl Sending {
     /// Returns true if an acknowledgement has not arrived within the retransmission timeout.
     pub(super) fn is_overdue(&self) -> bool {
         self.retransmissions > 0 || self.failures() > 0
+    }
+
+    pub(super) fn has_stalled(&self) -> bool {
+        self.failures() >= FAILURES_MIN
     }
 
     /// Returns how many retransmissions in a row have had their time, and have failed.
@@ -95,7 +101,7 @@ impl Redials {
         let used = std::mem::replace(&mut self.used, failures);
         if sending.is_delivered() {
             Verdict::Delivered
-        } else if failures >= FAILURES_MIN && failures != used {
+        } else if sending.has_stalled() && failures != used {
             let connect_within = Self::CONNECT_WITHIN_MIN + 2 * sending.round_trip;
             Verdict::Dial(connect_within.min(Self::CONNECT_WITHIN_MAX))
         } else {
@@ -128,7 +134,7 @@ impl OneWayStall {
             true => sending.since_sent + sending.timeout / 2,
             false => sending.since_sent,
         };
-        sending.failures() >= FAILURES_MIN && last_failure_ago < self.punctual_for
+        sending.has_stalled() && last_failure_ago < self.punctual_for
     }
 }
 

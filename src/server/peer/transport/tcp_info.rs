@@ -9,8 +9,11 @@ use nix::libc;
 
 use super::stall::Sending;
 
+/// The state of an open connection, `TCP_ESTABLISHED`.
+const ESTABLISHED: u8 = 1;
+
 /// Returns how the sent data of a socket fares. What a kernel does not report stays zero, which
-/// means that everything was delivered.
+/// means that everything was delivered, and that the connection may have ended.
 pub(crate) fn sending(socket: impl AsFd) -> Sending {
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: The struct has only integers, so all bytes are valid for it. The kernel writes at
@@ -24,6 +27,7 @@ pub(crate) fn sending(socket: impl AsFd) -> Sending {
 
     let micros = |micros: u32| Duration::from_micros(micros.into());
     Sending {
+        is_open: info.tcpi_state == ESTABLISHED,
         unacknowledged: info.tcpi_unacked,
         retransmissions: info.tcpi_retransmits,
         probes: info.tcpi_probes,
