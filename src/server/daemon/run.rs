@@ -204,7 +204,7 @@ async fn serve(
     let metrics = listen("metrics.listen", config.metrics)?;
     let etcd = listen("etcd.listen", config.etcd)?;
     // Only a check: until the node has started, a refusal sends agents to another member at once.
-    drop(listen("agents.listen", config.agents.listen)?);
+    drop(listen_for_agents(config)?);
     let local = sockets::LocalSocket::new(&config.socket, descriptors.local)?;
     let cleanup = local.cleanup(&config.socket);
 
@@ -246,7 +246,7 @@ async fn serve(
             tokio::spawn(async move { adopting.bindings().adopt(descriptors.processes).await });
             let token = config.token_file().map(|_| reloader.token());
             let tcp = http.map(|listener| (listener, token));
-            let agents = listen("agents.listen", config.agents.listen)?.map(api::AgentPort::new);
+            let agents = listen_for_agents(config)?.map(api::AgentPort::new);
             let listeners = api::Listeners { unix: local.listener, tcp, metrics, etcd, agents };
             serve_until_stopped(services, reloads, listeners, &mut reloader, &mut signals).await
         }
@@ -262,6 +262,13 @@ fn listen(setting: &str, address: Option<SocketAddr>) -> anyhow::Result<Option<T
     let Some(address) = address else { return Ok(None) };
     let listener = peer::listen(address);
     listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
+}
+
+/// Older agents do not limit their segments, and neither do proxies.
+fn listen_for_agents(config: &Config) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = config.agents.listen else { return Ok(None) };
+    let listener = peer::listen_with_small_segments(address);
+    listener.map(Some).with_context(|| format!("cannot listen on {address} (agents.listen)"))
 }
 
 fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {

@@ -2,38 +2,65 @@
 //!
 //! `handshakes.rs` limits how many are in their handshake, and `hello.rs` checks who the peer is.
 //! `link.rs` uses the accepted connections.
+//!
+//! Older members and TCP proxies dial with large segments, which a path may drop. The first such
+//! peer makes the listener limit the segments of all later connections, and must dial again. Until
+//! then there is no limit, so that `quorumctl doctor` can test the path with large packets.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorumd_base::log;
 use quorumd_support::accept::next_connection;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::handshakes::{Handshakes, Slot};
 use super::hello::{self, HANDSHAKE_TIMEOUT, Received, Rejected};
 use super::links::LinkContext;
+use super::transport::socket::{has_large_segments, limit_segments};
 use super::{PeerError, PeerFault, bulk, join};
+
+/// For so long after the segments were limited, the backlog may have connections from before.
+/// Later, large segments show that the limit has no effect on this host, and are accepted.
+const LIMIT_SETTLES_IN: Duration = Duration::from_secs(1);
 
 /// Accepts connections until it is aborted. Owns the tasks of all connections, which end with it.
 pub(super) async fn run(shared: Arc<LinkContext>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut handshakes = Handshakes::new();
+    let limit_due = Arc::new(Notify::new());
+    let mut limited_at: Option<Instant> = None;
     loop {
         let warn =
             |error: &io::Error| log::warn!(%error, "cannot accept connections; raise LimitNOFILE");
-        let (socket, from) = next_connection(|| listener.accept(), warn).await;
+        let (socket, from) = tokio::select! {
+            biased;
+            () = limit_due.notified(), if limited_at.is_none() => {
+                if let Ok(address) = listener.local_addr() {
+                    limit_segments(&listener, address.ip());
+                }
+                limited_at = Some(Instant::now());
+                continue;
+            }
+            accepted = next_connection(|| listener.accept(), warn) => accepted,
+        };
 
         // A `JoinSet` keeps finished tasks until they are joined.
         while connections.try_join_next().is_some() {}
 
         let from = canonical(from);
+        let needs_limit = limited_at.is_none_or(|at| at.elapsed() < LIMIT_SETTLES_IN)
+            && has_large_segments(&socket, from.ip());
+        let limit_due = needs_limit.then(|| Arc::clone(&limit_due));
         match handshakes.admit(from.ip()).await {
-            Some(slot) => drop(connections.spawn(serve(Arc::clone(&shared), socket, from, slot))),
+            Some(slot) => {
+                drop(connections.spawn(serve(Arc::clone(&shared), socket, from, slot, limit_due)))
+            }
             None => refuse(&shared, from, PeerFault::TooManyConnections),
         }
     }
@@ -45,8 +72,15 @@ fn canonical(from: SocketAddr) -> SocketAddr {
     SocketAddr::new(from.ip().to_canonical(), from.port())
 }
 
-/// Serves one connection from its first byte to its end.
-async fn serve(shared: Arc<LinkContext>, socket: TcpStream, from: SocketAddr, slot: Slot) {
+/// Serves one connection from its first byte to its end. `limit_due` is given if its segments are
+/// too large, and is notified if it comes from a peer.
+async fn serve(
+    shared: Arc<LinkContext>,
+    socket: TcpStream,
+    from: SocketAddr,
+    slot: Slot,
+    limit_due: Option<Arc<Notify>>,
+) {
     let received = tokio::select! {
         biased;
         received = hello::receive(&shared, socket, &slot) => received,
@@ -54,6 +88,14 @@ async fn serve(shared: Arc<LinkContext>, socket: TcpStream, from: SocketAddr, sl
         () = sleep(HANDSHAKE_TIMEOUT) => Err(PeerError::TimedOut.into()),
     };
     drop(slot);
+
+    if let (Some(limit_due), Ok(received)) = (limit_due, &received) {
+        limit_due.notify_one();
+        if matches!(received, Some(Received::Bulk { .. } | Received::Link { .. })) {
+            log::debug!(%from, "closing a connection with large segments; the peer will dial again");
+            return;
+        }
+    }
 
     match received {
         Ok(Some(Received::Bulk { node, name, accepted })) => {

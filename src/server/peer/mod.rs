@@ -89,10 +89,12 @@
 //! A firewall or NAT that has forgotten a connection drops its packets, but admits a new one. When
 //! the kernel's retransmissions fail (`stall.rs`), the node renews the link in the same way, with
 //! the same checks. Both nodes then report [`Inbound::Up`], because frames were lost. If the new
-//! connection cannot be made, the old one stays in use until the kernel ends it.
+//! connection cannot be made, the old one stays in use until the kernel ends it. If each new
+//! connection stalls too, they are made ever more rarely (`replacement.rs`).
 //!
 //! The dialer limits the size of the segments in both directions, so that no path with a small MTU
-//! drops them (`socket.rs`). The listener does not, so that `quorumctl doctor` can test the path.
+//! drops them (`socket.rs`). The listener does so only once a peer has dialed without that limit
+//! (`listener.rs`), because `quorumctl doctor` needs large segments to test the path.
 //!
 //! # Tasks
 //!
@@ -170,4 +172,5 @@ pub(crate) use transport::resolver::resolve;
 pub use transport::socket::listen;
 pub(crate) use transport::socket::{
     DEAD_WITHIN, NEXT_ADDRESS_AFTER, connect, dial_member, first_success,
+    listen_with_small_segments,
 };

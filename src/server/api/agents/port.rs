@@ -31,7 +31,6 @@ use crate::api::context::Context;
 use crate::api::health::agent_rules::compare_rules;
 use crate::api::tables::budget::OPEN_PER_AGENT_MAX;
 use crate::api::tables::roster::{Handshake, Rejection};
-use crate::peer::transport::socket::limit_segments;
 use crate::pki::{Urgency, agent_key};
 use crate::sidecar::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use crate::sidecar::http::problem::ApiError;
@@ -86,10 +85,7 @@ impl AgentPort {
         let runtime = Box::leak(Box::new(runtime));
         let _entered = runtime.enter();
         let listener = TcpListener::from_std(self.listener.into_std()?)?;
-        let address = listener.local_addr()?;
-        let port = address.port();
-        // Older agents do not limit their segments, and neither do proxies.
-        limit_segments(&listener, address.ip())?;
+        let port = listener.local_addr()?.port();
         let is_leaving = self.is_leaving.subscribe();
 
         Ok(runtime.spawn(async move {

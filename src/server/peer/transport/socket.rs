@@ -6,9 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpMaxSeg;
+use nix::sys::socket::{getsockopt, setsockopt};
 use quorumd_base::limits::SEGMENT_BYTES_MAX;
+use quorumd_base::log;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -55,17 +56,26 @@ pub(crate) fn prepare(socket: &TcpStream) -> io::Result<()> {
 ///
 /// Many tunnels silently drop large packets, and the segments of an open connection cannot be made
 /// smaller. So they are small from the start, which adds 1.5 % to the bytes on an Ethernet.
-pub(crate) fn limit_segments(socket: &impl AsFd, ip: IpAddr) -> io::Result<()> {
-    if !ip.to_canonical().is_loopback() {
-        setsockopt(socket, TcpMaxSeg, &(SEGMENT_BYTES_MAX as u32))?;
+pub(in crate::peer) fn limit_segments(socket: &impl AsFd, ip: IpAddr) {
+    if ip.to_canonical().is_loopback() {
+        return;
     }
-    Ok(())
+    // Some sandboxes lack the option, and most paths do not need it.
+    if let Err(error) = setsockopt(socket, TcpMaxSeg, &(SEGMENT_BYTES_MAX as u32)) {
+        log::debug!(%error, "cannot limit the size of segments");
+    }
+}
+
+/// Returns true if a connection from `ip` lacks the limit of [`limit_segments`].
+pub(in crate::peer) fn has_large_segments(socket: &TcpStream, ip: IpAddr) -> bool {
+    !ip.to_canonical().is_loopback()
+        && getsockopt(socket, TcpMaxSeg).is_ok_and(|bytes| bytes as usize > SEGMENT_BYTES_MAX)
 }
 
 /// Opens a connection with small segments.
 pub(crate) async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = new_socket(address)?;
-    limit_segments(&socket, address.ip())?;
+    limit_segments(&socket, address.ip());
     socket.connect(address).await
 }
 
@@ -76,6 +86,17 @@ fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
 /// Listens on a TCP port. `[::]` means all addresses of IPv4 and IPv6, whatever `bindv6only` says,
 /// and also on a host without IPv6. Needs a running tokio runtime.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    bind_any_family(address)?.listen(BACKLOG)
+}
+
+/// Like [`listen`], but each connection has small segments, whoever dials it.
+pub(crate) fn listen_with_small_segments(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind_any_family(address)?;
+    limit_segments(&socket, address.ip());
+    socket.listen(BACKLOG)
+}
+
+fn bind_any_family(address: SocketAddr) -> io::Result<TcpSocket> {
     let lacks_family = |error: &io::Error| {
         matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
     };
@@ -87,14 +108,14 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = new_socket(address)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    Ok(socket)
 }
 
 /// Resolves `address` ("host:port") and connects to the first IP address that responds.
