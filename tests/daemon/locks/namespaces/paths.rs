@@ -75,6 +75,19 @@ fn ports(hosts: impl IntoIterator<Item = usize>) -> BTreeSet<String> {
     hosts.into_iter().flat_map(dialed_by).map(|(port, _)| port).collect()
 }
 
+/// Returns the segment size of each connection that a voter has accepted from one of these ports.
+fn accepted_segments(ports: &BTreeSet<String>) -> Vec<usize> {
+    let mut sizes = Vec::new();
+    for (host, port) in (0..VOTERS).flat_map(|host| ports.iter().map(move |port| (host, port))) {
+        let mut ss = Command::new("ss");
+        ss.args(["-Htni", &format!("sport = :7443 and dport = :{port}")]);
+        let fields = output(&mut within(host, &ss));
+        let size = fields.split_whitespace().find_map(|field| field.strip_prefix("mss:"));
+        sizes.extend(size.map(|size| size.parse::<usize>().unwrap()));
+    }
+    sizes
+}
+
 /// Returns the rules of a firewall that has forgotten the connections with these source ports.
 fn forgotten(ports: &BTreeSet<String>) -> String {
     let ports = Vec::from_iter(ports.iter().map(String::as_str)).join(",");
@@ -137,6 +150,10 @@ impl Site {
 
     fn log(&self, host: usize) -> String {
         fs::read_to_string(self.cluster.hosts[host].home.join("log")).unwrap()
+    }
+
+    fn pid(&self, host: usize) -> u32 {
+        self.cluster.hosts[host].daemon.as_ref().unwrap().0.id()
     }
 
     fn status(&self, host: usize) -> serde_json::Value {
@@ -258,10 +275,79 @@ fn a_link_outlasts_a_replacement_whose_hello_is_lost() {
 
 #[test]
 #[ignore = "slow"]
+fn a_link_outlasts_a_member_that_pauses_before_it_reads_the_hello() {
+    let Some(site) = Site::without_agent() else { return };
+    let follower = (site.leader() + 1) % VOTERS;
+    let (before, links_made) = (ports(0..VOTERS), site.logged("connected to peer"));
+    let only_to_follower = |rules: &str| {
+        filter(&format!("iifname p{follower} {DIAL} drop; oifname != p{follower} accept; {rules}"));
+    };
+    only_to_follower(&format!(
+        "{}; tcp dport 7443 ip length > 500 counter drop",
+        forgotten(&before)
+    ));
+    wait_until("the leader sends a hello", || has_counted().then_some(()));
+
+    signal(site.pid(follower), Signal::STOP);
+    only_to_follower("");
+    wait_for(Duration::from_secs(3), "a hello without an acknowledgement would be given up");
+    signal(site.pid(follower), Signal::CONT);
+    site.until_all_write();
+    assert_eq!(site.logged("connected to peer"), links_made, "a link has ended");
+}
+
+#[test]
+#[ignore = "slow"]
+fn replacements_that_stall_too_become_rare_and_are_logged_once() {
+    let Some(site) = Site::without_agent() else { return };
+    let leader = site.leader();
+    filter(&format!("oifname p{} ip length > 1150 drop", (leader + 1) % VOTERS));
+    put(site.socket(leader), "/v1/kv/large", &"v".repeat(3_000)).expect(201);
+    wait_until("a connection is left for the kernel to end", || {
+        assert!(site.log(leader).matches("delivers nothing").count() <= 1);
+        site.log(leader).contains("no link to peer").then_some(())
+    });
+
+    filter("");
+    site.until_all_write();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_link_that_is_dialed_with_large_segments_gets_small_ones() {
+    let Some(site) = Site::without_agent() else { return };
+    let before = ports(0..VOTERS);
+    // An older member or a TCP proxy announces this size. It is the value of the first TCP option,
+    // which `tcp option maxseg` refuses to raise.
+    let large = format!("{DIAL} @th,176,16 set 1460");
+    filter(&format!("{large}; {}", forgotten(&before)));
+    site.until_all_write();
+    wait_until("the links of the leader are new, and have small segments", || {
+        let sizes = accepted_segments(&(&ports(0..VOTERS) - &before));
+        (sizes.len() >= 2 && sizes.iter().all(|size| *size <= 1_140)).then_some(())
+    });
+}
+
+#[test]
+fn a_link_takes_one_open_file() {
+    let Some(site) = Site::without_agent() else { return };
+    let files = fs::read_dir(format!("/proc/{}/fd", site.pid(0))).unwrap();
+    let files = Vec::from_iter(files.filter_map(|file| fs::read_link(file.ok()?.path()).ok()));
+    let mut ss = Command::new("ss");
+    let links = output(&mut within(0, ss.args(["-Htne", "state", "established"])));
+    let inodes = links.split_whitespace().filter_map(|field| field.strip_prefix("ino:"));
+    let copies = inodes.map(|inode| {
+        files.iter().filter(|file| *file == Path::new(&format!("socket:[{inode}]"))).count()
+    });
+    assert_eq!(Vec::from_iter(copies), [1, 1]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_paused_member_is_not_dialed() {
     let Some(site) = Site::without_agent() else { return };
     let leader = site.leader();
-    let paused = site.cluster.hosts[(leader + 1) % VOTERS].daemon.as_ref().unwrap().0.id();
+    let paused = site.pid((leader + 1) % VOTERS);
     let before = ports(0..VOTERS);
     signal(paused, Signal::STOP);
     put(site.socket(leader), "/v1/kv/large", &"v".repeat(1 << 20)).expect(201);
@@ -292,6 +378,15 @@ fn large_values_pass_a_small_mtu_and_doctor_mentions_it() {
     let (_, said) = site.doctor(0);
     assert!(said.contains("to n2, n3 are dropped silently") && said.contains("MTU"), "{said}");
     assert!(!said.contains("only very small packets"), "{said}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn doctor_does_not_blame_the_mtu_for_lost_dials() {
+    let Some(site) = Site::without_agent() else { return };
+    filter(&format!("iifname p0 oifname p2 {DIAL} numgen inc mod 50 {{ 2, 3 }} drop"));
+    let (_, said) = site.doctor(0);
+    assert!(!said.contains("MTU"), "{said}");
 }
 
 #[test]
