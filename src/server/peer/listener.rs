@@ -92,7 +92,7 @@ async fn serve(
     if let (Some(limit_due), Ok(received)) = (limit_due, &received) {
         limit_due.notify_one();
         if matches!(received, Some(Received::Bulk { .. } | Received::Link { .. })) {
-            log::debug!(%from, "closing a connection with large segments; the peer will dial again");
+            log::debug!(%from, "closing a connection with large segments");
             return;
         }
     }
