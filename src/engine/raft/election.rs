@@ -387,13 +387,13 @@ impl Raft {
 
     /// Shortens the wait of a candidate that has just refused a rival of its own term. If both were
     /// left without a majority, both would otherwise wait for their election timeouts. Only one of
-    /// the two campaigns again, so that they cannot tie again. It waits longer than a response has
-    /// taken so far, so that a third voter can still decide.
+    /// the two campaigns again, so that they cannot tie again. The rival's request has taken one
+    /// write. A voter's takes another, and that voter then refuses pre-votes for two more.
     fn end_tie(&mut self, rival: Rank) {
         if self.rank() > rival
             && let State::Candidate(own) = &mut self.state
         {
-            let patience = self.options.campaign_jitter + self.now.since(own.began).times(2);
+            let patience = self.options.campaign_jitter + self.now.since(own.began).times(3);
             own.deadline = own.deadline.min(self.now + patience);
         }
     }
