@@ -2,7 +2,7 @@
 //! settings: after each loss of a leader, the next one commits within a time that follows from the
 //! delays. Distant voters rarely need a second term, and slowness alone deposes nobody.
 
-use quorumd_base::Term;
+use quorumd_base::{Index, Term};
 
 use crate::cluster::Cluster;
 
@@ -160,8 +160,14 @@ impl Cluster {
             Loss::DiskHangs => {
                 self.nodes[leader].hangs_until = self.now + DISK_HANG;
                 self.put_fresh(leader, "k");
-                // The leader stays if no voter catches up during a transfer.
-                if !self.steps_down_within(DISK_HANG + 3 * delays.fsync + SECOND, delays) {
+                // The leader stays if no voter catches up during a transfer. The others must then
+                // commit without its disk.
+                let committed = self.commit_of(leader);
+                let mut has_left = self.steps_down_within(DISK_HANG - STEP, delays);
+                let works = has_left || self.commit_of(leader) > committed;
+                crate::ensure!(works, "hung_leader_commits", "term {term}: {delays:?}");
+                has_left = has_left || self.steps_down_within(3 * delays.fsync + SECOND, delays);
+                if !has_left {
                     return 0;
                 }
             }
@@ -195,6 +201,10 @@ impl Cluster {
         let leader = self.leader()?;
         let raft = self.nodes[leader].process.as_ref()?.replica.raft();
         raft.has_committed_in_term().then(|| (leader, raft.term()))
+    }
+
+    fn commit_of(&self, node: usize) -> Index {
+        self.nodes[node].process.as_ref().expect("the node runs").replica.raft().commit()
     }
 
     fn step(&mut self, delays: Delays) {
