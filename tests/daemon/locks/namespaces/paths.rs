@@ -18,8 +18,8 @@ use tempfile::TempDir;
 use super::{Host, Net, TestHosts, VOTERS, ip, within};
 use crate::support::agents::ALL;
 use crate::support::harness::{
-    CLUSTER, Process, TEST_CONFIG, has, in_namespaces, quorumctl, quorumd, signal, test_directory,
-    wait_for, wait_until,
+    CLUSTER, Process, TEST_CONFIG, has, in_namespaces, is_root, quorumctl, quorumd, signal,
+    test_directory, wait_for, wait_until,
 };
 use crate::support::http::{get, post, put};
 
@@ -315,6 +315,10 @@ fn replacements_that_stall_too_become_rare_and_are_logged_once() {
 #[test]
 #[ignore = "slow"]
 fn a_link_that_is_dialed_with_large_segments_gets_small_ones() {
+    // In a user namespace, nftables may not rewrite the bytes of a packet.
+    if !is_root() {
+        return;
+    }
     let Some(site) = Site::without_agent() else { return };
     let before = ports(0..VOTERS);
     // An older member or a TCP proxy announces this size. It is the value of the first TCP option,
