@@ -363,7 +363,7 @@ impl Locks {
     }
 
     /// Sends the end of a lock until it is decided. No request under `references` overtakes it.
-    /// Returns false if a member has refused it.
+    /// Returns true if the lock has ended. An earlier attempt may have ended it.
     fn deliver(
         self: &Arc<Self>,
         table: &mut Table,
@@ -383,7 +383,7 @@ impl Locks {
                     owed.remove(&reference);
                 }
             }
-            status.is_some_and(|it| it.is_success())
+            status.is_some_and(|it| it.is_success() || it == StatusCode::NOT_FOUND)
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use http::{Method, StatusCode};
-use quorumd_base::{Span, lock, log};
+use quorumd_base::{Instant, Span, lock, log};
 use quorumd_client::messages::LeadAnswer;
 use quorumd_engine::replica::{AgentCandidate, AgentDeparture, AgentDuty, Worker, ttl_for_step};
 use quorumd_support::os::random_bytes;
@@ -58,10 +58,25 @@ struct Entry {
     /// Is set while its file is being marked. No step is begun or passed on meanwhile. The entry
     /// stays until then, so that no two files continue the same local name.
     leaving: Option<watch::Sender<Leaving>>,
+    /// When its lease ends at the latest, if it has begun to leave and requested no step since.
+    expiry: Option<Instant>,
+    /// True if its file could not be marked for a `DELETE` whose caller no longer waited.
+    owes_delete: bool,
     /// Wakes the task that lets it leave.
     changed: Arc<Notify>,
     /// Why the agent has let it leave, for the requests that were open then.
     departure: Arc<OnceLock<AgentDeparture>>,
+}
+
+impl Entry {
+    /// Notes that its file could not be marked. An abandoned `DELETE` is then repeated.
+    fn stay(&mut self, is_abandoned: bool) {
+        self.leaving = None;
+        if is_abandoned && !self.owes_delete {
+            self.owes_delete = true;
+            self.changed.notify_one();
+        }
+    }
 }
 
 /// How far a candidate has left. Each open `DELETE` has a receiver, and sends the release itself.
@@ -147,7 +162,8 @@ pub(super) async fn respond(
             return Err(ApiError::shutting_down());
         }
     }
-    let stays = candidates.update(&request.names, |Entry { candidate, leads, leaving, .. }| {
+    let stays = candidates.update(&request.names, |entry| {
+        let Entry { candidate, leads, leaving, owes_delete, .. } = entry;
         match reply.status() {
             StatusCode::OK => {
                 *leads = true;
@@ -161,7 +177,7 @@ pub(super) async fn respond(
             }
             _ => {}
         }
-        leaving.is_none()
+        leaving.is_none() && !*owes_delete
     });
 
     pid.check_alive(grants)?;
@@ -279,8 +295,11 @@ impl Candidates {
 
     /// Returns true if a candidate leads, or its release is about to be sent.
     pub(super) fn has_leader(&self) -> bool {
-        let leaves = |it: &Entry| matches!(it.candidate.duty(Clock.instant()), AgentDuty::Leave(_));
-        self.table().values().any(|entry| entry.leads || entry.was_sent && leaves(entry))
+        let now = Clock.instant();
+        let leaves = |it: &Entry| matches!(it.candidate.duty(now), AgentDuty::Leave(_));
+        let table = self.table();
+        let mut living = table.values().filter(|it| it.expiry.is_none_or(|expiry| now < expiry));
+        living.any(|entry| entry.leads || entry.was_sent && leaves(entry))
     }
 
     /// Returns true if this request for a step comes from the leader of its election.
@@ -330,6 +349,7 @@ impl Candidates {
             let names = Names { local, identity: new_identity(), path: call.path.clone() };
             self.new_entry(names, AgentCandidate::default())
         });
+        (entry.expiry, entry.owes_delete) = (None, false);
 
         let (worker, owner) = (pid.worker(), owner(&entry.names, pid));
         write_header(&mut call.headers, OWNER_HEADER, &owner);
@@ -396,7 +416,7 @@ impl Candidates {
         let leaving = entry.leaving.insert(watch::Sender::new(Leaving::Marking)).clone();
         let marked = self.files.mark_as_left(&entry.names);
         let (candidates, names, progress) = (self.clone(), entry.names.clone(), leaving.clone());
-        let finish = async move {
+        let finishing = tokio::spawn(async move {
             match marked.result().await {
                 Ok(()) => candidates.finish_leaving(names, departure, progress).await,
                 Err(error) => {
@@ -404,14 +424,19 @@ impl Candidates {
                         %error,
                         "cannot remove the file of a candidate, whose lease will expire"
                     );
-                    candidates.update(&names, |entry| entry.leaving = None);
+                    let is_abandoned = departure.is_none() && progress.receiver_count() == 0;
+                    candidates.update(&names, |entry| entry.stay(is_abandoned));
                     progress.send_replace(Leaving::Failed(error));
                 }
             }
-        };
-        match entry.was_sent {
-            true => self.uplink.owe(finish),
-            false => drop(tokio::spawn(finish)),
+        });
+
+        // A disk that hangs must not keep a stopping agent for a lease that has expired.
+        let now = Clock.instant();
+        let time_left = entry.expiry.get_or_insert(now + entry.candidate.kept().ttl).since(now);
+        if entry.was_sent {
+            let finishing = timeout(time_left.as_duration(), finishing);
+            self.uplink.owe(async { _ = finishing.await });
         }
         leaving
     }
@@ -462,6 +487,8 @@ impl Candidates {
             was_sent: false,
             file: CandidateFile::default(),
             leaving: None,
+            expiry: None,
+            owes_delete: false,
             changed,
             departure: Arc::default(),
         }
@@ -480,6 +507,10 @@ impl Candidates {
         let entry = table.get_mut(&names.local).filter(|it| it.names.identity == names.identity)?;
         let now = Clock.instant();
         match entry.candidate.duty(now) {
+            _ if entry.owes_delete => {
+                self.give_up(entry, None);
+                Some(LOOK_AGAIN)
+            }
             AgentDuty::Stay(Some(until)) => Some(until.since(now)),
             AgentDuty::Stay(None) => Some(entry.candidate.kept().ttl),
             AgentDuty::Leave(departure) => {

@@ -172,6 +172,21 @@ fn a_release_that_the_disk_refuses_changes_nothing() {
 }
 
 #[test]
+fn a_release_with_an_unknown_outcome_outlasts_a_hang_that_ends_in_an_error() {
+    let site = one_voter(&[("shop", ALL)]);
+    let agent = site.agent("shop", "pod");
+    token(&agent, STEP);
+    Hang::begin(&agent);
+    ask(&agent.socket, "DELETE /v1/lead/x?id=a&timeout=100ms", &[], b"").expect(504);
+
+    refuse_changes(&directory(&agent), || {
+        Hang { directory: directory(&agent).with_file_name("aside") }.end();
+        until_logged(&agent, "cannot remove the file of a candidate");
+    });
+    until_granted(site.cluster.socket(0), STEP);
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_file_that_could_not_be_removed_does_not_outlast_its_candidate() {
     let site = one_voter(&[("shop", ALL)]);
@@ -212,6 +227,18 @@ fn an_agent_without_holders_does_not_linger_for_its_disk() {
     let site = one_voter(&[("shop", ALL)]);
     let mut agent = site.agent_with("shop", "pod", &["--linger", "1h"]);
     Hang::begin(&agent);
+    terminate(&agent);
+    assert_exits(&mut agent);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_does_not_linger_for_the_file_of_an_expired_leader() {
+    let site = one_voter(&[("shop", ALL)]);
+    let mut agent = site.agent_with("shop", "pod", &["--linger", "1h"]);
+    token(&agent, "/v1/lead/x?for=1s&id=a");
+    Hang::begin(&agent);
+    until_granted(site.cluster.socket(0), STEP);
     terminate(&agent);
     assert_exits(&mut agent);
 }

@@ -250,6 +250,18 @@ fn a_timed_lock_whose_abandoned_release_is_refused_still_ends_with_its_process()
 }
 
 #[test]
+fn an_agent_does_not_linger_for_a_lock_that_its_repeated_release_finds_gone() {
+    let (mut site, mut agent) = start("1h");
+    let token = &post(&agent.socket, "/v1/locks/x?for=1h", "").expect(200).json()["token"];
+    let release = format!("/v1/locks/x?token={token}");
+    ask(site.cluster.socket(0), &format!("DELETE {release}"), &[], b"").expect(200);
+    abandon_invalid_release(&mut site, &agent, &release);
+
+    terminate(&agent);
+    assert_exits(&mut agent);
+}
+
+#[test]
 fn a_lease_whose_abandoned_revocation_is_refused_is_still_served() {
     let (mut site, mut agent) = start("1h");
     let lease = lease(&agent);
