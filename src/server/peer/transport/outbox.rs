@@ -10,7 +10,7 @@ use quorumd_base::lock;
 use quorumd_engine::wire::PeerMessage;
 use tokio::sync::Notify;
 
-/// The queues between [`super::Links::send`], which any thread may call, and one connection, the
+/// The queues between `Links::send`, which any thread may call, and one connection, the
 /// only reader.
 ///
 /// - A closed outbox is never opened again.
