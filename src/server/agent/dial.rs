@@ -53,6 +53,8 @@ pub(super) enum Fault {
     Refused(String),
     #[error("it does not respond")]
     Silent,
+    #[error("it does not respond to the handshake; unless it hangs, check the MTU of the path")]
+    SilentHandshake,
     #[error("its beats arrive, but it receives nothing; check the MTU of the path")]
     Stalled,
     #[error("{0}")]
@@ -173,6 +175,11 @@ impl Session {
         self.stall.beat(gap, sending(&self.socket.0))
     }
 
+    /// Returns true if the kernel may hold back further requests for seconds, as after a partition.
+    pub(super) fn has_backed_off(&self) -> bool {
+        sending(&self.socket.0).has_backed_off()
+    }
+
     /// Waits until the member is ready.
     pub(super) async fn ready(mut self) -> Result<Self, Fault> {
         let ready = async {
@@ -189,7 +196,7 @@ impl Session {
         agent: Introduction,
     ) -> Result<Self, Fault> {
         let handshake = Self::handshake(tcp, address, agent);
-        timeout(ATTEMPT_TIMEOUT, handshake).await.map_err(|_| Fault::Silent)?
+        timeout(ATTEMPT_TIMEOUT, handshake).await.map_err(|_| Fault::SilentHandshake)?
     }
 
     async fn handshake(

@@ -129,7 +129,7 @@ pub(super) async fn serve(
     let agent = Arc::new(Agent { uplink, grants, workers });
     let shutdown = GracefulShutdown::new();
     let mut connections = JoinSet::new();
-    let mut stop = pin!(async {
+    let mut stop = Box::pin(async {
         stop_signal().await;
         if !linger.is_zero() {
             agent.linger(linger, stop_signal()).await;
@@ -153,11 +153,21 @@ pub(super) async fn serve(
             }
         }
     }
+    drop(stop);
 
     let _ = timeout(REQUESTS_GRACE, shutdown.shutdown()).await;
     connections.shutdown().await;
     sleep(EXIT_NOTICE).await;
-    let _ = timeout(RELEASES_GRACE, agent.uplink.until_nothing_is_owed()).await;
+    // The releases get their time only once they can be sent. Lingering has waited for that.
+    if linger.is_zero() {
+        tokio::select! {
+            () = agent.grants.candidates.until_marked() => {}
+            () = stop_signal() => {}
+        }
+    }
+    if timeout(RELEASES_GRACE, agent.uplink.until_nothing_is_owed()).await.is_err() {
+        log::warn!("some releases were not delivered; their grants last until their TTL");
+    }
 }
 
 impl Agent {

@@ -14,7 +14,7 @@ use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::inherited;
 
 /// How often a stopping agent looks whether it still owes a release.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Runs a function when it is dropped, unless the function was taken out.
 struct OnDrop<F: FnOnce()>(Option<F>);

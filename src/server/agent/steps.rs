@@ -11,12 +11,13 @@ use quorumd_client::messages::LeadAnswer;
 use quorumd_engine::replica::{AgentCandidate, AgentDeparture, AgentDuty, Worker, ttl_for_step};
 use quorumd_support::os::random_bytes;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Grants;
 use super::candidate_file::{CandidateFile, NO_RESPONSE, Need};
 use super::file_writer::FileWriter;
 use super::forward::{Call, Reply, granted, is_decided, replace_json};
+use super::owed::LOOK_EVERY;
 use super::step_files::{Found, Names};
 use super::uplink::Uplink;
 use crate::host::Caller;
@@ -69,6 +70,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn has_expired(&self, now: Instant) -> bool {
+        self.expiry.is_some_and(|expiry| expiry <= now)
+    }
+
     /// Notes that its file could not be marked. An abandoned `DELETE` is then repeated.
     fn stay(&mut self, is_abandoned: bool) {
         self.leaving = None;
@@ -298,8 +303,16 @@ impl Candidates {
         let now = Clock.instant();
         let leaves = |it: &Entry| matches!(it.candidate.duty(now), AgentDuty::Leave(_));
         let table = self.table();
-        let mut living = table.values().filter(|it| it.expiry.is_none_or(|expiry| now < expiry));
+        let mut living = table.values().filter(|it| !it.has_expired(now));
         living.any(|entry| entry.leads || entry.was_sent && leaves(entry))
+    }
+
+    /// Waits until the disk holds up no release of a lease that may still exist.
+    pub(super) async fn until_marked(&self) {
+        let waits = |it: &Entry| it.was_sent && it.leaving.is_some();
+        while self.table().values().any(|it| waits(it) && !it.has_expired(Clock.instant())) {
+            sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Returns true if this request for a step comes from the leader of its election.

@@ -164,6 +164,8 @@ impl Uplink {
                 self.report(&session.link.address, &Fault::Stalled);
                 Ok(Health::Silent)
             }
+            // A stopping agent would exit before the next retransmission.
+            Ok(Ok(_)) if self.owes_releases() && session.has_backed_off() => Ok(Health::Silent),
             Ok(Ok(true)) => Ok(Health::Ready),
             Ok(Ok(false)) => Ok(Health::Unready),
             Ok(Err(error)) => Err(error),

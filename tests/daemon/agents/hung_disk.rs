@@ -242,3 +242,20 @@ fn an_agent_does_not_linger_for_the_file_of_an_expired_leader() {
     terminate(&agent);
     assert_exits(&mut agent);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_stopping_agent_waits_for_the_disk_that_holds_up_a_release() {
+    let site = one_voter(&[("shop", ALL)]);
+    let mut agent = site.agent("shop", "pod");
+    token(&agent, STEP);
+    let hang = Hang::begin(&agent);
+    ask(&agent.socket, "DELETE /v1/lead/x?id=a&timeout=100ms", &[], b"").expect(504);
+
+    terminate(&agent);
+    wait_for(Duration::from_secs(6), "the time for releases would be over");
+    assert!(agent.process.as_mut().unwrap().0.try_wait().unwrap().is_none());
+    hang.end();
+    assert_exits(&mut agent);
+    until_granted(site.cluster.socket(0), STEP);
+}

@@ -49,6 +49,11 @@ impl Sending {
         self.failures() >= FAILURES_MIN
     }
 
+    /// Returns true if so many retransmissions have failed that the next one may be seconds away.
+    pub(crate) fn has_backed_off(&self) -> bool {
+        self.failures() >= FAILURES_MIN
+    }
+
     /// Returns how many retransmissions in a row have had their time, and have failed.
     fn failures(&self) -> u8 {
         let is_under_way = self.since_sent < self.round_trip + TICK;
