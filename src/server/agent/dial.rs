@@ -177,7 +177,7 @@ impl Session {
 
     /// Returns true if the kernel may hold back further requests for seconds, as after a partition.
     pub(super) fn has_backed_off(&self) -> bool {
-        sending(&self.socket.0).has_backed_off()
+        sending(&self.socket.0).has_stalled()
     }
 
     /// Waits until the member is ready.

@@ -45,12 +45,8 @@ impl Sending {
         self.retransmissions > 0 || self.failures() > 0
     }
 
-    pub(super) fn has_stalled(&self) -> bool {
-        self.failures() >= FAILURES_MIN
-    }
-
     /// Returns true if so many retransmissions have failed that the next one may be seconds away.
-    pub(crate) fn has_backed_off(&self) -> bool {
+    pub(crate) fn has_stalled(&self) -> bool {
         self.failures() >= FAILURES_MIN
     }
 
