@@ -5,7 +5,7 @@
 //! urgently it dials, and which revocations it takes over.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use quorumd_base::lock;
@@ -110,7 +110,7 @@ impl Linger {
             return false;
         };
         let now = Instant::now();
-        let mut leases = self.leases();
+        let mut leases = lock(&self.leases);
         // The table grows only for valid leases, whose number the rule limits.
         if leases.len() == leases.capacity() {
             leases.retain(|_, deadline| *deadline > now);
@@ -124,7 +124,7 @@ impl Linger {
     /// Notes that a lease has ended. `id` is as in a path.
     pub(super) fn note_end(&self, id: &str) {
         if let Ok(lease) = u64::from_str_radix(id, 16)
-            && let Some(deadline) = self.leases().get_mut(&lease)
+            && let Some(deadline) = lock(&self.leases).get_mut(&lease)
         {
             *deadline = (Instant::now() + WITHDRAWAL_TIME).min(*deadline);
         }
@@ -134,7 +134,7 @@ impl Linger {
     /// it, and no delivery is under way. [`end_delivery`](Self::end_delivery) must follow then.
     pub(super) fn begin_delivery(&self, id: &str) -> bool {
         let Ok(lease) = u64::from_str_radix(id, 16) else { return false };
-        self.leases().contains_key(&lease) && lock(&self.revoking).insert(lease)
+        lock(&self.leases).contains_key(&lease) && lock(&self.revoking).insert(lease)
     }
 
     pub(super) fn end_delivery(&self, id: &str) {
@@ -147,11 +147,7 @@ impl Linger {
     /// such a request shows a holder.
     pub(super) fn has_holders(&self) -> bool {
         let now = Instant::now();
-        self.leases().values().any(|deadline| *deadline > now)
+        lock(&self.leases).values().any(|deadline| *deadline > now)
             || self.holder_requests.try_write().is_err()
-    }
-
-    fn leases(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
-        lock(&self.leases)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -245,12 +245,12 @@ impl OpenRequest<'_> {
         reply.headers_mut().remove(GENERATION_HEADER);
 
         self.update(|record| record.lock.received(Token(answer.token), generation));
-        self.locks.table().by_token.insert(Token(answer.token), self.number);
+        lock(&self.locks.table).by_token.insert(Token(answer.token), self.number);
         Ok((reply, Verdict::Granted(answer)))
     }
 
     fn update(&self, change: impl FnOnce(&mut Record)) {
-        let mut table = self.locks.table();
+        let mut table = lock(&self.locks.table);
         change(table.by_number.get_mut(&self.number).expect("an open request keeps its record"));
     }
 }
@@ -261,18 +261,20 @@ impl Locks {
     }
 
     pub(super) fn worker_exited(&self, worker: Worker) {
-        for record in self.table().by_number.values_mut().filter(|it| it.lock.depends_on(worker)) {
+        for record in
+            lock(&self.table).by_number.values_mut().filter(|it| it.lock.depends_on(worker))
+        {
             record.lock.worker_exited(worker);
             record.changed.notify_one();
         }
     }
 
     pub(super) fn depends_on(&self, worker: Worker) -> bool {
-        self.table().by_number.values().any(|record| record.lock.depends_on(worker))
+        lock(&self.table).by_number.values().any(|record| record.lock.depends_on(worker))
     }
 
     pub(super) fn has_holder(&self) -> bool {
-        !self.table().by_token.is_empty()
+        !lock(&self.table).by_token.is_empty()
     }
 
     /// Counts a request among the open ones of its lock. Returns the lock's number, and the report
@@ -283,7 +285,7 @@ impl Locks {
         token: Option<Token>,
         attempt: Option<Attempt>,
     ) -> (u64, Option<Call>) {
-        let Table { by_number, by_token, by_attempt, owed, .. } = &mut *self.table();
+        let Table { by_number, by_token, by_attempt, owed, .. } = &mut *lock(&self.table);
         let reference = attempt.clone().map(Reference::Attempt).or(token.map(Reference::Token));
         let owed = reference.and_then(|it| owed.get(&it)).map(|(_, report)| report.clone());
         let number = match &attempt {
@@ -300,7 +302,7 @@ impl Locks {
     }
 
     fn released(&self, token: Token) {
-        let Table { by_number, by_token, .. } = &mut *self.table();
+        let Table { by_number, by_token, .. } = &mut *lock(&self.table);
         if let Some(record) = by_token.remove(&token).and_then(|it| by_number.get_mut(&it)) {
             record.lock.released(token);
             record.changed.notify_one();
@@ -312,7 +314,7 @@ impl Locks {
         loop {
             sleep(ALIVE_EVERY).await;
             let now = Clock.instant();
-            let last = &mut self.table().last_sign_of_life;
+            let last = &mut lock(&self.table).last_sign_of_life;
             if now.since(*last).as_duration() >= ALIVE_EVERY / 2 {
                 *last = now;
                 let call = Call { method: Method::GET, ..Call::delete(ALIVE_PATH.to_owned()) };
@@ -331,7 +333,7 @@ impl Locks {
 
     /// Returns when to look again, or `None` if the number was given up.
     fn do_duty(self: &Arc<Self>, number: u64) -> Option<Span> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let given_up = match table.by_number.get(&number)?.lock.duty(number, Clock.moment()) {
             LockDuty::Stay(pause) => return Some(pause.unwrap_or(limits::TIMED_WAIT_MAX)),
             LockDuty::Forget => None,
@@ -346,7 +348,7 @@ impl Locks {
 
     /// Delivers the release of a caller that has not learned its result.
     fn take_over(self: &Arc<Self>, name: &str, token: Token, release: &Call) {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let Some(&number) = table.by_token.get(&token) else { return };
         let record = &table.by_number[&number];
         if record.name != name || table.owed.contains_key(&Reference::Token(token)) {
@@ -377,7 +379,7 @@ impl Locks {
             let status = locks.uplink.clone().release(end.clone(), limits::TTL_MAX).await;
             // The agent's own report may have replaced a caller's release.
             let is_this = |(of, call): &(u64, Call)| *of == number && call.path == end.path;
-            let owed = &mut locks.table().owed;
+            let owed = &mut lock(&locks.table).owed;
             for reference in references {
                 if owed.get(&reference).is_some_and(is_this) {
                     owed.remove(&reference);
@@ -385,10 +387,6 @@ impl Locks {
             }
             status.is_some_and(|it| it.is_success() || it == StatusCode::NOT_FOUND)
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorumd_base::lock;
@@ -21,10 +21,10 @@ pub(super) struct MemberNames(Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>);
 impl MemberNames {
     /// Returns the sorted addresses of `HOST:PORT`, or `None` if it has never had any.
     pub(super) async fn resolve(&self, address: &str) -> Option<Vec<SocketAddr>> {
-        let is_known = self.known().contains_key(address);
+        let is_known = lock(&self.0).contains_key(address);
         let lookup = self.look_up(address.to_owned());
         let _ = timeout(if is_known { LOOKUP_PATIENCE } else { Duration::MAX }, lookup).await;
-        self.known().get(address).cloned()
+        lock(&self.0).get(address).cloned()
     }
 
     /// Begins a lookup. A late result serves the next attempt.
@@ -33,12 +33,8 @@ impl MemberNames {
         tokio::spawn(async move {
             if let Ok(mut ips) = resolve(&address).await {
                 ips.sort_unstable();
-                names.known().insert(address, ips);
+                lock(&names.0).insert(address, ips);
             }
         })
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Vec<SocketAddr>>> {
-        lock(&self.0)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use http::{Method, StatusCode};
 use quorumd_base::{Instant, Span, lock, log};
@@ -230,7 +230,7 @@ impl Candidates {
                 candidates.release(names, None, kept.ttl);
                 continue;
             }
-            let mut table = candidates.table();
+            let mut table = lock(&candidates.table);
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
             let file = CandidateFile::found(kept);
             table.insert(
@@ -242,7 +242,7 @@ impl Candidates {
     }
 
     pub(super) fn worker_exited(self: &Arc<Self>, worker: Worker) {
-        for entry in self.table().values_mut().filter(|it| it.candidate.depends_on(worker)) {
+        for entry in lock(&self.table).values_mut().filter(|it| it.candidate.depends_on(worker)) {
             entry.candidate.worker_exited(worker);
             entry.changed.notify_one();
 
@@ -267,7 +267,7 @@ impl Candidates {
     /// Asks about each candidate that is only assumed to lead. Returns false if there is none.
     pub(super) async fn survey_resumed(self: &Arc<Self>) -> bool {
         let resumed = |entry: &Entry| entry.candidate.is_resumed().then(|| entry.names.clone());
-        let resumed: Vec<Names> = self.table().values().filter_map(resumed).collect();
+        let resumed: Vec<Names> = lock(&self.table).values().filter_map(resumed).collect();
         for names in &resumed {
             self.clone().survey(names.clone(), None).await;
         }
@@ -288,21 +288,21 @@ impl Candidates {
     /// Lets all but the leaders leave. A member may have granted a step that was never passed on.
     pub(super) fn dismiss_standbys(&self) {
         self.keeps_only_leaders.store(true, Ordering::Relaxed);
-        for entry in self.table().values_mut().filter(|entry| !entry.leads) {
+        for entry in lock(&self.table).values_mut().filter(|entry| !entry.leads) {
             entry.candidate.refused(true);
             entry.changed.notify_one();
         }
     }
 
     pub(super) fn depends_on(&self, worker: Worker) -> bool {
-        self.table().values().any(|entry| entry.candidate.depends_on(worker))
+        lock(&self.table).values().any(|entry| entry.candidate.depends_on(worker))
     }
 
     /// Returns true if a candidate leads, or its release is about to be sent.
     pub(super) fn has_leader(&self) -> bool {
         let now = Clock.instant();
         let leaves = |it: &Entry| matches!(it.candidate.duty(now), AgentDuty::Leave(_));
-        let table = self.table();
+        let table = lock(&self.table);
         let mut living = table.values().filter(|it| !it.has_expired(now));
         living.any(|entry| entry.leads || entry.was_sent && leaves(entry))
     }
@@ -310,7 +310,7 @@ impl Candidates {
     /// Waits until the disk holds up no release of a lease that may still exist.
     pub(super) async fn until_marked(&self) {
         let waits = |it: &Entry| it.was_sent && it.leaving.is_some();
-        while self.table().values().any(|it| waits(it) && !it.has_expired(Clock.instant())) {
+        while lock(&self.table).values().any(|it| waits(it) && !it.has_expired(Clock.instant())) {
             sleep(LOOK_EVERY).await;
         }
     }
@@ -320,14 +320,14 @@ impl Candidates {
         let params = Params::parse(call.param("id"), &["id"]);
         let local = params.and_then(|params| local_name(caller, name, &params));
         let leads = |entry: &Entry| entry.leads && entry.leaving.is_none();
-        local.is_ok_and(|local| self.table().get(&local).is_some_and(leads))
+        local.is_ok_and(|local| lock(&self.table).get(&local).is_some_and(leads))
     }
 
     /// `GET /v1/lead/{name}`
     pub(super) async fn probe(&self, call: &Call) -> Result<Reply, ApiError> {
         let (mut reply, _) = self.uplink.forward(call).await?;
         let is_own = |leader: String| {
-            self.table().values().any(|it| it.names.identity == leader && it.leaving.is_none())
+            lock(&self.table).values().any(|it| it.names.identity == leader && it.leaving.is_none())
         };
         match take_note(&mut reply).leader.is_none_or(is_own) {
             true => Ok(reply),
@@ -336,7 +336,7 @@ impl Candidates {
     }
 
     async fn until_not_leaving(&self, local: &str) {
-        let leaving = || Some(self.table().get(local)?.leaving.as_ref()?.subscribe());
+        let leaving = || Some(lock(&self.table).get(local)?.leaving.as_ref()?.subscribe());
         while let Some(mut leaving) = leaving() {
             let _ = leaving.changed().await;
         }
@@ -350,7 +350,7 @@ impl Candidates {
         pid: &NamedPid,
         step: Span,
     ) -> Result<(OpenRequest<'_>, Need), ApiError> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if !table.contains_key(&local) {
             if table.len() >= CANDIDATES_MAX {
                 let reason = format!("this agent has {CANDIDATES_MAX} candidates");
@@ -389,7 +389,7 @@ impl Candidates {
         patience: Span,
     ) -> Result<Reply, ApiError> {
         let found =
-            self.table().get_mut(local).map(|it| (it.names.clone(), self.give_up(it, None)));
+            lock(&self.table).get_mut(local).map(|it| (it.names.clone(), self.give_up(it, None)));
         let Some((names, leaving)) = found else {
             let order = StepOrder { identity: new_identity(), ..StepOrder::default() };
             write_header(&mut call.headers, STEP_HEADER, &order);
@@ -461,7 +461,7 @@ impl Candidates {
         departure: Option<AgentDeparture>,
         progress: watch::Sender<Leaving>,
     ) {
-        let entry = self.table().remove(&names.local).expect("only this removes an entry");
+        let entry = lock(&self.table).remove(&names.local).expect("only this removes an entry");
         entry.changed.notify_one();
         if let Some(departure) = departure {
             entry.departure.get_or_init(|| departure);
@@ -516,7 +516,7 @@ impl Candidates {
 
     /// Returns when to look again, or `None` if the candidate has left.
     fn do_duty(self: &Arc<Self>, names: &Names) -> Option<Span> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let entry = table.get_mut(&names.local).filter(|it| it.names.identity == names.identity)?;
         let now = Clock.instant();
         match entry.candidate.duty(now) {
@@ -535,12 +535,8 @@ impl Candidates {
 
     /// Returns `None` if the candidate's identity was given up.
     fn update<T>(&self, names: &Names, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         table.get_mut(&names.local).filter(|it| it.names.identity == names.identity).map(change)
-    }
-
-    fn table(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        lock(&self.table)
     }
 }
 

@@ -5,7 +5,7 @@
 //! memory.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorumd_base::limits::PEER_REFUSALS_MAX;
@@ -38,7 +38,7 @@ pub(super) struct RefusalLog {
 impl RefusalLog {
     /// Counts a refusal. Returns true if it must be logged.
     pub(super) fn record(&self, reason: PeerError, source: &str, now: Instant) -> bool {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.entries);
         while entries.front().is_some_and(|(since, _)| now - *since >= REPEAT_AFTER) {
             entries.pop_front();
         }
@@ -59,16 +59,12 @@ impl RefusalLog {
     /// Forgets the refusals of `source` after it has connected successfully, so that its next
     /// failure is logged.
     pub(super) fn forget(&self, source: &str) {
-        self.lock().retain(|(_, refusal)| refusal.source != source);
+        lock(&self.entries).retain(|(_, refusal)| refusal.source != source);
     }
 
     /// Returns the recorded refusals, oldest first.
     pub(super) fn list(&self) -> Vec<Refusal> {
-        self.lock().iter().map(|(_, refusal)| refusal.clone()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Refusal)>> {
-        lock(&self.entries)
+        lock(&self.entries).iter().map(|(_, refusal)| refusal.clone()).collect()
     }
 }
 

@@ -4,7 +4,7 @@
 //! `framer.rs` decides when the messages are written. Consensus sends lost messages again.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use quorumd_base::lock;
 use quorumd_engine::wire::PeerMessage;
@@ -44,7 +44,7 @@ impl Outbox {
 
     /// Queues a message. Returns false if the message was dropped.
     pub(crate) fn push(&self, message: PeerMessage) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let State { urgent, bulky, is_closed, dropped } = &mut *state;
         let queue = if message.is_bulky() { bulky } else { urgent };
         if *is_closed || queue.len() >= self.frames_max {
@@ -59,17 +59,17 @@ impl Outbox {
 
     /// Removes the oldest urgent message.
     pub(super) fn take_urgent(&self) -> Option<PeerMessage> {
-        self.lock().urgent.pop_front()
+        lock(&self.state).urgent.pop_front()
     }
 
     /// Removes the oldest bulky message.
     pub(super) fn take_bulky(&self) -> Option<PeerMessage> {
-        self.lock().bulky.pop_front()
+        lock(&self.state).bulky.pop_front()
     }
 
     /// Returns the bulky message that was taken last to the front of its queue.
     pub(crate) fn put_back(&self, message: PeerMessage) {
-        self.lock().bulky.push_front(message);
+        lock(&self.state).bulky.push_front(message);
     }
 
     /// Waits until a message was queued or the outbox was closed. May return early.
@@ -83,7 +83,7 @@ impl Outbox {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+        lock(&self.state).is_closed
     }
 
     /// Waits until the outbox is closed.
@@ -93,14 +93,14 @@ impl Outbox {
 
     /// Only one task may wait at a time.
     async fn wait_until(&self, is_reached: fn(&State) -> bool) {
-        while !is_reached(&self.lock()) {
+        while !is_reached(&lock(&self.state)) {
             self.changed.notified().await;
         }
     }
 
     /// Drops the queued messages, because their connection has ended.
     pub(crate) fn clear(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.dropped += state.len() as u64;
         state.urgent.clear();
         state.bulky.clear();
@@ -108,18 +108,14 @@ impl Outbox {
 
     /// Accepts no more messages. The queued ones can still be taken.
     pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
+        lock(&self.state).is_closed = true;
         self.changed.notify_one();
     }
 
     /// Returns the number of queued messages, and the number of messages dropped so far.
     pub(crate) fn counts(&self) -> (usize, u64) {
-        let state = self.lock();
+        let state = lock(&self.state);
         (state.len(), state.dropped)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
     }
 }
 
