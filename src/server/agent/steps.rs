@@ -351,6 +351,11 @@ impl Candidates {
         step: Span,
     ) -> Result<(OpenRequest<'_>, Need), ApiError> {
         let mut table = lock(&self.table);
+        // The request was admitted as a leader's, but a member may have corrected that since.
+        let leads = table.get(&local).is_some_and(|entry| entry.leads);
+        if !leads && self.keeps_only_leaders.load(Ordering::Relaxed) {
+            return Err(ApiError::shutting_down());
+        }
         if !table.contains_key(&local) {
             if table.len() >= CANDIDATES_MAX {
                 let reason = format!("this agent has {CANDIDATES_MAX} candidates");
