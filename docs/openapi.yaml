@@ -1023,6 +1023,13 @@ paths:
           description: The length of the step, from `1ms` to `12h`.
           schema: {$ref: "#/components/schemas/DurationText"}
           example: 5s
+        - name: ttl
+          in: query
+          description: >-
+            For how long the candidate keeps the lead after its last request. At least 1.2 times
+            `for` and `2s`, and at most `24h`. The default is 1.2 times `for` plus 3 s. The status
+            is 503 until the cluster has format 8.
+          schema: {$ref: "#/components/schemas/DurationText"}
         - name: id
           in: query
           description: >-

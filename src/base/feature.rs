@@ -122,6 +122,8 @@ features! {
     FormerMembers = 6,
     /// Members keep a record of each election and job behind the agents of a rule.
     RuleRecords = 7,
+    /// A candidate can choose its time to live, so its step may last almost as long as its lease.
+    CandidateTtls = 8,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

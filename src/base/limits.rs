@@ -201,6 +201,10 @@ pub const STORED_TTL_MAX: Span = Span::from_secs(9_000_000_000);
 pub const TTL_DEFAULT: Span = Span::from_secs(10);
 /// Maximum length of a step or a timed lock. Its lease must stay below [`TTL_MAX`].
 pub const STEP_MAX: Span = Span::from_secs(12 * 60 * 60);
+/// Minimum time to live that a candidate can choose.
+pub const CANDIDATE_TTL_MIN: Span = Span::from_secs(2);
+/// Minimum time to live of a candidate before its first step, so that it outlasts an election.
+pub const WAITING_CANDIDATE_TTL_MIN: Span = Span::from_secs(3);
 /// Maximum time to live of a candidate before its first step. Must be equal on all replicas.
 pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);
 /// Minimum time to live of a request that waits for a timed lock, so that it outlasts an election.

@@ -273,6 +273,8 @@ mutations! {
     RestartAnnouncedOnce,
     /// A leader that restarts and is elected again extends leases as after a long outage.
     RestartAssumesOutage,
+    /// A restarted daemon assumes that a lease outlasts its step by the default time.
+    RestartAssumesSpareTime,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
     /// A restarted daemon hands over during a step that its earlier boot has granted.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span, Token};
 use quorumd_engine::replica::{
-    AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, StepRequest, Worker, ttl_for_step,
+    AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, Step, StepRequest, Worker,
 };
 use quorumd_engine::state::{Candidacy, Lease};
 
@@ -15,7 +15,6 @@ use crate::clocks::{Clock, DRIFT_PPM_MAX};
 use crate::cluster::{Cluster, SimEvent};
 use crate::inherited::{owner, process_name};
 use crate::lead_requests::{LeadRequest, Method};
-use crate::workload::read;
 
 const SECOND: u64 = 1_000_000;
 /// All agents claim the same host, so only their identities tell them apart.
@@ -40,7 +39,7 @@ struct Agent {
     candidate: AgentCandidate,
     stored: Kept,
     /// The true time and the step of each request that the program still waits for.
-    open: BTreeMap<u64, Span>,
+    open: BTreeMap<u64, Step>,
     /// The lease of the last step, and the member that has granted it.
     last_grant: Option<(LeaseId, usize)>,
 }
@@ -118,7 +117,7 @@ impl Cluster {
     }
 
     fn give_up_identity(&mut self, index: usize) {
-        self.send_from_agent(index, Method::Delete, Span::ZERO, None);
+        self.send_from_agent(index, Method::Delete, Step::of(Span::ZERO), None);
         let agent = &mut self.candidates.agents.all[index];
         agent.identities += 1;
         agent.candidate = AgentCandidate::default();
@@ -128,7 +127,8 @@ impl Cluster {
 
     fn request_through_agent(&mut self, index: usize, now: Instant) {
         let millis_max = if self.rng.chance(1, 8) { 8_000 } else { 1_000 };
-        let step = Span::from_millis(self.rng.between(1, millis_max));
+        let length = Span::from_millis(self.rng.between(1, millis_max));
+        let step = self.draw_ttl(Step::of(length));
         let agent = &mut self.candidates.agents.all[index];
         let shorten = agent.candidate.begin(Some(agent.worker), step, now);
         agent.stored = agent.candidate.kept();
@@ -147,14 +147,14 @@ impl Cluster {
         &mut self,
         index: usize,
         method: Method,
-        step: Span,
+        step: Step,
         shorten: Option<CandidateLease>,
     ) {
         let agent = &self.candidates.agents.all[index];
         let candidacy = Candidacy {
             name: Bytes::from("steps"),
             identity: self.identity_at(index),
-            ttl: ttl_for_step(step),
+            ttl: step.ttl(),
             pid: None,
             uid: 8,
             info: String::new(),
@@ -191,10 +191,8 @@ impl Cluster {
     pub(crate) fn agent_request_arrives(&mut self, number: u64) {
         let (host, mut request) =
             self.candidates.agents.under_way.remove(&number).expect("it was sent");
-        let process = self.nodes[host].process.as_ref();
-        let has_agents =
-            process.is_some_and(|it| Feature::Agents.is_in(read(&it.view).machine.format()));
-        if has_agents && self.serves_steps(host) && !self.workload.is_stopped {
+        let needed = request.step.step.needed_feature().unwrap_or(Feature::Agents);
+        if self.has_feature(host, needed) && self.serves_steps(host) && !self.workload.is_stopped {
             request.step.arrived = self.nodes[host].clock.instant(self.now);
             request.deadline = self.deadline(host);
             self.log(|| format!("n{} receives {request:?}", self.nodes[host].id));
@@ -216,8 +214,9 @@ impl Cluster {
         agent.candidate.granted(Some(agent.worker), step, CandidateLease::of(token, lease), now);
         agent.candidate.finish(step, now);
 
-        let until =
-            agent.clock.truth_of_boottime(agent.clock.boottime(request.sent) + step.as_duration());
+        let until = agent
+            .clock
+            .truth_of_boottime(agent.clock.boottime(request.sent) + step.length().as_duration());
         let former = agent.last_grant.replace((lease.id, host));
         if former.is_some_and(|(former, member)| former == lease.id && member != host) {
             self.candidates.count("leaders kept at another member");

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, Span, Token};
-use quorumd_engine::replica::{StepRequest, Ticket, Worker, ttl_for_step};
+use quorumd_base::{Feature, LeaseId, Span, Token};
+use quorumd_engine::replica::{Step, StepRequest, Ticket, Worker};
 use quorumd_engine::state::Candidacy;
 
 use crate::agent_locks::AgentLocks;
@@ -27,6 +27,8 @@ pub struct Candidates {
     pub submitted: BTreeMap<Ticket, Submitted>,
     /// The hosts that a pause, a drain or a move keeps from leading.
     pub barred: BTreeSet<usize>,
+    /// The true time at which the steps on members end, and the host of the last one.
+    last_step_end: (u64, usize),
     /// Makes obstacles, exits, silence and `DELETE` rarer by this factor. Only a leader that stays
     /// for longer than its time to live depends on renewals.
     pub steadiness: u64,
@@ -50,6 +52,7 @@ struct Program {
     /// Each start of the program is another candidate.
     starts: u64,
     step_millis_max: u64,
+    chooses_ttl: bool,
     /// The longest pause between two requests, in microseconds.
     period: u64,
     /// The lease of its last step, and the boot of the daemon that granted the step.
@@ -92,8 +95,16 @@ impl Cluster {
             };
             let period = periods[self.rng.below(5) as usize] * 1_000;
             let worker = self.draw_worker();
-            let new =
-                Program { host, starts: 0, step_millis_max, period, last_grant: None, worker };
+            let chooses_ttl = self.rng.chance(1, 2);
+            let new = Program {
+                host,
+                starts: 0,
+                step_millis_max,
+                chooses_ttl,
+                period,
+                last_grant: None,
+                worker,
+            };
             self.candidates.programs.push(new);
             self.repeat_soon(program);
         }
@@ -172,15 +183,18 @@ impl Cluster {
     }
 
     fn draw_step(&mut self, program: usize) -> StepRequest {
-        let Program { host, starts, step_millis_max, worker, .. } =
+        let Program { host, starts, step_millis_max, chooses_ttl, worker, .. } =
             self.candidates.programs[program];
-        let step = Span::from_millis(self.rng.between(1, step_millis_max));
+        let mut step = Step::of(Span::from_millis(self.rng.between(1, step_millis_max)));
+        if chooses_ttl && self.has_feature(host, Feature::CandidateTtls) {
+            step = self.draw_ttl(step);
+        }
         let value = self.rng.chance(1, 8).then(|| Bytes::from(format!("v{}", self.now)));
         let node = &self.nodes[host];
         let candidacy = Candidacy {
             name: Bytes::from("steps"),
             identity: format!("p{program}.{starts}"),
-            ttl: ttl_for_step(step),
+            ttl: step.ttl(),
             pid: None,
             uid: 7,
             info: String::new(),
@@ -194,6 +208,29 @@ impl Cluster {
             value,
             worker,
         }
+    }
+
+    /// Gives most steps a `ttl`, often the shortest one.
+    pub(crate) fn draw_ttl(&mut self, step: Step) -> Step {
+        let spare = match self.rng.below(4) {
+            0 => return step,
+            1 => Span::from_millis(self.rng.below(5_000)),
+            _ => Span::ZERO,
+        };
+        self.candidates.count("requests with a ttl");
+        step.with_ttl(step.least_ttl() + spare).expect("it covers the step")
+    }
+
+    /// Often drains the host that is in a step, and returns it for a restart. Its next boot must
+    /// then hand over without knowing that step.
+    pub(crate) fn drain_leading_host(&mut self) -> Option<usize> {
+        let (until, host) = self.candidates.last_step_end;
+        if until <= self.now || self.rng.chance(1, 3) {
+            return None;
+        }
+        self.log(|| format!("n{} may not lead", self.nodes[host].id));
+        self.candidates.barred.insert(host);
+        Some(host)
     }
 
     /// Starts a process, which names itself in `pid` or does not.
@@ -238,8 +275,10 @@ impl Cluster {
         self.candidates.count("steps granted");
 
         // The program counts on the clock that NTP slews.
-        let end = host.clock.boottime(request.sent) + request.step.step.as_duration();
+        let end = host.clock.boottime(request.sent) + request.step.step.length().as_duration();
         let until = host.clock.truth_of_boottime(end);
+        let step_end = (until, self.candidates.programs[request.program].host);
+        self.candidates.last_step_end = self.candidates.last_step_end.max(step_end);
         let identity = &request.step.candidacy.identity;
         self.log(|| format!("{identity} leads with {token} until {until} us"));
         if !self.oracle.holders.is_disabled {

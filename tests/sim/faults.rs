@@ -207,7 +207,10 @@ impl Cluster {
                 self.crash_and_restart(node);
                 self.nodes[node].rot = Some(which);
             }
-            Kind::Crash => self.crash_and_restart(node),
+            Kind::Crash => {
+                let node = self.drain_leading_host().unwrap_or(node);
+                self.crash_and_restart(node);
+            }
             Kind::CrashAll => {
                 for node in 0..self.nodes.len() {
                     self.crash_and_restart(node);
@@ -232,7 +235,10 @@ impl Cluster {
             }
             Kind::Pause => self.pause(node),
             Kind::PauseLeader => self.pause(self.leader().unwrap_or(node)),
-            Kind::Shutdown => self.shut_down(node),
+            Kind::Shutdown => {
+                let node = self.drain_leading_host().unwrap_or(node);
+                self.shut_down(node);
+            }
             Kind::WallClock => self.nodes[node].clock.step_wall(&mut self.rng),
             Kind::Isolate
             | Kind::IsolateLeader

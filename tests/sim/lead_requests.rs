@@ -53,8 +53,13 @@ impl Cluster {
     /// Returns true if the daemon of a host runs, and all members have been upgraded.
     pub(crate) fn serves_steps(&self, host: usize) -> bool {
         let node = &self.nodes[host];
-        let process = node.process.as_ref().filter(|_| node.runs() && !node.state.may_differ);
-        process.is_some_and(|process| Feature::Steps.is_in(read(&process.view).machine.format()))
+        node.runs() && !node.state.may_differ && self.has_feature(host, Feature::Steps)
+    }
+
+    /// Returns true if a host has a daemon, whose cluster has the format for this feature.
+    pub(crate) fn has_feature(&self, host: usize, feature: Feature) -> bool {
+        let process = self.nodes[host].process.as_ref();
+        process.is_some_and(|process| feature.is_in(read(&process.view).machine.format()))
     }
 
     /// Begins to serve a request.
@@ -152,9 +157,7 @@ impl Cluster {
             return;
         }
 
-        let node = &self.nodes[host];
-        let format = read(&node.process.as_ref().expect("it is running").view).machine.format();
-        if Feature::JumpKeepsHistory.is_in(format) {
+        if self.has_feature(host, Feature::JumpKeepsHistory) {
             let start = EpochStart::draw(WallMillis(0), self.rng.next_u64());
             let jump = Operation::Jump { start, has_lost_writes: true };
             self.submit_work(host, Work::Write(jump), None);

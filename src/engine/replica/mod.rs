@@ -89,9 +89,8 @@ pub use leases::ends::proofs::{GivenUp, Inheritance, Survey, with_tombstone};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
-pub use leases::steps::{
-    Departure, Handover, StepAction, StepRequest, Steps, Worker, ttl_for_step,
-};
+pub use leases::step_terms::Step;
+pub use leases::steps::{Departure, Handover, StepAction, StepRequest, Steps, Worker};
 pub use leases::timed::Moment;
 pub use leases::timed::grants::TimedGrants;
 pub use leases::timed::request::{TimedAction, TimedRequest};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use http::{Method, StatusCode};
 use quorumd_base::{Instant, Span, lock, log};
 use quorumd_client::messages::LeadAnswer;
-use quorumd_engine::replica::{AgentCandidate, AgentDeparture, AgentDuty, Worker, ttl_for_step};
+use quorumd_engine::replica::{AgentCandidate, AgentDeparture, AgentDuty, Step, Worker};
 use quorumd_support::os::random_bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,7 @@ use super::step_files::{Found, Names};
 use super::uplink::Uplink;
 use crate::host::Caller;
 use crate::node::Clock;
-use crate::sidecar::candidate::{PARAMETERS as LEAD_PARAMETERS, STEP_WITH_TTL, identity};
+use crate::sidecar::candidate::{PARAMETERS as LEAD_PARAMETERS, identity, requested_step};
 use crate::sidecar::http::params::{Params, path_bytes};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::protocol::{
@@ -100,7 +100,7 @@ struct OpenRequest<'a> {
     names: Names,
     departure: Arc<OnceLock<AgentDeparture>>,
     worker: Option<Worker>,
-    step: Span,
+    step: Step,
     order: StepOrder,
 }
 
@@ -113,7 +113,7 @@ impl Drop for OpenRequest<'_> {
         if finished.is_none() {
             // The request may have entered the queue again, after the release.
             let departure = self.departure.get().copied();
-            self.candidates.release(self.names.clone(), departure, ttl_for_step(self.step));
+            self.candidates.release(self.names.clone(), departure, self.step.longest_ttl());
         }
     }
 }
@@ -127,9 +127,6 @@ pub(super) async fn respond(
     mut call: Call,
 ) -> Result<Reply, ApiError> {
     let candidates = &grants.candidates;
-    if call.method == Method::POST && call.param("ttl").is_some() {
-        return Err(ApiError::invalid(STEP_WITH_TTL));
-    }
     let query = call.query.clone();
     call.set_param("pid", None);
     let params = Params::parse(Some(&query), LEAD_PARAMETERS)?;
@@ -141,12 +138,12 @@ pub(super) async fn respond(
             return Err(ApiError::invalid("a DELETE request has no body"));
         }
         call.headers.clear();
+        // A released member would refuse this parameter, although the candidate leaves.
+        call.set_param("ttl", None);
         return candidates.leave(&local, call, patience).await;
     }
 
-    let step = params.length()?.ok_or_else(|| {
-        ApiError::invalid("the query must give the length of a step, as in ?for=5s")
-    })?;
+    let step = requested_step(&params)?;
     let patience = params.timeout()?;
     let pid = workers.named_by(caller, &params)?;
     let is_settled = timeout(patience.as_duration(), candidates.until_not_leaving(&local)).await;
@@ -348,7 +345,7 @@ impl Candidates {
         local: String,
         call: &mut Call,
         pid: &NamedPid,
-        step: Span,
+        step: Step,
     ) -> Result<(OpenRequest<'_>, Need), ApiError> {
         let mut table = lock(&self.table);
         // The request was admitted as a leader's, but a member may have corrected that since.
@@ -375,7 +372,7 @@ impl Candidates {
         let is_resumed = entry.candidate.is_resumed();
         let shorten = entry.candidate.begin(worker, step, Clock.instant()).map(Into::into);
         let kept = entry.candidate.kept();
-        let need = entry.file.update(&self.files, &entry.names, kept, ttl_for_step(step));
+        let need = entry.file.update(&self.files, &entry.names, kept, step.ttl());
         let names = entry.names.clone();
         let departure = entry.departure.clone();
         drop(table);

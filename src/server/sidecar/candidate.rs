@@ -1,15 +1,31 @@
-//! Reads who sends a request to `/v1/lead`, in the same way on members and agents.
+//! Reads the candidate and the step of `/v1/lead`, in the same way on members and agents.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
+use quorumd_engine::replica::Step;
 use ring::digest::{SHA256, digest};
 
+use super::http::params::Params;
 use super::http::problem::ApiError;
 use crate::host::{Caller, ProcessIdentity};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
-pub(crate) const PARAMETERS: &[&str] = &["for", "id", "pid", "value", "wait"];
-pub(crate) const STEP_WITH_TTL: &str = "a step needs no \"ttl\": give its length, as in ?for=5s";
+pub(crate) const PARAMETERS: &[&str] = &["for", "id", "pid", "ttl", "value", "wait"];
+
+/// Returns the step that `for` and `ttl` request.
+pub(crate) fn requested_step(params: &Params<'_>) -> Result<Step, ApiError> {
+    let step = params.length()?.map(Step::of).ok_or_else(|| {
+        ApiError::invalid("the query must give the length of a step, as in ?for=5s")
+    })?;
+    let Some(ttl) = params.duration("ttl")? else { return Ok(step) };
+    step.with_ttl(ttl).ok_or_else(|| {
+        let least = step.least_ttl().as_micros().div_ceil(1_000);
+        ApiError::invalid(format!(
+            "with this \"for\", \"ttl\" must be from {least}ms to 24h: it needs at least 2s, and \
+             1.2 times the step"
+        ))
+    })
+}
 
 /// The result is stored, so a new version must compute the same one to keep the leader.
 pub(crate) fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {

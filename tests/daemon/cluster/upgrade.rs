@@ -69,12 +69,12 @@ fn rolling_upgrade_from_format_5_fails_no_write_and_loses_no_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_from_format_6_fails_no_write_and_loses_no_lease() {
     upgrade_from(6);
 }
 
 #[test]
-#[ignore = "slow"]
 fn rolling_upgrade_from_format_7_fails_no_write_and_loses_no_lease() {
     upgrade_from(7);
 }

@@ -7,6 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quorumd::engine::wire::FORMAT;
 use serde_json::{Value, json};
 
 use crate::support::harness::{
@@ -139,6 +140,10 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
         ("?for=soon", "", "\"for\""),
         ("?for=1s&wait=x", "", "\"wait\""),
         ("?ttl=5s", "", "?for=5s"),
+        ("?for=1s&ttl=1999ms", "", "from 2000ms"),
+        ("?for=2501ms&ttl=3s", "", "from 3002ms"),
+        ("?for=1s&ttl=25h", "", "24h"),
+        ("?for=1s&ttl=", "", "\"ttl\""),
         ("?for=1s&id=", "", "\"id\""),
         (&long_id, "", "256"),
         ("%ff?for=1s", "", "UTF-8"),
@@ -190,6 +195,59 @@ fn a_leader_outlasts_restarts_but_not_a_takeover_or_the_majority() {
     assert!(matches!(refusal.status, 503 | 504), "{refusal:?}");
     assert_eq!(refusal.json()["holders"][0]["token"], second);
     wait_until("it cannot know", || (cluster.nodes[1].get(PATH).status == 503).then_some(()));
+}
+
+fn ttl_ms(cluster: &Cluster, place: &Value) -> Value {
+    let lease = place["lease"].as_str().unwrap();
+    cluster.nodes[0].admin_get(&format!("/v1/leases/{lease}")).expect(200).json()["ttl_ms"].clone()
+}
+
+#[test]
+fn a_leader_gets_its_ttl_and_a_waiter_at_most_ten_seconds() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let query = "for=50m&ttl=1h&id=a";
+    let first = token(&cluster, 0, query);
+    let request = http::request(&format!("POST {PATH}?for=1s&ttl=1h&id=b&wait=1h"), &[], b"");
+    let _waiting = http::send(cluster.socket(0), &request).unwrap();
+    let waiter = wait_until("it waits", || election(&cluster, 0)["candidates"].get(0).cloned());
+    assert_eq!(ttl_ms(&cluster, &election(&cluster, 0)["leader"]), 3_600_000);
+    assert_eq!(ttl_ms(&cluster, &waiter), 10_000);
+
+    assert_eq!(token(&cluster, 0, query), first);
+    assert_eq!(leave(&cluster, 0, query)["released"], true);
+}
+
+#[test]
+fn a_ttl_is_refused_until_the_upgrade() {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    cluster.nodes[0].format = 7;
+    cluster.restart_node(0);
+    let query = "for=1h&ttl=2h";
+    assert!(lead(&cluster, 0, query).expect(503).text().contains("upgraded"));
+    assert_eq!(election(&cluster, 0)["leader"], Value::Null);
+    let first = token(&cluster, 0, "for=1h");
+
+    cluster.nodes[0].stop();
+    cluster.nodes[0].format = FORMAT;
+    cluster.restart_node(0);
+    let node = &cluster.nodes[0];
+    wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
+    assert_eq!(token(&cluster, 0, query), first);
+    assert_eq!(ttl_ms(&cluster, &election(&cluster, 0)["leader"]), 7_200_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pause_after_a_restart_waits_for_a_step_that_fills_its_lease() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let end = Instant::now() + Duration::from_secs(5);
+    token(&cluster, 0, "for=5s&ttl=6s");
+    cluster.nodes[0].stop();
+    cluster.restart_node(0);
+
+    ctl(&cluster, 0, "pause election/billing");
+    wait_until("nobody leads", || election(&cluster, 0)["leader"].is_null().then_some(()));
+    assert!(Instant::now() >= end);
 }
 
 #[test]

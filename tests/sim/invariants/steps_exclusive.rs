@@ -1,14 +1,16 @@
 //! Checks what the callers of `POST /v1/lead` are told, on true time:
 //!
 //! - Steps of different candidates never overlap, and a later leader has a greater token.
-//! - On a calm cluster, a silent candidate is gone after 1.2 times its longest step plus 3 s.
+//! - On a calm cluster, a silent candidate is gone after its longest `ttl`, or 3 s if that is more.
+//!   Without `ttl`, that is 1.2 times its longest step plus 3 s.
 //! - On a calm cluster, the next caller leads once that time has passed for each granted step.
 //!
 //! A step ends when the caller's own clock says so, or when the caller sends `DELETE` or exits.
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{LeaseId, Span, Token};
+use quorumd_base::{LeaseId, Token};
+use quorumd_engine::replica::Step;
 use quorumd_engine::state::{Lease, StateMachine};
 
 use crate::clocks::DRIFT_PPM_MAX;
@@ -25,8 +27,8 @@ pub struct StepsExclusive {
     lease: LeaseId,
     /// The true time at which all its steps have ended.
     until: u64,
-    /// For each candidate, the true time of its last request and its longest step.
-    requests: BTreeMap<String, (u64, Span)>,
+    /// For each candidate, the true time of its last request and its longest TTL.
+    requests: BTreeMap<String, (u64, u64)>,
     /// The true time until which a granted step may keep others from leading.
     leads_until: u64,
     /// When a request was first refused after that time, unless a step was granted since.
@@ -37,10 +39,10 @@ pub struct StepsExclusive {
 
 impl StepsExclusive {
     /// Records that a candidate sends a request.
-    pub fn requested(&mut self, now: u64, candidate: &str, step: Span) {
+    pub fn requested(&mut self, now: u64, candidate: &str, step: Step) {
         let (sent, longest) = self.requests.entry(candidate.to_owned()).or_default();
         *sent = now;
-        *longest = step.max(*longest);
+        *longest = stated_ttl(step).max(3_000_000).max(*longest);
     }
 
     /// Checks a step that lasts from now until a true time.
@@ -68,7 +70,7 @@ impl StepsExclusive {
     }
 
     /// Records for how long a granted step keeps its candidate the leader.
-    pub fn leads(&mut self, now: u64, step: Span) {
+    pub fn leads(&mut self, now: u64, step: Step) {
         self.leads_until = self.leads_until.max(now + keeps_entry_for(step));
         self.refused_at = None;
     }
@@ -110,22 +112,26 @@ impl StepsExclusive {
         for candidate in machine.leases().filter_map(Lease::candidate) {
             let (sent, longest) = self.requests[candidate];
             crate::ensure!(
-                now <= sent + stated_time(longest) + LATENCY_MAX,
+                now <= sent + on_slowest_clock(longest) + LATENCY_MAX,
                 "silent_leader_replaced",
-                "{candidate} is silent since {sent} us, and its longest step was {longest:?}"
+                "{candidate} is silent since {sent} us, and its longest TTL was {longest} us"
             );
         }
     }
 }
 
 /// Returns for how many microseconds after its grant a step may keep others from leading.
-pub fn keeps_entry_for(step: Span) -> u64 {
+pub fn keeps_entry_for(step: Step) -> u64 {
     // A daemon looks for silent candidates four times a second.
-    stated_time(step) + 2 * LATENCY_MAX
+    on_slowest_clock(stated_ttl(step)) + 2 * LATENCY_MAX
 }
 
-/// Returns for how many microseconds the manual lets a step keep its entry, on the slowest clock.
-fn stated_time(step: Span) -> u64 {
-    let stated = step.as_micros() * 12 / 10 + 3_000_000;
-    stated * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX)
+/// Returns for how many microseconds the manual lets a step keep its entry.
+fn stated_ttl(step: Step) -> u64 {
+    let default = step.length().as_micros() * 12 / 10 + 3_000_000;
+    if step == Step::of(step.length()) { default } else { step.ttl().as_micros() }
+}
+
+fn on_slowest_clock(micros: u64) -> u64 {
+    micros * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX)
 }

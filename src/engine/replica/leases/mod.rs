@@ -6,7 +6,7 @@
 //! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
 //! | the holder's node | `waiter.rs` | what a waiter or lock holder is told |
 //! | the holder's node | `guards.rs` | what is released when a request ends |
-//! | the holder's node | `steps.rs` | when a candidate of `/v1/lead` is granted a step |
+//! | the holder's node | `steps.rs`, `step_terms.rs` | when `/v1/lead` grants a step |
 //! | the holder's node | `timed/` | when a timed lock is granted, and when it ends |
 //! | an agent and any member | `agents/` | the same for the steps of an agent's callers |
 //! | each node | `entries.rs` | which entries a renewal must wait for |
@@ -36,6 +36,7 @@ pub(super) mod renewal_times;
 pub(super) mod restart;
 #[cfg(test)]
 mod restart_test;
+pub(super) mod step_terms;
 pub(super) mod steps;
 #[cfg(test)]
 mod steps_test;

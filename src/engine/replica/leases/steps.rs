@@ -17,22 +17,13 @@ use bytes::Bytes;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
 use super::ends::{End, GrantEnds};
-use super::promises::{on_own_clock, ttl_covering};
+use super::promises::{on_own_clock, reliable_part};
+use super::step_terms::Step;
 use crate::replica::View;
 use crate::state::{Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Operation, StateMachine};
 
-/// The time that a leader has between the end of a step and the confirmation of the next one.
-const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
-
-/// A lease that is longer than its steps need is shortened if that saves more than this.
-pub(super) const WORTH_SHORTENING: Span = Span::from_secs(5);
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
-
-/// Returns the time to live of a lease that covers a step, and the time until the next one.
-pub fn ttl_for_step(step: Span) -> Span {
-    ttl_covering(step) + TIME_BETWEEN_STEPS
-}
 
 /// A process that a request has named in `pid`. Its daemon never uses the number for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,10 +32,10 @@ pub struct Worker(pub u64);
 /// One request for a step.
 #[derive(Clone, Debug)]
 pub struct StepRequest {
-    /// The candidate. Its time to live comes from [`ttl_for_step`].
+    /// The candidate. Its time to live is that of the step.
     pub candidacy: Candidacy,
-    /// The length of the step on the caller's clock.
-    pub step: Span,
+    /// The step.
+    pub step: Step,
     /// When the request arrived.
     pub arrived: Instant,
     /// The value that the request has yet to publish.
@@ -74,7 +65,7 @@ impl StepRequest {
     /// Returns the write that enters the queue. Only a node that sees its candidate first requests
     /// a long lease. One that applies no entries would block the election with that lease.
     pub(super) fn join(&self, machine: &StateMachine) -> StepAction {
-        self.lead(self.waiting_ttl(), machine)
+        self.lead(self.step.waiting_ttl(), machine)
     }
 
     /// Decides the next action for a candidate in the queue, on a daemon's host or behind an agent.
@@ -120,7 +111,7 @@ impl StepRequest {
         }
 
         if !lease.covers_steps(candidacy.ttl) {
-            return self.lead(candidacy.ttl, machine);
+            return self.lead(self.step.longest_ttl(), machine);
         }
         if new_ttl.is_some() || !lease.admits(candidacy.owner.as_deref()) {
             return claim(new_ttl.unwrap_or(lease.ttl));
@@ -139,12 +130,8 @@ impl StepRequest {
         StepAction::Submit(Operation::Lead(Candidacy { ttl, owner, ..self.candidacy.clone() }))
     }
 
-    fn waiting_ttl(&self) -> Span {
-        self.candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL)
-    }
-
     fn end(&self) -> Instant {
-        self.arrived + on_own_clock(self.step)
+        self.arrived + on_own_clock(self.step.length())
     }
 }
 
@@ -222,12 +209,11 @@ impl StepRecord {
             && lease.ttl > self.needed_ttl
     }
 
-    /// Returns true if the lease is still long because of a step that has ended. It would delay the
-    /// failover after the loss of this host.
-    fn may_shorten(&self, candidate: &Candidate<'_>, ttl: Span, now: Instant) -> bool {
+    /// Returns true if the lease is still long because of a wait or a step that has ended.
+    fn may_shorten(&self, candidate: &Candidate<'_>, step: Step, now: Instant) -> bool {
         let lease = candidate.lease;
-        self.stays_until() <= now + ttl
-            && lease.ttl > ttl + WORTH_SHORTENING
+        self.stays_until() <= now + step.ttl()
+            && step.wants_less_than(lease.ttl)
             && lease.keys.len() == 1
     }
 
@@ -281,7 +267,7 @@ impl Steps {
 
         let record = self.record(&candidate, now);
         record.last_request = now;
-        record.needed_ttl = request.waiting_ttl();
+        record.needed_ttl = request.step.waiting_ttl();
         record.ends.request(request.worker);
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
@@ -292,8 +278,8 @@ impl Steps {
         let is_claim_open = record.claimed == Some(candidate.lease.generation);
         mutant!(StepGrantedWhileShortening, let is_claim_open = false);
         let ttl = candidacy.ttl;
-        let is_too_long =
-            Feature::Claims.is_in(machine.format()) && record.may_shorten(&candidate, ttl, now);
+        let is_too_long = Feature::Claims.is_in(machine.format())
+            && record.may_shorten(&candidate, request.step, now);
         let new_ttl =
             (is_claim_open || is_too_long).then(|| ttl.max(record.stays_until().since(now)));
 
@@ -416,8 +402,9 @@ impl Steps {
             mutant!(RestartForgetsStep, let is_inherited = false);
             let mut ends = GrantEnds::default();
             if is_inherited {
-                let work = now + lease.ttl.less(TIME_BETWEEN_STEPS);
-                ends.grant(None, StepEnd { work, stays_until: now + lease.ttl });
+                let step = reliable_part(lease.ttl);
+                mutant!(RestartAssumesSpareTime, let step = lease.ttl.less(Span::from_secs(3)));
+                ends.grant(None, StepEnd { work: now + step, stays_until: now + lease.ttl });
             }
             let needed_ttl =
                 if is_inherited { lease.ttl } else { lease.ttl.min(limits::WAITING_CANDIDATE_TTL) };

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorumd_base::{NodeId, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
-use super::steps::{Handover, StepAction, StepRequest, Steps, Worker, ttl_for_step};
+use super::step_terms::Step;
+use super::steps::{Handover, StepAction, StepRequest, Steps, Worker};
 use crate::replica::tests::cluster::{Cluster, lock, put};
 use crate::state::{Candidacy, EpochStart, Operation, check};
 
@@ -18,6 +19,8 @@ struct Host {
     steps: Steps,
     /// What the requests name in `pid`.
     worker: Option<Worker>,
+    /// Their `ttl` in seconds.
+    ttl: Option<u64>,
 }
 
 impl Host {
@@ -25,7 +28,7 @@ impl Host {
         let (cluster, leader) = Cluster::upgraded();
         let node = cluster.node_other_than(leader);
         let steps = Steps::new(node, cluster.replicas[&node].status().boot);
-        Self { cluster, node, steps, worker: None }
+        Self { cluster, node, steps, worker: None, ttl: None }
     }
 
     fn restart(&mut self) {
@@ -49,8 +52,9 @@ impl Host {
 
     fn decide(&mut self, who: &str, seconds: u64) -> StepAction {
         let now = self.cluster.now;
-        let candidacy = candidacy(who, seconds);
-        let step = Span::from_secs(seconds);
+        let step = Step::of(Span::from_secs(seconds));
+        let step = self.ttl.map_or(step, |ttl| step.with_ttl(Span::from_secs(ttl)).unwrap());
+        let candidacy = Candidacy { ttl: step.ttl(), ..candidacy(who, seconds) };
         let mut request =
             StepRequest { candidacy, step, arrived: now, value: None, worker: self.worker };
         self.steps.decide(&mut request, &self.cluster.replicas[&self.node].view(), now)
@@ -58,7 +62,7 @@ impl Host {
 
     /// Serves a request, and returns the token if the step is granted.
     fn request(&mut self, who: &str, seconds: u64) -> Option<Token> {
-        for _ in 0..4 {
+        for _ in 0..5 {
             match self.decide(who, seconds) {
                 StepAction::Grant(token) => return Some(token),
                 StepAction::Refuse(..) | StepAction::Outdated(_) | StepAction::Left => return None,
@@ -82,6 +86,11 @@ impl Host {
         self.cluster.replicas[&self.node].view().machine.candidates(self.node).count()
     }
 
+    fn lease_ttl(&self, who: &str) -> Span {
+        let view = self.cluster.replicas[&self.node].view();
+        view.machine.candidate(self.node, &candidacy(who, 1).queue(), who).unwrap().lease.ttl
+    }
+
     fn applied(&self) -> u64 {
         self.cluster.replicas[&self.node].view().machine.applied_index().get()
     }
@@ -91,7 +100,7 @@ fn candidacy(who: &str, seconds: u64) -> Candidacy {
     Candidacy {
         name: "billing".into(),
         identity: who.to_owned(),
-        ttl: ttl_for_step(Span::from_secs(seconds)),
+        ttl: Step::of(Span::from_secs(seconds)).ttl(),
         pid: None,
         uid: 7,
         info: String::new(),
@@ -184,6 +193,51 @@ fn a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step() {
 
 caught_by!(RestartForgetsStep, a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step());
 caught_by!(StepBeforeFirstWrite, a_restarted_daemon_keeps_the_leader_and_assumes_a_full_step());
+
+#[test]
+fn a_restarted_daemon_assumes_a_step_that_fills_the_lease() {
+    let mut host = Host::new();
+    host.ttl = Some(6);
+    host.request("a", 5).unwrap();
+    host.restart();
+    host.submit(put("started", ""));
+    assert_eq!(host.hand_over("a", None), Handover::Stay);
+
+    host.pass(4);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::At(_)));
+}
+
+caught_by!(RestartAssumesSpareTime, a_restarted_daemon_assumes_a_step_that_fills_the_lease());
+
+#[test]
+fn a_leader_gets_its_chosen_ttl_and_a_waiter_at_least_three_seconds() {
+    let mut host = Host::new();
+    host.ttl = Some(2);
+    host.request("a", 1).unwrap();
+    assert_eq!(host.request("b", 1), None);
+    assert_eq!(["a", "b"].map(|who| host.lease_ttl(who)), [2, 3].map(Span::from_secs));
+
+    let start = host.applied();
+    host.pass(1);
+    assert!(host.request("a", 1).is_some() && host.request("b", 1).is_none());
+    assert_eq!(host.applied(), start);
+
+    host.cluster.advance(Span::from_millis(2_100));
+    host.request("b", 1).unwrap();
+    assert_eq!(host.lease_ttl("b"), Span::from_secs(2));
+}
+
+#[test]
+fn a_shorter_ttl_waits_for_the_earlier_steps() {
+    let mut host = Host::new();
+    host.request("a", 5).unwrap();
+    host.ttl = Some(3);
+    for seconds in [9, 9, 9, 9, 9, 3] {
+        host.pass(1);
+        host.request("a", 1).unwrap();
+        assert_eq!(host.lease_ttl("a"), Span::from_secs(seconds));
+    }
+}
 
 #[test]
 fn an_announced_restart_at_the_end_of_a_step_keeps_the_entry() {

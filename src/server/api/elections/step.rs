@@ -7,9 +7,7 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
 use quorumd_base::{Feature, Instant, LeaseId, Span, Token};
 use quorumd_client::messages::{LeadAnswer, Place};
-use quorumd_engine::replica::{
-    AgentStep, CandidateLease, RequestError, StepAction, StepRequest, ttl_for_step,
-};
+use quorumd_engine::replica::{AgentStep, CandidateLease, RequestError, StepAction, StepRequest};
 use quorumd_engine::state::{Candidacy, Lease, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
@@ -26,7 +24,7 @@ use crate::api::services::{applications, standby};
 use crate::api::tables::open_steps::OpenStep;
 use crate::host::{Caller, Process};
 use crate::node::{Clock, Consistency, Node, Topic};
-use crate::sidecar::candidate::{PARAMETERS, STEP_WITH_TTL};
+use crate::sidecar::candidate::{PARAMETERS, requested_step};
 use crate::sidecar::http::body;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -36,7 +34,7 @@ use crate::sidecar::http::stream::Body;
 use crate::sidecar::protocol::{STEP_HEADER, StepNote, StepOrder, read_header};
 use crate::sidecar::workers::NamedPid;
 
-/// A third of the shortest lease that a candidate can have.
+/// A third of the shortest lease that a waiter can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
 /// A pause or a drain is refused even without a quorum, and that must not take long.
 const MARK_WITHIN: Span = Span::from_secs(2);
@@ -50,8 +48,9 @@ struct Campaign<'a> {
     uid: u32,
     process: Option<Arc<Process>>,
     pid: NamedPid,
-    /// For how long a refused request makes its host a standby.
-    ttl: Span,
+    /// For how long a refused request makes its host a standby. A short `ttl` must not make the
+    /// host disappear between two requests.
+    standby_for: Span,
     permit: AccessPermit,
     timeout: Span,
     wait: Span,
@@ -83,9 +82,6 @@ enum Reason {
 
 /// `POST /v1/lead/{name}?for=DURATION`
 pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    if request.has_param("ttl") {
-        return Err(ApiError::invalid(STEP_WITH_TTL));
-    }
     let params = request.params(PARAMETERS)?;
     let (candidate, order) = NamedCandidate::of(context, &request, &params)?;
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
@@ -106,7 +102,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         uid: request.caller.uid,
         process: request.caller.process.clone(),
         pid,
-        ttl: step.candidacy.ttl,
+        standby_for: step.step.ttl().max(step.step.default_ttl()),
         permit,
         timeout: params.timeout()?,
         wait: params.duration("wait")?.unwrap_or_default(),
@@ -127,10 +123,7 @@ fn step_request(
     candidate: &NamedCandidate,
     params: &Params<'_>,
 ) -> Result<StepRequest, ApiError> {
-    let Some(step) = params.length()? else {
-        return Err(ApiError::invalid("the query must give the length of a step, as in ?for=5s"));
-    };
-
+    let step = requested_step(params)?;
     let (pid, info) = match &candidate.id {
         Some(id) => (None, format!("id={id}")),
         None => (caller.pid, String::new()),
@@ -139,7 +132,7 @@ fn step_request(
     let candidacy = Candidacy {
         name: candidate.queue.name.clone(),
         identity: candidate.identity.clone(),
-        ttl: ttl_for_step(step),
+        ttl: step.ttl(),
         pid,
         uid: caller.uid,
         info,
@@ -153,6 +146,9 @@ impl Campaign<'_> {
     async fn serve(&self, request: StepRequest) -> ApiResult {
         check_not_split(self.context).await?;
         self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
+        if let Some(feature) = request.step.needed_feature() {
+            self.context.require(feature, "\"ttl\"", self.timeout).await?;
+        }
         match &self.origin {
             Origin::Local(_) => self.serve_local(request).await,
             Origin::Agent(order) if order.is_resumed => self.serve_resumed(request).await,
@@ -384,7 +380,8 @@ impl Campaign<'_> {
     async fn mark_as_standby(&self) {
         if let Origin::Local(_) = self.origin {
             let timeout = self.timeout.min(MARK_WITHIN);
-            standby::mark(&self.context.node, &self.candidate.service, self.ttl, timeout).await;
+            standby::mark(&self.context.node, &self.candidate.service, self.standby_for, timeout)
+                .await;
         }
     }
 

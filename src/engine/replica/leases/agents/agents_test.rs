@@ -6,15 +6,15 @@ use quorumd_testkit::caught_by;
 
 use crate::replica::tests::cluster::Cluster;
 use crate::replica::{
-    AgentCandidate, AgentDeparture, AgentDuty, AgentStep, CandidateLease, StepAction, StepRequest,
-    Worker, ttl_for_step,
+    AgentCandidate, AgentDeparture, AgentDuty, AgentStep, CandidateLease, Step, StepAction,
+    StepRequest, Worker,
 };
 use crate::state::Candidacy;
 
 const AGENT: NodeId = NodeId(77);
 const TIMEOUT: Span = Span::from_secs(5);
-const SHORT: Span = Span::from_secs(1);
-const LONG: Span = Span::from_secs(20);
+const SHORT: Step = Step::of(Span::from_secs(1));
+const LONG: Step = Step::of(Span::from_secs(20));
 
 struct Agent {
     cluster: Cluster,
@@ -34,14 +34,14 @@ impl Agent {
     fn serve(
         &mut self,
         member: usize,
-        step: Span,
+        step: Step,
         shorten: Option<CandidateLease>,
     ) -> CandidateLease {
         let node = self.members[member];
         let candidacy = Candidacy {
             name: "billing".into(),
             identity: "a".to_owned(),
-            ttl: ttl_for_step(step),
+            ttl: step.ttl(),
             pid: None,
             uid: 7,
             info: String::new(),
@@ -64,7 +64,7 @@ impl Agent {
         panic!("the request makes no progress");
     }
 
-    fn step(&mut self, member: usize, step: Span, worker: Option<Worker>) -> Token {
+    fn step(&mut self, member: usize, step: Step, worker: Option<Worker>) -> Token {
         let shorten = self.candidate.begin(worker, step, self.cluster.now);
         let lease = self.serve(member, step, shorten);
         self.candidate.granted(worker, step, Some(lease), self.cluster.now);
@@ -92,7 +92,7 @@ fn another_member_grants_the_next_step_without_a_write() {
     let mut agent = Agent::new();
     let token = agent.step(0, SHORT, None);
     let before = agent.lease();
-    agent.cluster.advance(SHORT);
+    agent.cluster.advance(SHORT.length());
 
     assert_eq!(agent.step(1, SHORT, None), token);
     assert_eq!(agent.lease(), before);
@@ -106,11 +106,27 @@ fn a_lease_is_shortened_when_its_long_step_has_ended() {
     let mut agent = Agent::new();
     agent.step(0, LONG, None);
     agent.step(1, SHORT, None);
-    assert_eq!(agent.lease().ttl, ttl_for_step(LONG));
+    assert_eq!(agent.lease().ttl, LONG.ttl());
 
     agent.cluster.advance(Span::from_secs(24));
     agent.step(1, SHORT, None);
-    assert_eq!(agent.lease().ttl, ttl_for_step(SHORT));
+    assert_eq!(agent.lease().ttl, SHORT.ttl());
+}
+
+#[test]
+fn a_lease_gets_a_chosen_ttl_however_little_that_saves() {
+    let mut agent = Agent::new();
+    let chosen = SHORT.with_ttl(Span::from_secs(2)).unwrap();
+    agent.step(0, SHORT, None);
+    agent.step(1, chosen, None);
+    assert_eq!(agent.lease().ttl, SHORT.ttl(), "the first step still has its time");
+
+    agent.cluster.advance(Span::from_millis(2_200));
+    agent.step(1, chosen, None);
+    let lease = agent.lease();
+    assert_eq!(lease.ttl, chosen.ttl());
+    agent.step(0, chosen, None);
+    assert_eq!(agent.lease(), lease);
 }
 
 #[test]
@@ -123,7 +139,7 @@ fn a_late_request_shortens_no_later_step() {
 
     agent.restart();
     agent.step(1, LONG, None);
-    assert_eq!(agent.serve(0, SHORT, late).ttl, ttl_for_step(LONG));
+    assert_eq!(agent.serve(0, SHORT, late).ttl, LONG.ttl());
 }
 caught_by!(AgentForgetsShortening, a_late_request_shortens_no_later_step());
 
@@ -169,7 +185,7 @@ fn a_restarted_agent_waits_for_the_longest_step() {
     agent.restart();
     agent.candidate.refused(true);
 
-    let end = agent.cluster.now + ttl_for_step(LONG);
+    let end = agent.cluster.now + LONG.ttl();
     assert_eq!(agent.duty(), AgentDuty::Stay(Some(end)));
     assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(AgentDeparture::Barred));
 }
@@ -186,7 +202,7 @@ fn an_exit_ends_no_step_before_one_that_has_named_another_process_or_none() {
         agent.candidate.worker_exited(Worker(1));
         let expected = match later {
             Some(Worker(1)) => AgentDuty::Leave(AgentDeparture::Exited),
-            _ => AgentDuty::Stay(Some(agent.cluster.now + ttl_for_step(LONG))),
+            _ => AgentDuty::Stay(Some(agent.cluster.now + LONG.ttl())),
         };
         assert_eq!(agent.duty(), expected);
     }

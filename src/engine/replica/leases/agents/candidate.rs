@@ -1,13 +1,13 @@
 //! Keeps the steps that an agent has passed on to one candidate, and decides when it leaves.
 
-use quorumd_base::{Instant, Span, Token, limits, mutant};
+use quorumd_base::{Instant, Span, Token, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::member::CandidateLease;
 use crate::replica::leases::ends::{End, GrantEnds};
 use crate::replica::leases::promises::on_own_clock;
-use crate::replica::leases::steps::{StepEnd, WORTH_SHORTENING};
-use crate::replica::{Worker, ttl_for_step};
+use crate::replica::leases::steps::StepEnd;
+use crate::replica::{Step, Worker};
 
 /// One candidate under one identity.
 #[derive(Debug, Default)]
@@ -88,21 +88,21 @@ impl AgentCandidate {
     pub fn begin(
         &mut self,
         worker: Option<Worker>,
-        step: Span,
+        step: Step,
         now: Instant,
     ) -> Option<CandidateLease> {
         self.ends.request(worker);
-        let ttl = ttl_for_step(step);
+        let ttl = step.ttl();
         let granted_ttl = self.end().stays_until.since(now);
 
         // An open request could be granted a long step under the old generation.
         if self.open_requests == 0
             && granted_ttl <= ttl
-            && let Some(lease) = self.lease.take_if(|lease| lease.ttl > ttl + WORTH_SHORTENING)
+            && let Some(lease) = self.lease.take_if(|lease| step.wants_less_than(lease.ttl))
         {
             self.kept = Kept { ttl, shortening: Some((lease.token, lease.generation)) };
         }
-        self.kept.ttl = self.kept.ttl.max(ttl);
+        self.kept.ttl = self.kept.ttl.max(step.longest_ttl());
         self.open_requests += 1;
 
         let (token, generation) = self.kept.shortening?;
@@ -124,11 +124,12 @@ impl AgentCandidate {
     pub fn granted(
         &mut self,
         worker: Option<Worker>,
-        step: Span,
+        step: Step,
         lease: Option<CandidateLease>,
         now: Instant,
     ) {
-        let end = StepEnd { work: now + on_own_clock(step), stays_until: now + ttl_for_step(step) };
+        let end =
+            StepEnd { work: now + on_own_clock(step.length()), stays_until: now + step.ttl() };
         self.ends.grant(worker, end);
         self.is_resumed = false;
         self.kept.shortening = None;
@@ -144,10 +145,9 @@ impl AgentCandidate {
     }
 
     /// Ends a request, whatever has become of it.
-    pub fn finish(&mut self, step: Span, now: Instant) {
+    pub fn finish(&mut self, step: Step, now: Instant) {
         self.open_requests -= 1;
-        let waits_for = ttl_for_step(step).min(limits::WAITING_CANDIDATE_TTL);
-        self.waits_until = self.waits_until.max(now + waits_for);
+        self.waits_until = self.waits_until.max(now + step.waiting_ttl());
     }
 
     /// Ends the steps of a process that has exited.

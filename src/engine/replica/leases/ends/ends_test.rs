@@ -5,8 +5,8 @@ use quorumd_testkit::caught_by;
 
 use crate::replica::tests::cluster::{Cluster, timed_lock};
 use crate::replica::{
-    AgentStep, GivenUp, Moment, StepAction, StepRequest, Survey, TimedAction, TimedGrants,
-    TimedRequest, ttl_for_step, with_tombstone,
+    AgentStep, GivenUp, Moment, Step, StepAction, StepRequest, Survey, TimedAction, TimedGrants,
+    TimedRequest, with_tombstone,
 };
 use crate::state::{
     Candidacy, EpochStart, Holder, IdempotencyKey, Operation, Outcome, Owner, OwnerEnd, Sidecar,
@@ -91,14 +91,14 @@ impl Scene {
 
     fn candidacy(&self) -> Candidacy {
         let (name, identity, info, value) = ("e".into(), "c".into(), String::new(), "".into());
-        let (ttl, owner) = (ttl_for_step(LENGTH), self.owner.clone().map(Box::new));
+        let (ttl, owner) = (Step::of(LENGTH).ttl(), self.owner.clone().map(Box::new));
         Candidacy { name, identity, ttl, pid: None, uid: UID, info, value, owner }
     }
 
     fn step(&mut self, _: Option<Token>) -> Option<Token> {
         let (candidacy, arrived) = (self.candidacy(), self.cluster.now);
         let mut request =
-            StepRequest { candidacy, step: LENGTH, arrived, value: None, worker: None };
+            StepRequest { candidacy, step: Step::of(LENGTH), arrived, value: None, worker: None };
         for _ in 0..4 {
             let order = AgentStep { agent: AGENT, shorten: None };
             let action =
