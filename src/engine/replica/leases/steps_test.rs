@@ -200,10 +200,11 @@ fn a_restarted_daemon_assumes_a_step_that_fills_the_lease() {
     host.ttl = Some(6);
     host.request("a", 5).unwrap();
     host.restart();
+    host.pass(1);
     host.submit(put("started", ""));
     assert_eq!(host.hand_over("a", None), Handover::Stay);
 
-    host.pass(4);
+    host.cluster.advance(Span::from_millis(3_500));
     assert!(matches!(host.hand_over("a", PAUSED), Handover::At(_)));
 }
 
