@@ -1,12 +1,13 @@
 //! Simulates timed locks behind agents. Each message goes to any member, and may be late, repeated
 //! or unanswered. Agents restart, and their programs fork, exit and use each other's tokens.
-//! `AgentLock` makes the agents' decisions.
+//! `AgentLock` and `AgentGrant` make the agents' decisions.
 
 use std::collections::BTreeMap;
 
 use quorumd_base::{Feature, LeaseId, NodeId, Span, Token};
 use quorumd_engine::replica::{
-    AgentLock, GivenUp, LockDuty, RequestError, TimedAction, TimedRequest, Worker, with_tombstone,
+    AgentGrant, AgentLock, GivenUp, Leeway, LockDuty, RequestError, SignOfLife, TimedAction,
+    TimedRequest, Worker, with_tombstone,
 };
 use quorumd_engine::state::{
     Bind, Holder, IdempotencyKey, NewLease, Operation, Outcome, Owner, QueueKind, QueueName,
@@ -55,6 +56,7 @@ struct Call {
     number: u64,
     sent: u64,
     length: Span,
+    wait: Span,
     extended: Option<Token>,
     owner: Owner,
 }
@@ -124,7 +126,8 @@ impl Cluster {
         let is_shared = !self.candidates.are_slow;
         let agent = &mut self.candidates.agent_locks.agents[index];
         let event = self.rng.below(100);
-        if let Some(call) = agent.open.take_if(|call| event < 4 || call.sent + SECOND < self.now) {
+        let is_overdue = |call: &Call| call.sent + call.wait.as_micros() + SECOND < self.now;
+        if let Some(call) = agent.open.take_if(|call| event < 4 || is_overdue(call)) {
             agent.locks.get_mut(&call.number).expect("it is open").finish();
         }
 
@@ -167,13 +170,15 @@ impl Cluster {
         let number = known.map_or_else(|| self.rng.next_u64(), |(&number, _)| number);
 
         let length = Span::from_millis(if is_calm { 12_000 } else { self.rng.between(1, 5_000) });
+        let waits = !is_calm && self.rng.chance(1, 2);
+        let wait = Span::from_millis(if waits { self.rng.between(1, 5_000) } else { 0 });
         let deadline = Some(agent.clock.moment(self.now).into());
         let owner = Owner {
             number: Some(number),
             deadline,
             ..owner(&agent.clock, agent.start, agent.worker)
         };
-        let call = Call { number, sent: self.now, length, extended, owner };
+        let call = Call { number, sent: self.now, length, wait, extended, owner };
         agent.open = Some(call.clone());
 
         let copies = if self.rng.chance(1, 6) { 2 } else { 1 };
@@ -228,6 +233,7 @@ impl Cluster {
             && !message.has_failed
             && !self.workload.is_stopped;
 
+        let mut is_waiting = false;
         let write = match &mut message.content {
             _ if !is_served => None,
             Content::Report(report) => {
@@ -247,25 +253,35 @@ impl Cluster {
                 }
                 write
             }
-            Content::Request(call, request) => self.decide_for_agent(agent, member, call, request),
+            Content::Request(call, request) => {
+                let action = self.decide_for_agent(agent, member, call, request);
+                // No wait here is as long as the lease of a waiter.
+                is_waiting = matches!(action, TimedAction::Wait(..) | TimedAction::Renew(_));
+                match action {
+                    TimedAction::Submit(operation, key) => Some((operation, key)),
+                    _ => None,
+                }
+            }
         };
 
         if let Some((operation, key)) = write {
             self.candidates.agent_locks.messages.insert(id, Message { due: u64::MAX, ..message });
             self.submit_timed(member, Submitted::ForAgent(id), operation, key);
+        } else if is_waiting {
+            self.candidates.agent_locks.messages.insert(id, message);
         } else if let Content::Request(_, Some(request)) = message.content {
             self.finish_on_daemon(member, boot, *request);
         }
     }
 
-    /// Returns the next write of a request, or `None` if the member has responded.
+    /// Returns the member's next action for a request. A grant has then been sent.
     fn decide_for_agent(
         &mut self,
         agent: usize,
         member: usize,
         call: &Call,
         request: &mut Option<Box<TimedRequest>>,
-    ) -> Option<(Operation, Option<IdempotencyKey>)> {
+    ) -> TimedAction {
         let now = self.nodes[member].clock.moment(self.now);
         let request = request.get_or_insert_with(|| {
             let info = call.owner.process.clone().unwrap_or_default();
@@ -274,24 +290,30 @@ impl Cluster {
                 unreachable!()
             };
             let key = Some(IdempotencyKey::new(7, &format!("agent {}", call.number)));
-            let mut request = TimedRequest::new(acquire, key, call.length, Span::ZERO, now);
+            let mut request = TimedRequest::new(acquire, key, call.length, call.wait, now);
             request.agent = Some(HOST);
             request.owner = Some(call.owner.clone());
             request.worker = Some(Worker(call.number));
             Box::new(call.extended.into_iter().fold(request, TimedRequest::extending))
         });
 
+        if self.rng.chance(1, 4) {
+            let sent = self.now.saturating_sub(self.rng.below(SECOND));
+            let clocks = self.candidates.agent_locks.agents[agent].clock.moment(sent).into();
+            request.heard(SignOfLife { sidecar: call.owner.sidecar, now: clocks }, now);
+        }
+
         let process = self.nodes[member].process.as_mut().expect("it serves");
         let action = process.locks.decide(request, &read(&process.view), now);
-        match action {
-            TimedAction::Submit(operation, key) => return Some((operation, key)),
-            TimedAction::Grant(token, until) if self.rng.chance(3, 4) => {
-                let lease = read(&process.view).machine.entry_lease(request.queue(), token)?.id;
-                self.pass_lock_on(agent, call, (lease, token), until);
-            }
-            _ => {}
+        if let TimedAction::Grant(token, until) = action
+            && self.rng.chance(3, 4)
+        {
+            let lease =
+                read(&process.view).machine.entry_lease(request.queue(), token).map(|it| it.id);
+            let lease = lease.expect("a holder has a lease");
+            self.pass_lock_on(agent, call, (lease, token), (until, request.leeway()));
         }
-        None
+        action
     }
 
     fn pass_lock_on(
@@ -299,13 +321,21 @@ impl Cluster {
         index: usize,
         call: &Call,
         (lease, token): (LeaseId, Token),
-        until: Span,
+        (granted, leeway): (Span, Leeway),
     ) {
         let AgentLocks { agents, grants, held, .. } = &mut self.candidates.agent_locks;
         let Agent { clock, worker, locks, open, .. } = &mut agents[index];
         if open.take_if(|open| open == call).is_none() {
             return;
         }
+
+        // The later an agent reads the response, the more it adds. A short grant is passed on too,
+        // as to a caller that does not wait, because an extension is a request like any other.
+        let received = clock.moment(self.now + self.rng.below(SECOND));
+        let elapsed = received.since(clock.moment(call.sent));
+        let AgentGrant { until, .. } = AgentGrant::new(granted, leeway, elapsed, call.length);
+        let has_added = until > granted;
+
         let lock = locks.get_mut(&call.number).expect("it is open");
         lock.received(token, None);
         lock.pass_on(*worker, clock.moment(call.sent).after(until));
@@ -315,6 +345,9 @@ impl Cluster {
         grants.granted(lease, Grant { worker: *worker, until, gone_by: u64::MAX });
         *held = Some((token, *worker));
         self.candidates.count("locks passed on by agents");
+        if has_added {
+            self.candidates.count("spare time passed on by agents");
+        }
         self.oracle.holders.promised(self.now, lease, until);
     }
 

@@ -193,6 +193,7 @@ fn candidates_reach_their_cases() {
         ("slow callers served", 1),
         ("inherited grants ended", 1),
         ("locks passed on by agents", 5),
+        ("spare time passed on by agents", 1),
         ("lost grants ended by agents", 1),
         ("timed locks granted", 20),
         ("timed locks ended by their daemons", 3),

@@ -93,6 +93,7 @@ pub use leases::step_terms::Step;
 pub use leases::steps::{Departure, Handover, StepAction, StepRequest, Steps, Worker};
 pub use leases::timed::Moment;
 pub use leases::timed::grants::TimedGrants;
+pub use leases::timed::remote::{AgentGrant, Leeway, SignOfLife};
 pub use leases::timed::request::{TimedAction, TimedRequest};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::addresses::AddressChange;

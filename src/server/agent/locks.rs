@@ -1,5 +1,5 @@
 //! Forwards the requests for timed locks, and tells a member when their grants are over.
-//! `replica/leases/agents/lock.rs` makes the decisions.
+//! `replica/leases/agents/lock.rs` and `replica/leases/timed/remote.rs` make the decisions.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,7 +10,9 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::Either;
 use quorumd_base::{Instant, Span, Token, limits, lock};
 use quorumd_client::messages::TimedLockAnswer;
-use quorumd_engine::replica::{AgentLock, GivenUp, LockDuty, Moment, Worker};
+use quorumd_engine::replica::{
+    AgentGrant, AgentLock, GivenUp, LockDuty, Moment, SignOfLife, Worker,
+};
 use quorumd_support::os::{random_bytes, random_u64};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -22,15 +24,14 @@ use crate::host::Caller;
 use crate::node::Clock;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::inherited::this_sidecar;
 use crate::sidecar::protocol::{
-    ALIVE_EVERY, ALIVE_PATH, GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER,
-    GRANTS_PATH, OWNER_HEADER, Owner, OwnerEnd, read_header, write_header,
+    ALIVE_EVERY, ALIVE_PATH, CLOCKS_HEADER, GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER,
+    GRANT_HEADER, GRANTS_PATH, LEEWAY_HEADER, OWNER_HEADER, Owner, OwnerEnd, read_header,
+    write_header,
 };
 use crate::sidecar::workers::{NamedPid, Workers};
 
-/// After a wait or a retry, a member grants only seconds, less a margin for the time of the wait.
-/// If more than this is missing from `for`, the agent extends the lock before it responds.
-const SHORTFALL_MAX: Span = Span::from_millis(20);
 /// A waiter queues again only if it has waited this long. A quicker refusal would just recur.
 const WAITED_MIN: Span = Span::from_secs(1);
 const TOO_SHORT: &str = "the lock was granted, but not for all its time";
@@ -83,7 +84,10 @@ struct OpenRequest<'a> {
 /// What a member has responded.
 enum Verdict {
     /// The time counts from the arrival of the caller's request.
-    Granted(TimedLockAnswer),
+    Granted {
+        answer: TimedLockAnswer,
+        is_short: bool,
+    },
     /// The lock of this token or idempotency key has ended.
     Gone,
     Refused,
@@ -139,7 +143,7 @@ pub(super) async fn respond(
     } else {
         request.acquire(&call).await?
     };
-    let Verdict::Granted(mut answer) = verdict else { return Ok(reply) };
+    let Verdict::Granted { mut answer, .. } = verdict else { return Ok(reply) };
     let until = Span::from_millis(answer.until_ms);
     if Clock.moment().since(request.arrived) >= until {
         return Err(ApiError::outcome_unknown(
@@ -186,40 +190,37 @@ impl OpenRequest<'_> {
 
     /// Sends a request, and extends the lock if the member has granted only a part of its time.
     async fn acquire(&self, call: &Call) -> Result<(Reply, Verdict), ApiError> {
-        let may_be_short =
+        let may_be_offer =
             call.param("token").is_none() && call.headers.contains_key(IDEMPOTENCY_KEY);
         let (reply, mut answer) = match self.send(call).await? {
-            (reply, Verdict::Granted(answer)) if may_be_short => (reply, answer),
+            (reply, Verdict::Granted { answer, is_short: true }) if may_be_offer => (reply, answer),
             other => return Ok(other),
         };
 
-        let now = Clock.moment();
         let length = call.duration("for")?.unwrap_or_default();
-        if Span::from_millis(answer.until_ms) + SHORTFALL_MAX < now.since(self.arrived) + length {
-            let mut extension = Call {
-                headers: HeaderMap::new(),
-                body: Bytes::new(),
-                arrived: now,
-                ..call.clone()
-            };
-            extension.set_param("wait", None);
-            extension.set_param("token", Some(answer.token.to_string()));
-            match self.send(&extension).await {
-                Ok((_, Verdict::Granted(longer))) => {
-                    // The extension also covers the margins of the first grant. If the caller got
-                    // those too, the lease could expire before this agent ends the lock.
-                    let wanted = Clock.moment().since(self.arrived) + length;
-                    answer.until_ms = answer.until_ms.max(longer.until_ms.min(wanted.as_millis()));
-                }
-                Ok((refusal, _)) if refusal.status() == StatusCode::NOT_FOUND => {
-                    self.locks.released(Token(answer.token));
-                    let reply = ApiError::outcome_unknown(TOO_SHORT).with_applied().into_response();
-                    return Ok((reply.map(Either::Left), Verdict::Gone));
-                }
-                _ => return Err(ApiError::outcome_unknown(TOO_SHORT)),
+        let mut extension = Call {
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+            arrived: Clock.moment(),
+            ..call.clone()
+        };
+        extension.set_param("wait", None);
+        extension.set_param("token", Some(answer.token.to_string()));
+        match self.send(&extension).await {
+            Ok((_, Verdict::Granted { answer: longer, .. })) => {
+                // The extension also covers the margins of the first grant. If the caller got
+                // those too, the lease could expire before this agent ends the lock.
+                let wanted = Clock.moment().since(self.arrived) + length;
+                answer.until_ms = answer.until_ms.max(longer.until_ms.min(wanted.as_millis()));
             }
+            Ok((refusal, _)) if refusal.status() == StatusCode::NOT_FOUND => {
+                self.locks.released(Token(answer.token));
+                let reply = ApiError::outcome_unknown(TOO_SHORT).with_applied().into_response();
+                return Ok((reply.map(Either::Left), Verdict::Gone));
+            }
+            _ => return Err(ApiError::outcome_unknown(TOO_SHORT)),
         }
-        Ok((reply, Verdict::Granted(answer)))
+        Ok((reply, Verdict::Granted { answer, is_short: false }))
     }
 
     async fn send(&self, call: &Call) -> Result<(Reply, Verdict), ApiError> {
@@ -240,13 +241,20 @@ impl OpenRequest<'_> {
 
         let mut answer: TimedLockAnswer = granted(&reply)
             .ok_or_else(|| ApiError::outcome_unknown("the member's response cannot be read"))?;
-        answer.until_ms += sent.since(self.arrived).as_millis();
         let generation = read_header(reply.headers(), GENERATION_HEADER);
+        let leeway = read_header(reply.headers(), LEEWAY_HEADER).unwrap_or_default();
         reply.headers_mut().remove(GENERATION_HEADER);
+        reply.headers_mut().remove(LEEWAY_HEADER);
 
         self.update(|record| record.lock.received(Token(answer.token), generation));
         lock(&self.locks.table).by_token.insert(Token(answer.token), self.number);
-        Ok((reply, Verdict::Granted(answer)))
+
+        let granted = sent.since(self.arrived) + Span::from_millis(answer.until_ms);
+        let elapsed = Clock.moment().since(self.arrived);
+        let length = call.duration("for")?.unwrap_or_default();
+        let AgentGrant { until, is_short } = AgentGrant::new(granted, leeway, elapsed, length);
+        answer.until_ms = until.as_millis();
+        Ok((reply, Verdict::Granted { answer, is_short }))
     }
 
     fn update(&self, change: impl FnOnce(&mut Record)) {
@@ -309,15 +317,18 @@ impl Locks {
         }
     }
 
-    /// Keeps the member from taking the waiters of this host for dead. One request serves them all.
+    /// Keeps the member from taking the waiters of this host for dead, and tells it how long they
+    /// have waited. One request serves them all.
     async fn show_life(&self) -> Infallible {
         loop {
             sleep(ALIVE_EVERY).await;
-            let now = Clock.instant();
+            let now = Clock.moment();
             let last = &mut lock(&self.table).last_sign_of_life;
-            if now.since(*last).as_duration() >= ALIVE_EVERY / 2 {
-                *last = now;
-                let call = Call { method: Method::GET, ..Call::delete(ALIVE_PATH.to_owned()) };
+            if now.instant.since(*last).as_duration() >= ALIVE_EVERY / 2 {
+                *last = now.instant;
+                let mut call = Call { method: Method::GET, ..Call::delete(ALIVE_PATH.to_owned()) };
+                let sign = SignOfLife { sidecar: this_sidecar(), now: now.into() };
+                write_header(&mut call.headers, CLOCKS_HEADER, &sign);
                 let uplink = self.uplink.clone();
                 tokio::spawn(async move { drop(uplink.forward(&call).await) });
             }

@@ -34,6 +34,10 @@ pub const CA_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-ca");
 pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
 /// The generation of a timed lock's lease, in the response with a grant.
 pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-generation");
+/// A `Leeway`, in the same response.
+pub const LEEWAY_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-leeway");
+/// A `SignOfLife`, in a request for [`ALIVE_PATH`].
+pub const CLOCKS_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-clocks");
 /// Who relies on the grant of a step or a timed lock, as an `Owner`. In a `DELETE` of a candidate,
 /// it requests a tombstone.
 pub const OWNER_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-owner");

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, RwLock};
 use std::thread::spawn;
+use std::time::Instant;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -192,6 +193,26 @@ fn a_waiter_whose_turn_was_lost_queues_again() {
     until_listed(member, "history", 1);
     signal(pid, Signal::CONT);
     waiter().expect(200);
+}
+
+#[test]
+fn a_late_response_takes_none_of_the_callers_time() {
+    let (site, agent, proxy) = proxied();
+    let member = site.cluster.socket(0);
+    let late = proxy.responses.write();
+    let caller = begin(&agent.socket, "POST /v1/locks/x?for=5s&wait=5m");
+    until_listed(member, "holders", 0);
+
+    // This lock takes at least three quarters of a second to end.
+    let granted = Instant::now();
+    post(member, "/v1/locks/delay?for=1ms", "").expect(200);
+    post(member, "/v1/locks/delay?for=1ms&wait=5m", "").expect(200);
+    let delay = granted.elapsed().as_millis() as u64;
+    drop(late);
+
+    // An agent accepts a grant that lacks 20 ms.
+    let until_ms = caller().expect(200).json()["until_ms"].as_u64().unwrap();
+    assert!(until_ms + 20 >= delay + 5_000, "{until_ms} ms after a delay of {delay} ms");
 }
 
 #[test]

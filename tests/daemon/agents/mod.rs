@@ -10,6 +10,7 @@ mod hung_disk;
 mod left_behind;
 mod limits;
 mod linger;
+mod lock_costs;
 mod port;
 mod records;
 mod roster;

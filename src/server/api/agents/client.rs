@@ -26,7 +26,7 @@ use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::stream::Body;
-use crate::sidecar::protocol::{ALIVE_PATH, HOST_HEADER, SESSION_PATH};
+use crate::sidecar::protocol::{ALIVE_PATH, CLOCKS_HEADER, HOST_HEADER, SESSION_PATH, read_header};
 
 /// Largest number of refusals that the agents of a rule may leave unread.
 const UNREAD_REFUSALS_MAX: u64 = 16_384;
@@ -158,6 +158,9 @@ impl Client {
 
         if let Some(agent) = &context.agent {
             agent.note_request();
+            if let Some(sign) = read_header(&request.parts.headers, CLOCKS_HEADER) {
+                agent.note_sign(sign);
+            }
         }
         // This costs no more than a refusal, and must not use up the rate of the rule's callers.
         if request.parts.uri.path() == ALIVE_PATH {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits};
-use quorumd_engine::replica::{RequestError, TimedAction, TimedRequest};
+use quorumd_engine::replica::{Leeway, RequestError, TimedAction, TimedRequest};
 use quorumd_engine::state::{
     IdempotencyKey, Mode, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, queue_key,
 };
@@ -25,8 +25,9 @@ const REMOVED: &str = "a user has removed this request from the queue, or revoke
 /// just have got, a dead host blocks a lock for at most ten seconds.
 const AGENT_SILENCE_MAX: Span = Span::from_secs(3);
 
-/// The token and the time from the arrival of the request, or `None` if the queue entry is gone.
-type Granted = Result<Option<(Token, Span)>, ApiError>;
+/// The token, the time from the arrival of the request, and what an agent may add to that time.
+/// `None` if the queue entry is gone.
+type Granted = Result<Option<(Token, Span, Leeway)>, ApiError>;
 
 /// One request, from its first write to its response.
 struct Attempt {
@@ -77,7 +78,7 @@ pub async fn extend_renewed(
     let arrived = Clock.moment();
     let request = TimedRequest::keepalive(queue, token, arrived);
     let granted = serve(context, request, NamedPid::Absent, permit, timeout).await?;
-    Ok(granted.map(|(_, until)| (arrived.instant + until).since(Clock.instant())))
+    Ok(granted.map(|(_, until, _)| (arrived.instant + until).since(Clock.instant())))
 }
 
 impl Attempt {
@@ -110,6 +111,12 @@ impl Attempt {
                 return Err(error.into());
             }
 
+            if let Some((sign, received)) =
+                self.context.agent.as_ref().and_then(|it| it.last_sign())
+            {
+                request.heard(sign, received);
+            }
+
             let now = Clock.instant();
             let grants = &self.context.grants;
             let action = grants.with_locks(|locks, view, now| locks.decide(request, view, now));
@@ -120,7 +127,7 @@ impl Attempt {
                         let waited = now.since(started).as_duration();
                         self.context.metrics.held(QueueKind::Lock, waited);
                     }
-                    return Ok(Some((token, until)));
+                    return Ok(Some((token, until, request.leeway())));
                 }
                 TimedAction::NotHeld => return Ok(None),
                 TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),

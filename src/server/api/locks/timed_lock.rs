@@ -17,7 +17,7 @@ use super::lock::slots_and_mode;
 use super::timed::serve;
 use crate::api::context::Context;
 use crate::api::queues::agent_grants::{
-    entry_gone, owner_of, refuse_pid, with_generation, worker_of,
+    entry_gone, owner_of, refuse_pid, with_agent_headers, worker_of,
 };
 use crate::api::queues::new_lease::new_lease;
 use crate::api::queues::taken_names::name_service;
@@ -74,7 +74,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
 
     let granted = serve(context, timed, pid.clone(), permit, timeout).await;
     let granted = granted.map_err(|error| name_service(&context.node, &queue, error))?;
-    let Some((token, until)) = granted else {
+    let Some((token, until, leeway)) = granted else {
         return entry_gone(context, gone(extended, idempotency.as_ref()));
     };
     let version = StoreVersion::of(&context.node.view());
@@ -82,7 +82,8 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let mut answer =
         TimedLockAnswer::new(name, token.get(), until.as_millis(), version.revision.get());
     (answer.watches_pid, answer.pid_ignored) = pid.fields();
-    Ok(with_generation(json(StatusCode::OK, &answer, version), context, &queue, token))
+    let response = json(StatusCode::OK, &answer, version);
+    Ok(with_agent_headers(response, context, &queue, token, leeway))
 }
 
 fn queue_entry(

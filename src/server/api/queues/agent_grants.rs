@@ -6,7 +6,7 @@
 
 use http::Response;
 use quorumd_base::{Feature, Span, Token};
-use quorumd_engine::replica::{GivenUp, Worker, with_tombstone};
+use quorumd_engine::replica::{GivenUp, Leeway, Worker, with_tombstone};
 use quorumd_engine::state::{
     IdempotencyKey, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, StateMachine,
 };
@@ -19,8 +19,8 @@ use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::stream::Body;
 use crate::sidecar::protocol::{
-    GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER, OWNER_HEADER, SURVEY_HEADER,
-    read_header, short_hash, write_header,
+    GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER, GRANT_HEADER, LEEWAY_HEADER, OWNER_HEADER,
+    SURVEY_HEADER, read_header, short_hash, write_header,
 };
 
 /// Bounds the writes of one report, each of which a late claim can void.
@@ -49,17 +49,20 @@ pub(in crate::api) fn refuse_pid(context: &Context, request: &ApiRequest) -> Res
     Ok(())
 }
 
-/// Lets an agent see whether anybody else has extended the lock that it was just granted.
-pub(in crate::api) fn with_generation(
+/// Tells an agent what it may add to the grant that it gets, and whether anybody else has extended
+/// the lock.
+pub(in crate::api) fn with_agent_headers(
     mut response: Response<Body>,
     context: &Context,
     queue: &QueueName,
     token: Token,
+    leeway: Leeway,
 ) -> Response<Body> {
     if context.agent.is_some()
         && let Some(lease) = context.node.view().machine.entry_lease(queue, token)
     {
         write_header(response.headers_mut(), GENERATION_HEADER, &lease.generation);
+        write_header(response.headers_mut(), LEEWAY_HEADER, &leeway);
     }
     response
 }

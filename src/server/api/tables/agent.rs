@@ -1,9 +1,11 @@
 //! Identifies the host of an agent. It has an id like a node, under which it owns leases and writes
 //! keys, so that nothing of it counts as its member's.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorumd_base::{AgentName, Instant, NodeId, Span};
+use quorumd_base::{AgentName, Instant, NodeId, Span, lock};
+use quorumd_engine::replica::{Moment, SignOfLife};
 
 use crate::node::Clock;
 use crate::sidecar::protocol::short_hash;
@@ -17,16 +19,27 @@ pub struct AgentHost {
     pub name: String,
     /// When the last request has arrived on its connection, in microseconds.
     last_request: AtomicU64,
+    last_sign: Mutex<Option<(SignOfLife, Moment)>>,
 }
 
 impl AgentHost {
     pub fn new(name: AgentName<'_>) -> Self {
         let name = name.to_string();
-        Self { id: NodeId(short_hash(&name)), name, last_request: AtomicU64::new(0) }
+        let id = NodeId(short_hash(&name));
+        Self { id, name, last_request: AtomicU64::new(0), last_sign: Mutex::default() }
     }
 
     pub fn note_request(&self) {
         self.last_request.store(Clock.instant().as_micros(), Ordering::Relaxed);
+    }
+
+    pub fn note_sign(&self, sign: SignOfLife) {
+        *lock(&self.last_sign) = Some((sign, Clock.moment()));
+    }
+
+    /// Returns the last sign of life on its connection, and when that has arrived.
+    pub fn last_sign(&self) -> Option<(SignOfLife, Moment)> {
+        *lock(&self.last_sign)
     }
 
     /// Returns the time since the last request.

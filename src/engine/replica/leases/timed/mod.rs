@@ -13,6 +13,7 @@
 //!   has sent its void release, or until that daemon's claim has run out (`claims.rs`).
 //!
 //! A grant to an agent's caller has the full margins of a lease, unless the agent reports its end.
+//! `remote.rs` explains how its time is counted.
 //!
 //! # An example
 //!
@@ -34,6 +35,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod grants;
+pub(crate) mod remote;
 pub(crate) mod request;
 #[cfg(test)]
 mod timed_test;

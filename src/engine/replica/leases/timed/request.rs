@@ -2,6 +2,7 @@
 
 use quorumd_base::{Instant, LeaseId, NodeId, Span, Token, WallMillis, limits, mutant};
 
+use super::remote::{Leeway, SignOfLife};
 use super::{GRACE, Moment};
 use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
 use crate::replica::{View, Worker};
@@ -13,8 +14,12 @@ use crate::state::{
 /// So much of the time that the last write takes counts as waiting. A slower write shortens the
 /// time that is left for the work.
 const WRITE_ALLOWANCE: Span = Span::from_millis(500);
+/// The most that an agent may add to the requested time, for what a member cannot measure.
+const SPARE_MAX: Span = Span::from_millis(500);
+/// An extension that is this late must still find the lease, however much an agent has added.
+const LATE_EXTENSION_MAX: Span = Span::from_millis(500);
 /// The longest grant to an agent's request that has waited or is repeated. The agent may have lost
-/// this node, and would then never report the end. An agent that receives the offer extends it.
+/// this node, and would then never report the end. An agent that needs more extends the offer.
 const REMOTE_OFFER_MAX: Span = Span::from_secs(5);
 /// How often the lease of a waiter is renewed.
 const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
@@ -22,6 +27,11 @@ const RENEW_WAITER_EVERY: Span = Span::from_secs(2);
 /// Returns the time to live that covers a grant.
 fn ttl_for(length: Span) -> Span {
     ttl_covering(length) + WRITE_ALLOWANCE.times(2)
+}
+
+/// Returns what a caller may rely on from `now` on, under a claim that was sent at `sent`.
+fn covered(lease: &Lease, sent: Instant, now: Instant) -> Span {
+    on_slowest_clock((sent + reliable_part(lease.ttl)).since(now))
 }
 
 impl Lease {
@@ -67,6 +77,9 @@ pub struct TimedRequest {
     renewal_due: Instant,
     /// The time from the arrival that the last claim keeps for earlier grants.
     kept: Span,
+    /// A time that the agent has counted for this request, and when this node has learned of it.
+    counted_by_agent: (Span, Moment),
+    leeway: Leeway,
 }
 
 /// What to do next for a [`TimedRequest`].
@@ -134,6 +147,8 @@ impl TimedRequest {
             extra_allowance: Span::ZERO,
             renewal_due: arrived.instant + RENEW_WAITER_EVERY,
             kept: Span::ZERO,
+            counted_by_agent: (Span::ZERO, arrived),
+            leeway: Leeway::default(),
         }
     }
 
@@ -153,6 +168,23 @@ impl TimedRequest {
             self.token = Some(*token);
             self.has_written = true;
         }
+    }
+
+    /// Takes a sign of life, which this node has received at `received`.
+    pub fn heard(&mut self, sign: SignOfLife, received: Moment) {
+        let owner = self.owner.as_ref().filter(|owner| owner.sidecar == sign.sidecar);
+        let Some(sent) = owner.and_then(|owner| owner.deadline) else { return };
+
+        // A sign from before the request has counted nothing, and must not replace the arrival.
+        let counted = Moment::from(sign.now).since(sent.into());
+        if counted > self.waited(received) {
+            self.counted_by_agent = (counted, received);
+        }
+    }
+
+    /// Returns what goes with a [`TimedAction::Grant`] to an agent.
+    pub fn leeway(&self) -> Leeway {
+        self.leeway
     }
 
     pub(super) fn lease<'a>(&self, machine: &'a StateMachine) -> Option<&'a Lease> {
@@ -203,7 +235,10 @@ impl TimedRequest {
         {
             let is_admitted = |until: &Span| lease.admits(self.owner_until(*until).as_ref());
             match self.grant(lease, sent, now).filter(is_admitted) {
-                Some(until) => return TimedAction::Grant(token, until),
+                Some(until) => {
+                    self.leeway = self.leeway_after(until, lease, sent, now);
+                    return TimedAction::Grant(token, until);
+                }
                 None => self.extra_allowance = now.instant.since(sent),
             }
         }
@@ -232,7 +267,18 @@ impl TimedRequest {
 
     /// Returns the owner for a claim, with a deadline that leaves time for the write.
     fn claimant(&self, ttl: Span, machine: &StateMachine, now: Moment) -> Option<Box<Owner>> {
-        machine.storable(self.owner_until(now.since(self.arrived) + covered_by(ttl)))
+        let waited = now.since(self.arrived).max(self.waited(now));
+        machine.storable(self.owner_until(waited + covered_by(ttl)))
+    }
+
+    /// Returns a time that both clocks of the caller have counted since it sent the request. The
+    /// past needs no margin as far as it was measured on those clocks.
+    fn waited(&self, now: Moment) -> Span {
+        if self.agent.is_none() {
+            return now.since(self.arrived);
+        }
+        let (counted, learned) = self.counted_by_agent;
+        counted + covered_by(now.since(learned))
     }
 
     fn is_given_up(&self, uid: u32, machine: &StateMachine) -> bool {
@@ -287,17 +333,38 @@ impl TimedRequest {
         }
     }
 
-    /// Returns the time to grant, if the lease covers it and some of it is left. The past needs no
-    /// margin if it is measured on the caller's own clocks.
+    /// Returns the time to grant, if the lease covers it and some of it is left.
     fn grant(&self, lease: &Lease, sent: Instant, now: Moment) -> Option<Span> {
-        let waited = now.since(self.arrived);
-        let lateness = now.instant.since(sent + WRITE_ALLOWANCE + self.extra_allowance);
+        let write = now.instant.since(sent);
+        let lateness = write.less(WRITE_ALLOWANCE + self.extra_allowance);
         let needed = self.length.less(lateness);
-        let covered = on_slowest_clock((sent + reliable_part(lease.ttl)).since(now.instant));
 
-        let kept = if self.is_offer { Span::ZERO } else { self.kept.less(waited) };
-        let left = needed.max(kept).min(covered);
-        let waited = if self.agent.is_some() { covered_by(waited) } else { waited };
-        (left >= needed && left > Span::ZERO).then_some(waited + left)
+        let kept = if self.is_offer { Span::ZERO } else { self.kept.less(now.since(self.arrived)) };
+        let left = needed.max(kept).min(covered(lease, sent, now.instant));
+
+        // An agent also loses the margin for a slow write, which may be all that is left.
+        let is_slow_for_agent = self.agent.is_some() && lateness > Span::ZERO;
+        let lost = if is_slow_for_agent { write.less(covered_by(write)) } else { Span::ZERO };
+        (left >= needed && left > lost).then_some(self.waited(now) + left)
+    }
+
+    /// Returns what an agent may add to a grant. The sum is as safe as the grant itself: the lease
+    /// and [`remote_time`](Self::remote_time) cover it, and the lease's owner admits it.
+    fn leeway_after(&self, until: Span, lease: &Lease, sent: Instant, now: Moment) -> Leeway {
+        let write = now.instant.since(sent);
+        let left = (self.length + SPARE_MAX)
+            .min(covered(lease, sent, now.instant))
+            .min(lease.ttl.less(write + LATE_EXTENSION_MAX));
+        let mut most = self.waited(now) + left;
+
+        let deadline = |owner: Option<&Owner>| owner?.deadline.map(Moment::from);
+        if let (Some(start), Some(end)) =
+            (deadline(self.owner.as_ref()), deadline(lease.owner.as_deref()))
+        {
+            most = most.min(end.since(start));
+        }
+
+        let slow_write = if write > WRITE_ALLOWANCE { write } else { Span::ZERO };
+        Leeway { spare_ms: most.less(until).as_millis(), slow_write_ms: slow_write.as_millis() }
     }
 }

@@ -8,13 +8,16 @@ use quorumd_testkit::caught_by;
 use super::GRACE;
 use super::claims::OpenClaims;
 use crate::replica::tests::cluster::{Cluster, timed_lock};
-use crate::replica::{Moment, TimedAction, TimedGrants, TimedRequest, Worker};
-use crate::state::{Claim, IdempotencyKey, Operation, Outcome};
+use crate::replica::{
+    AgentGrant, Leeway, Moment, SignOfLife, TimedAction, TimedGrants, TimedRequest, Worker,
+};
+use crate::state::{Claim, IdempotencyKey, Operation, Outcome, Owner, Sidecar};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const TICK: Span = Span::from_millis(50);
 const HERE: NodeId = NodeId(1);
 const THERE: NodeId = NodeId(2);
+const AGENT: Sidecar = Sidecar { kernel: 1, start: 1 };
 
 struct Scene {
     cluster: Cluster,
@@ -552,4 +555,180 @@ fn a_member_promises_no_time_that_an_agent_can_end() {
     // No time left would mean that the lock is lost.
     scene.exit(Worker(2));
     assert_eq!(time_left(&scene, token), None);
+}
+
+/// A caller whose agent is connected to `HERE`.
+struct Distant {
+    scene: Scene,
+    request: Request,
+    length: Span,
+    /// The rate of the agent's slewed clock, in tenths.
+    rate: u64,
+    sent: Instant,
+}
+
+impl Distant {
+    fn new(mut scene: Scene, rate: u64, length: Span) -> Self {
+        let (wait, sent) = (Span::from_secs(300), scene.cluster.now);
+        let request = TimedRequest::new(timed_lock("l"), key(), length, wait, scene.now(HERE));
+        scene.daemons.remove(&THERE);
+        let mut this = Self { scene, request: remote((HERE, request)), length, rate, sent };
+        let deadline = Some(this.clocks(sent).into());
+        this.request.1.owner =
+            Some(Owner { sidecar: AGENT, number: Some(1), process: None, deadline });
+        this
+    }
+
+    /// Returns a caller whose turn has just come. `sign` gets the agent's clocks of each second.
+    fn after_waiting(
+        (member_rate, rate): (u64, u64),
+        length: Span,
+        seconds: u64,
+        sign: impl Fn(SignOfLife) -> Option<SignOfLife>,
+    ) -> Self {
+        let mut scene = Scene { rate: member_rate, ..Scene::new() };
+        let (token, _) = scene.granted(scene.request(THERE, 600, 0));
+        let mut this = Self::new(scene, rate, length);
+        for _ in 0..seconds {
+            let now = this.clocks(this.scene.cluster.now).into();
+            if let Some(sign) = sign(SignOfLife { sidecar: AGENT, now }) {
+                this.request.1.heard(sign, this.scene.now(HERE));
+            }
+            assert!(matches!(this.scene.serve(&mut this.request), TimedAction::Wait(..)));
+            this.scene.after(1);
+        }
+        this.scene.release(token);
+        this
+    }
+
+    fn clocks(&self, instant: Instant) -> Moment {
+        Moment { instant, slewed: Instant::from_micros(instant.as_micros() * self.rate / 10) }
+    }
+
+    fn elapsed(&self) -> Span {
+        self.clocks(self.scene.cluster.now).since(self.clocks(self.sent))
+    }
+
+    /// Returns the member's response, and the number of its writes, each of which takes `write`.
+    fn serve(&mut self, write: Span) -> ((Span, Leeway), usize) {
+        for writes in 0..5 {
+            match self.scene.decide(&mut self.request) {
+                TimedAction::Submit(operation, key) => {
+                    self.request.1.applied(&self.scene.submit(HERE, operation, key));
+                    self.scene.cluster.advance(write);
+                }
+                TimedAction::Grant(_, until) => {
+                    assert_eq!(self.scene.finish(self.request.clone()), None);
+                    return ((until, self.request.1.leeway()), writes);
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        panic!("the request makes no progress");
+    }
+
+    fn receive(&mut self, (until, leeway): (Span, Leeway), way_back: Span) -> AgentGrant {
+        self.scene.cluster.advance(way_back);
+        AgentGrant::new(until, leeway, self.elapsed(), self.length)
+    }
+
+    /// Checks that the lock and its owner's deadline outlast all that the agent may pass on, even
+    /// if the agent never reports.
+    #[track_caller]
+    fn check_outlasts(&mut self, (until, leeway): (Span, Leeway)) {
+        let most = until + Span::from_millis(leeway.spare_ms);
+        let deadline = {
+            let machine = &self.scene.cluster.replicas[&HERE].view().machine;
+            let lease = self.request.1.lease(machine).unwrap();
+            Moment::from(lease.owner.as_ref().unwrap().deadline.unwrap())
+        };
+        assert!(deadline.since(self.clocks(self.sent)) >= most);
+
+        // An extension may be half a second late, less what a slow clock takes of that.
+        while self.scene.tick() > 0 {}
+        assert!(self.elapsed() > most + Span::from_millis(400), "{:?}", self.elapsed());
+    }
+}
+
+const RATES: [(u64, u64); 5] = [(10, 10), (9, 11), (11, 9), (9, 9), (11, 11)];
+
+#[test]
+fn the_first_grant_of_a_free_lock_gives_a_distant_caller_all_its_time() {
+    for (rate, millis) in
+        [9, 10, 11].into_iter().flat_map(|it| [(it, 1), (it, 5_000), (it, 20_000)])
+    {
+        let mut caller = Distant::new(Scene::new(), rate, Span::from_millis(millis));
+        let (response, writes) = caller.serve(Span::from_millis(200));
+        let grant = caller.receive(response, Span::from_millis(200));
+        let until = caller.elapsed() + caller.length;
+        assert_eq!((writes, grant), (1, AgentGrant { until, is_short: false }));
+        caller.check_outlasts(response);
+    }
+}
+
+#[test]
+fn an_offer_gives_a_short_lock_all_its_time_after_any_wait_on_any_clock() {
+    for rates in RATES {
+        for (millis, waited) in [(1, 1), (500, 30), (5_000, 30)] {
+            let mut caller = Distant::after_waiting(rates, Span::from_millis(millis), waited, Some);
+            let (response, writes) = caller.serve(Span::from_millis(50));
+            let grant = caller.receive(response, Span::from_millis(100));
+            let until = caller.elapsed() + caller.length;
+            assert_eq!((writes, grant), (1, AgentGrant { until, is_short: false }), "{rates:?}");
+            caller.check_outlasts(response);
+        }
+    }
+}
+
+#[test]
+fn an_agent_extends_a_long_lock_a_late_response_and_the_grant_of_a_released_member() {
+    for (seconds, way_back, is_released) in [(6, 0, false), (5, 600, false), (5, 0, true)] {
+        let mut caller = Distant::after_waiting((10, 10), Span::from_secs(seconds), 2, Some);
+        let ((until, leeway), _) = caller.serve(Span::ZERO);
+        let response = (until, if is_released { Leeway::default() } else { leeway });
+        assert!(caller.receive(response, Span::from_millis(way_back)).is_short);
+        caller.check_outlasts(response);
+    }
+}
+
+#[test]
+fn signs_of_life_from_before_a_request_or_from_another_run_add_nothing() {
+    let time = |sign: fn(SignOfLife) -> Option<SignOfLife>| {
+        Distant::after_waiting((10, 10), Span::from_secs(5), 6, sign).serve(Span::ZERO)
+    };
+    let without = time(|_| None);
+    assert_ne!(time(Some), without);
+    assert_eq!(time(|sign| Some(SignOfLife { now: Moment::default().into(), ..sign })), without);
+    assert_eq!(
+        time(|it| Some(SignOfLife { sidecar: Sidecar { start: 2, ..AGENT }, ..it })),
+        without
+    );
+}
+
+#[test]
+fn a_slow_write_is_repeated_for_an_agent_only_if_it_has_left_no_time() {
+    for (millis, expected_writes) in [(5_000, 1), (1_500, 1), (1_100, 2), (600, 2)] {
+        let mut caller = Distant::new(Scene::new(), 10, Span::from_millis(millis));
+        let (response, writes) = caller.serve(Span::from_millis(1_500));
+        let grant = caller.receive(response, Span::from_millis(100));
+        assert_eq!((writes, grant.is_short), (expected_writes, false), "{millis} ms");
+        assert!(grant.until > caller.elapsed().max(caller.length));
+        caller.check_outlasts(response);
+    }
+}
+
+#[test]
+fn a_sign_of_life_during_a_slow_write_takes_no_grant_beyond_its_owners_deadline() {
+    let mut caller = Distant::new(Scene::new(), 10, Span::from_secs(5));
+    let TimedAction::Submit(write, key) = caller.scene.decide(&mut caller.request) else {
+        panic!()
+    };
+    caller.request.1.applied(&caller.scene.submit(HERE, write, key));
+    caller.scene.after(2);
+    let sign = SignOfLife { sidecar: AGENT, now: caller.clocks(caller.scene.cluster.now).into() };
+    caller.request.1.heard(sign, caller.scene.now(HERE));
+
+    let (response, writes) = caller.serve(Span::ZERO);
+    assert_eq!(writes, 0);
+    caller.check_outlasts(response);
 }
