@@ -1,7 +1,7 @@
 //! Runs three etcd processes, and locks through a TLS connection to a follower.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ use crate::messages::{
 };
 use crate::servers::{Servers, free_ports};
 
+const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
 /// A cluster and its one client, whose lease is created beforehand and outlasts the run.
 pub struct Etcd {
     channel: Channel,
@@ -31,17 +33,18 @@ pub struct Etcd {
 impl Etcd {
     pub async fn start(program: &Path, directory: &Path) -> Result<Self> {
         fs::create_dir(directory)?;
-        certificates(directory)?;
-        let ports = free_ports()?;
+        certificates(directory, &[IP])?;
+        let addresses = free_ports()?.map(|ports| ports.map(|port| SocketAddr::new(IP, port)));
         let commands = [0, 1, 2].map(|node| {
-            let mut command = command(program, directory, node, &ports, "https");
+            let mut command = command(program, directory, node, &addresses, "https");
             command.arg("--cert-file").arg(directory.join("peer.pem"));
             command.arg("--key-file").arg(directory.join("peer.key"));
             command
         });
         let servers = Servers::start(commands, directory)?;
 
-        let mut channel = retry(async || connect_to_follower(directory, ports[0]).await).await?;
+        let mut channel =
+            retry(async || connect_to_follower(directory, addresses[0]).await).await?;
         let request = GrantRequest { ttl: 600, id: 0 };
         let granted: GrantResponse =
             channel.unary("/etcdserverpb.Lease/LeaseGrant", &request).await?;
@@ -57,18 +60,18 @@ impl Etcd {
     }
 }
 
-async fn connect_to_follower(directory: &Path, ports: [u16; 3]) -> Result<Channel> {
+async fn connect_to_follower(directory: &Path, members: [SocketAddr; 3]) -> Result<Channel> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&fs::read(directory.join("ca.pem"))?)?)?;
     let mut tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(tls));
 
-    let ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    for port in ports {
-        let socket = TcpStream::connect((ip, port)).await?;
+    for address in members {
+        let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        let mut channel = Channel::over(connector.connect(ip.into(), socket).await?, port).await?;
+        let mut channel =
+            Channel::over(connector.connect(IP.into(), socket).await?, address).await?;
         let status: StatusResponse =
             channel.unary("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await?;
         if status.header.is_some_and(|own| ![0, own.member_id].contains(&status.leader)) {

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use crate::api::retry;
 use crate::host::Host;
-use crate::servers::free_ports;
+use crate::servers::{free_ports, output};
 
 /// The file of the agents' token, in the directory of the run.
 pub const TOKEN: &str = "agent.token";
@@ -81,10 +81,4 @@ impl Voters {
     pub fn total(&self, figure: fn(&Host) -> Result<f64>) -> Result<f64> {
         self.hosts.iter().map(figure).sum()
     }
-}
-
-fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

@@ -111,13 +111,13 @@ pub fn hold(argument: &str) -> Result<()> {
             Address::Quorumd(socket) => {
                 holder.hold(quorumd::Client::connect(socket).await?, "", Duration::ZERO).await
             }
-            Address::Etcd(port) => {
-                let mut client = etcd::Client::connect(*port).await?;
+            Address::Etcd(endpoint) => {
+                let mut client = etcd::Client::connect(endpoint).await?;
                 let (lease, ttl) = client.grant_at_least(SHORTEST_TIMEOUT).await?;
                 holder.hold(client, &lease, ttl).await
             }
-            Address::ZooKeeper(port) => {
-                let client = zookeeper::Client::connect(*port, SHORTEST_TIMEOUT).await?;
+            Address::ZooKeeper(endpoint) => {
+                let client = zookeeper::Client::connect(endpoint, SHORTEST_TIMEOUT).await?;
                 let ttl = client.timeout();
                 holder.hold(client, "", ttl).await
             }

@@ -8,28 +8,32 @@ use anyhow::{Context, Result, bail};
 use crate::etcd_server::{certificates, command};
 use crate::grpc::{Channel, Streaming};
 use crate::messages::{
-    CreateWatch, GrantRequest, GrantResponse, KeepAliveRequest, KeepAliveResponse, LockRequest,
-    LockResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse, UnlockRequest, UnlockResponse, WatchRequest, WatchResponse,
+    CampaignRequest, CampaignResponse, CreateWatch, GrantRequest, GrantResponse, KeepAliveRequest,
+    KeepAliveResponse, LockRequest, LockResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, StatusRequest, StatusResponse, UnlockRequest, UnlockResponse, WatchRequest,
+    WatchResponse,
 };
 use crate::quorumd::Quorumd;
 use crate::servers::{Servers, free_ports};
-use crate::service::{Address, Cluster, Session};
+use crate::service::{Address, Cluster, Session, Terms};
+use crate::site::{Endpoint, Site};
 
 /// A cluster of three etcd processes.
 pub struct Etcd {
-    /// The port of each node for clients.
-    ports: [u16; 3],
+    /// Where the clients of each node connect.
+    endpoints: Vec<Endpoint>,
     servers: Servers,
 }
 
 impl Etcd {
     /// Starts a cluster in an empty directory.
-    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
-        certificates(directory)?;
-        let ports = free_ports()?;
-        let commands = [0, 1, 2].map(|node| command(program, directory, node, &ports, "http"));
-        Ok(Self { ports: ports[0], servers: Servers::start(commands, directory)? })
+    pub fn start(program: &Path, site: &Site) -> Result<Self> {
+        let directory = site.directory();
+        certificates(directory, &site.ips())?;
+        let addresses = free_ports()?.map(|ports| site.addresses(ports));
+        let commands = [0, 1, 2].map(|node| command(program, directory, node, &addresses, "http"));
+        let servers = Servers::start(site.place(commands)?, directory)?;
+        Ok(Self { endpoints: site.endpoints(addresses[0]), servers })
     }
 }
 
@@ -37,11 +41,11 @@ impl Cluster for Etcd {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        Client::connect(self.ports[node]).await
+        Client::connect(&self.endpoints[node]).await
     }
 
     fn address(&self, node: usize) -> Result<Address> {
-        Ok(Address::Etcd(self.ports[node]))
+        Ok(Address::Etcd(self.endpoints[node].clone()))
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -62,8 +66,8 @@ pub struct EtcdPorts(Quorumd);
 
 impl EtcdPorts {
     /// Starts a cluster in an empty directory.
-    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
-        Quorumd::start(program, directory).map(Self)
+    pub fn start(program: &Path, site: &Site) -> Result<Self> {
+        Quorumd::start(program, site).map(Self)
     }
 }
 
@@ -71,7 +75,7 @@ impl Cluster for EtcdPorts {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        Client::connect(self.0.etcd_port(node)?).await
+        Client::connect(&Endpoint::loopback(self.0.etcd_port(node)?)).await
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -139,6 +143,13 @@ impl Session for Client {
         Ok(())
     }
 
+    async fn lead(&mut self, name: &str, _terms: Terms, lease: &str) -> Result<()> {
+        let request = CampaignRequest { name: name.into(), lease: lease.parse()? };
+        let path = "/v3electionpb.Election/Campaign";
+        let _: CampaignResponse = self.channel.unary(path, &request).await?;
+        Ok(())
+    }
+
     async fn lock(&mut self, name: &str, lease: &str) -> Result<String> {
         let request = LockRequest { name: name.into(), lease: lease.parse()? };
         let answer: LockResponse = self.channel.unary("/v3lockpb.Lock/Lock", &request).await?;
@@ -168,9 +179,10 @@ impl Session for Client {
 }
 
 impl Client {
-    /// Connects to a loopback port.
-    pub async fn connect(port: u16) -> Result<Self> {
-        Ok(Self { channel: Channel::connect(port).await?, keepalives: None, events: None })
+    /// Connects to a server.
+    pub async fn connect(endpoint: &Endpoint) -> Result<Self> {
+        let channel = Channel::over(endpoint.connect().await?, endpoint.address).await?;
+        Ok(Self { channel, keepalives: None, events: None })
     }
 
     /// Creates a lease, and returns it with the time to live that the server has chosen.

@@ -1,6 +1,7 @@
 //! Prepares the certificates and the command lines of three etcd processes.
 
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
@@ -17,15 +18,15 @@ pub fn command(
     program: &Path,
     directory: &Path,
     number: usize,
-    [clients, peers]: &[[u16; 3]; 2],
+    [clients, peers]: &[[SocketAddr; 3]; 2],
     scheme: &str,
 ) -> Command {
-    let client = format!("{scheme}://127.0.0.1:{}", clients[number]);
-    let peer = format!("https://127.0.0.1:{}", peers[number]);
+    let client = format!("{scheme}://{}", clients[number]);
+    let peer = format!("https://{}", peers[number]);
     let cluster: Vec<String> = peers
         .iter()
         .enumerate()
-        .map(|(number, port)| format!("{}=https://127.0.0.1:{port}", node_name(number)))
+        .map(|(number, address)| format!("{}=https://{address}", node_name(number)))
         .collect();
     let mut command = Command::new(program);
     command
@@ -45,15 +46,15 @@ pub fn command(
     command
 }
 
-/// Creates a CA, and one certificate for 127.0.0.1 that all three members use.
-pub fn certificates(directory: &Path) -> Result<()> {
+/// Creates a CA, and one certificate for these addresses that all three members use.
+pub fn certificates(directory: &Path, ips: &[IpAddr]) -> Result<()> {
     let authority_key = KeyPair::generate()?;
     let mut authority = CertificateParams::new(Vec::new())?;
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     fs::write(directory.join("ca.pem"), authority.self_signed(&authority_key)?.pem())?;
     let key = KeyPair::generate()?;
-    let mut member = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
+    let mut member = CertificateParams::new(Vec::from_iter(ips.iter().map(IpAddr::to_string)))?;
     member.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let signed = member.signed_by(&key, &Issuer::new(authority, authority_key))?;

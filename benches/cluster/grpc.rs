@@ -3,6 +3,7 @@
 //! This uses `h2` directly, because a full gRPC client would cost the load generator much more.
 
 use std::marker::PhantomData;
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -11,7 +12,6 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// Length of the header before each message: a compression flag and the message's length.
 const PREFIX: usize = 5;
@@ -31,24 +31,17 @@ impl Drop for Channel {
 }
 
 impl Channel {
-    /// Connects to a port of this host.
-    pub async fn connect(port: u16) -> Result<Self> {
-        let socket = TcpStream::connect(("127.0.0.1", port)).await?;
-        socket.set_nodelay(true)?;
-        Self::over(socket, port).await
-    }
-
-    /// Uses an open connection to a port of this host.
+    /// Uses an open connection to this address.
     pub async fn over(
         socket: impl AsyncRead + AsyncWrite + Unpin + 'static,
-        port: u16,
+        address: SocketAddr,
     ) -> Result<Self> {
         let (requests, connection) = handshake(socket).await?;
         let driver = tokio::task::spawn_local(async move {
             // If the connection fails, the calls in progress return the error.
             let _ = connection.await;
         });
-        Ok(Self { requests, authority: format!("127.0.0.1:{port}"), driver })
+        Ok(Self { requests, authority: address.to_string(), driver })
     }
 
     /// Sends one request and returns its response.

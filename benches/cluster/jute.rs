@@ -54,10 +54,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to a loopback port, and creates a session with this timeout.
-    pub async fn open(port: u16, timeout: Duration) -> Result<Self> {
-        let socket = TcpStream::connect(("127.0.0.1", port)).await?;
-        socket.set_nodelay(true)?;
+    /// Creates a session with this timeout on a new connection.
+    pub async fn open(socket: TcpStream, timeout: Duration) -> Result<Self> {
         let mut this =
             Self { socket: BufReader::new(socket), output: Vec::new(), session_id: 0, timeout };
         let mut hello = Vec::new();

@@ -2,7 +2,8 @@
 //! build of quorumd for comparison.
 //!
 //! `docs/reference/benchmarks.md` explains how to run it and what each row means. `cluster/rows.rs`
-//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them.
+//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them. `cluster/zones/`
+//! adds delays to links and disks, and `cluster/parts.rs` leads to the other tables.
 
 #![allow(
     clippy::disallowed_types,
@@ -10,6 +11,8 @@
     reason = "the lints are for the pure folders; this program measures time and runs processes"
 )]
 
+mod counts;
+mod dead_hosts;
 mod death;
 mod etcd;
 mod etcd_server;
@@ -21,6 +24,7 @@ mod limit;
 mod machine;
 mod messages;
 mod names;
+mod parts;
 mod picture;
 mod process;
 mod quantity;
@@ -32,30 +36,68 @@ mod rows;
 mod scenario;
 mod servers;
 mod service;
+mod sidecars;
+mod site;
+mod stalls;
 mod system;
+mod zones;
 mod zookeeper;
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::{Parser, value_parser};
+use clap::{Parser, ValueEnum, value_parser};
 use tokio::task::LocalSet;
 
+use crate::machine::Sample;
 use crate::results::Results;
 use crate::rows::Row;
 use crate::scenario::Window;
+use crate::site::Sites;
 use crate::system::{System, Turn};
+use crate::zones::Overshoot;
+use crate::zones::delays::Delays;
 
 /// Marks the table and the picture after `--allow-busy`.
 const BUSY_WARNING: &str = "Trial with --allow-busy: other work may have distorted these figures.";
 /// Marks the picture if the hypervisor has disturbed one of its values.
 const STEAL_WARNING: &str = "The hypervisor has disturbed some of these measurements.";
 
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Latencies, rates and costs on the loopback interface and the real disk
+    Loopback,
+    /// Latencies and rates with delayed links and fsyncs
+    Zones,
+    /// The round trips and serial fsyncs of each operation
+    Counts,
+    /// How long requests wait while disks stall
+    Stalls,
+    /// From the death of a host until a standby leads its election
+    DeadHosts,
+}
+
 /// Measures a cluster of three daemons on this machine
 #[derive(Parser)]
 struct Arguments {
+    /// What is measured. All parts but the first need root, iproute2 and Linux 5.19
+    #[arg(long, value_enum, default_value_t = Part::Loopback)]
+    part: Part,
+    /// Round trip between two zones, an even number
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 2)]
+    #[arg(value_parser = value_parser!(u64).range(..=200))]
+    round_trip: u64,
+    /// Duration of an fsync in the zones
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 3)]
+    #[arg(value_parser = value_parser!(u64).range(..=200))]
+    fsync: u64,
+    /// Number of hosts that the part `dead-hosts` kills for each figure
+    #[arg(long, value_name = "N", default_value_t = 30)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    deaths: u32,
     /// Measures this etcd program too
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
@@ -123,23 +165,52 @@ fn main() -> Result<()> {
     }
     let arguments = Arguments::parse();
     let rows = arguments.rows()?;
-    prepare(&arguments)?;
+    let sites = arguments.sites()?;
+    prepare(&arguments, &sites)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let results = LocalSet::new().block_on(&runtime, async {
+    LocalSet::new().block_on(&runtime, async {
         tokio::select! {
             biased;
             // Dropping the measurement stops its servers and removes their files.
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-            results = measure(&arguments, &rows) => results,
+            result = run(&arguments, &sites, &rows) => result,
         }
-    })?;
-    publish(&arguments, &rows, &results)
+    })
+}
+
+/// Measures the chosen part, and prints its table.
+async fn run(arguments: &Arguments, sites: &Sites, rows: &[Row]) -> Result<()> {
+    let turns = arguments.turns(sites);
+    match arguments.part {
+        Part::Loopback | Part::Zones => {
+            publish(arguments, rows, &measure(arguments, sites, rows).await?)?;
+        }
+        Part::Counts => print!("{}", parts::counts(turns, arguments.runs).await?),
+        Part::Stalls => print!("{}", parts::stalls(turns, arguments.runs).await?),
+        Part::DeadHosts => print!("{}", parts::dead_hosts(turns, arguments.deaths).await?),
+    }
+    // The counts have their own delays.
+    if let Some(delays) = sites.median_delays().filter(|_| arguments.part != Part::Counts) {
+        println!("\nThe hosts have measured {delays}.");
+    }
+    if arguments.allow_busy {
+        println!("\n{BUSY_WARNING}");
+    }
+    Ok(())
 }
 
 /// Checks the programs and the machine, so that a mistyped path does not fail a long run midway.
-fn prepare(arguments: &Arguments) -> Result<()> {
-    for Turn { system, program, .. } in arguments.turns() {
+fn prepare(arguments: &Arguments, sites: &Sites) -> Result<()> {
+    let has_rows = matches!(arguments.part, Part::Loopback | Part::Zones);
+    for Turn { system, program, .. } in arguments.turns(sites) {
         ensure!(program.is_file(), "{}: {} is not a file", system.name(), program.display());
+        let is_in_all_parts = matches!(system, System::Etcd | System::Quorumd);
+        ensure!(has_rows || is_in_all_parts, "this part cannot measure {}", system.name());
+    }
+    let selects_rows = !arguments.only.is_empty() || arguments.svg.is_some();
+    ensure!(has_rows || !selects_rows, "--only and --svg need the part loopback or zones");
+    if sites.delays.is_some() {
+        zones::isolate()?;
     }
     if !arguments.allow_busy {
         machine::require_idle()?;
@@ -150,16 +221,15 @@ fn prepare(arguments: &Arguments) -> Result<()> {
         opened.with_context(|| format!("cannot write {}", file.display()))?;
     }
     // Each client needs an open file.
-    process::raise_open_files_limit()?;
-    Ok(fs::create_dir_all(&arguments.dir)?)
+    process::raise_open_files_limit()
 }
 
 /// Measures the systems in turns.
-async fn measure(arguments: &Arguments, rows: &[Row]) -> Result<Results> {
+async fn measure(arguments: &Arguments, sites: &Sites, rows: &[Row]) -> Result<Results> {
     let mut results = Results::default();
-    let mut turns = arguments.turns();
+    let mut turns = arguments.turns(sites);
     for run in 1..=arguments.runs {
-        if rows.iter().any(|row| row.figure.has_limit()) {
+        if sites.delays.is_none() && rows.iter().any(|row| row.figure.has_limit()) {
             let Window { time, attempts } = arguments.window();
             let next =
                 async || machine::sample(async { limit::measure(&arguments.dir, time) }).await;
@@ -171,6 +241,11 @@ async fn measure(arguments: &Arguments, rows: &[Row]) -> Result<Results> {
             let outcome = turn.run(rows).await.with_context(|| format!("cannot measure {name}"))?;
             results.outcomes.entry(turn.system).or_default().push(outcome);
         }
+        // In zones, the least that a replicated write needs is one round trip and one fsync.
+        results.limits.extend(sites.median_delays().map(|delays| Sample {
+            value: (delays.round_trip + delays.fsync).as_secs_f64() * 1e3,
+            steal: 0.0,
+        }));
         if run < arguments.runs {
             eprint!("after run {run}:\n{}", results.table(rows));
         }
@@ -188,9 +263,6 @@ fn publish(arguments: &Arguments, rows: &[Row], results: &Results) -> Result<()>
     if !disturbances.is_empty() {
         println!("\nDisturbed by the hypervisor:\n- {}", disturbances.join("\n- "));
     }
-    if let Some(warning) = warning {
-        println!("\n{warning}");
-    }
     if let Some(file) = &arguments.svg {
         let drawn = rows.iter().filter(|row| row.drawn);
         let warning = warning.or(results.disturbances(drawn).first().map(|_| STEAL_WARNING));
@@ -203,12 +275,15 @@ fn publish(arguments: &Arguments, rows: &[Row], results: &Results) -> Result<()>
 impl Arguments {
     /// Returns the rows to measure.
     fn rows(&self) -> Result<Vec<Row>> {
-        let mut rows = rows::comparison();
+        let mut rows = if self.part == Part::Zones { rows::zones() } else { rows::comparison() };
         if self.only.is_empty() {
             return Ok(rows);
         }
-        rows.extend(rows::variants());
-        rows.extend(rows::footprint(self.keys.try_into()?, Duration::from_secs(self.quiet_time)));
+        if self.part == Part::Loopback {
+            rows.extend(rows::variants());
+            let quiet_time = Duration::from_secs(self.quiet_time);
+            rows.extend(rows::footprint(self.keys.try_into()?, quiet_time));
+        }
         for text in &self.only {
             if !rows.iter().any(|row| row.name.contains(text)) {
                 let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
@@ -219,12 +294,27 @@ impl Arguments {
         Ok(rows)
     }
 
+    fn sites(&self) -> Result<Sites> {
+        let round_trip = self.round_trip;
+        ensure!(
+            round_trip.is_multiple_of(2),
+            "--round-trip {round_trip} is odd, but each direction takes whole milliseconds"
+        );
+        fs::create_dir_all(&self.dir)?;
+        Ok(Sites {
+            directory: std::path::absolute(&self.dir)?,
+            delays: (self.part != Part::Loopback).then_some(Delays::millis(round_trip, self.fsync)),
+            overshoot: if self.allow_busy { Overshoot::IsTolerated } else { Overshoot::Fails },
+            measured: RefCell::default(),
+        })
+    }
+
     fn window(&self) -> Window {
         Window { time: Duration::from_secs(self.seconds), attempts: self.attempts }
     }
 
     /// Returns the turns of one run.
-    fn turns(&self) -> Vec<Turn<'_>> {
+    fn turns<'a>(&'a self, sites: &'a Sites) -> Vec<Turn<'a>> {
         let programs = [
             (System::Etcd, self.etcd.as_ref()),
             (System::ZooKeeper, self.zookeeper.as_ref()),
@@ -234,7 +324,7 @@ impl Arguments {
         ];
         let (window, warm_up) = (self.window(), Duration::from_secs(self.warm_up));
         let turns = programs.into_iter().filter_map(|(system, program)| {
-            Some(Turn { system, program: program?, directory: &self.dir, window, warm_up })
+            Some(Turn { system, program: program?, sites, window, warm_up })
         });
         turns.collect()
     }

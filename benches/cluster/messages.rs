@@ -1,5 +1,6 @@
 //! Defines the messages of etcd's API that the benchmark needs. The field numbers are those of
-//! etcd's public definitions (`rpc.proto`, `kv.proto`, `v3lock.proto`). Unused fields are left out.
+//! etcd's public definitions (`rpc.proto`, `kv.proto`, `v3lock.proto`,
+//! `v3election.proto`). Unused fields are left out.
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
@@ -108,6 +109,17 @@ pub struct UnlockRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct UnlockResponse {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CampaignRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CampaignResponse {}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusRequest {}

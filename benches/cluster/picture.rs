@@ -35,7 +35,7 @@ svg { font: 14px system-ui, sans-serif }
 /// Returns the picture, with a warning below the bars if there is one.
 pub fn draw(rows: &[Row], results: &Results, warning: Option<&str>) -> String {
     let (mut text, mut y) = (String::new(), 36.0);
-    legend(&mut text, y);
+    legend(&mut text, results, y);
     let titles = [(Better::Higher, "Longer is better"), (Better::Lower, "Shorter is better")];
     for (better, title) in titles {
         y += 40.0;
@@ -56,10 +56,11 @@ pub fn draw(rows: &[Row], results: &Results, warning: Option<&str>) -> String {
     )
 }
 
-fn legend(text: &mut String, y: f64) {
-    let systems = SYSTEMS.map(|(system, class)| (system.name(), class, 12.0));
+fn legend(text: &mut String, results: &Results, y: f64) {
+    let measured = SYSTEMS.into_iter().filter(|(system, _)| results.outcomes.contains_key(system));
+    let systems = measured.map(|(system, class)| (system.name(), class, 12.0));
     let mut x = MARGIN;
-    for (name, class, width) in systems.into_iter().chain([("physical limit", "limit", 3.0)]) {
+    for (name, class, width) in systems.chain([("physical limit", "limit", 3.0)]) {
         rectangle(text, class, [x, y - 11.0, width, 12.0]);
         write(text, "text", x + width + 6.0, y, name);
         x += 120.0;

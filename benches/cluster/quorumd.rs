@@ -6,12 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
+use tokio::time::sleep;
 
 use crate::death::Grant;
 use crate::http1::Http;
 use crate::process::has_ended;
 use crate::servers::node_directory;
-use crate::service::{Address, Cluster, Session};
+use crate::service::{Address, Cluster, Session, Terms};
+use crate::site::Site;
+
+/// Pause of a candidate after an error.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A cluster of quorumd processes that this program started.
 pub struct Quorumd {
@@ -52,7 +57,8 @@ struct Granted {
 
 impl Quorumd {
     /// Starts a cluster in an empty directory.
-    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+    pub fn start(program: &Path, site: &Site) -> Result<Self> {
+        let directory = site.directory();
         let dev = start_dev(program, directory)?;
         Ok(Self { program: program.to_owned(), directory: directory.to_owned(), dev })
     }
@@ -169,9 +175,22 @@ impl Session for Client {
         Ok(())
     }
 
-    async fn request_step(&mut self, name: &str) -> Result<()> {
-        let target = format!("/v1/lead/{name}?for=1s");
-        let (status, body) = self.http.call("POST", &target, b"").await?;
+    async fn lead(&mut self, name: &str, terms: Terms, lease: &str) -> Result<()> {
+        let target = step_target(name, terms, lease) + "&wait=1m";
+        loop {
+            let (status, body) = self.http.call("POST", &target, b"").await?;
+            match status {
+                // A waiting candidate is told when it has to repeat its request.
+                409 => {}
+                // The cluster has lost its leader.
+                503 | 504 => sleep(RETRY_PAUSE).await,
+                _ => return expect(status, &[200], body),
+            }
+        }
+    }
+
+    async fn keep_leading(&mut self, name: &str, terms: Terms, lease: &str) -> Result<()> {
+        let (status, body) = self.http.call("POST", &step_target(name, terms, lease), b"").await?;
         expect(status, &[200], body)
     }
 
@@ -258,6 +277,12 @@ impl Client {
         while !self.http.line().await?.windows(mark.len()).any(|window| window == mark) {}
         Ok(())
     }
+}
+
+/// A step brings its own lease, so `lease` serves only as a unique id.
+fn step_target(name: &str, terms: Terms, lease: &str) -> String {
+    let ttl = terms.ttl.map(|ttl| format!("&ttl={}s", ttl.as_secs())).unwrap_or_default();
+    format!("/v1/lead/{name}?for={}s{ttl}&id={lease}", terms.step.as_secs())
 }
 
 fn expect(status: u16, wanted: &[u16], body: &[u8]) -> Result<()> {

@@ -10,6 +10,7 @@ use tokio::net::UnixStream;
 
 use crate::servers::Servers;
 use crate::service::{Cluster, Session};
+use crate::site::Site;
 
 /// Deletes a lock only if the caller still holds it.
 const RELEASE: &str =
@@ -23,7 +24,8 @@ pub struct Redis {
 
 impl Redis {
     /// Starts the server in an empty directory. Like quorumd, it listens on a unix socket.
-    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+    pub fn start(program: &Path, site: &Site) -> Result<Self> {
+        let directory = site.directory();
         let socket = directory.join("redis.sock");
         let mut command = Command::new(program);
         command
@@ -32,7 +34,7 @@ impl Redis {
             .arg(directory)
             .arg("--unixsocket")
             .arg(&socket);
-        Ok(Self { socket, servers: Servers::start([command], directory)? })
+        Ok(Self { socket, servers: Servers::start(site.place([command])?, directory)? })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Collects the values of all runs, and summarizes them as medians, ranges and ratios.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::machine::Sample;
 use crate::report::{number, table};
@@ -111,6 +112,17 @@ impl Results {
 }
 
 impl Series {
+    /// Returns the values of these times in seconds.
+    pub fn seconds(times: impl Iterator<Item = Duration>) -> Self {
+        Self(times.map(|time| time.as_secs_f64()).collect())
+    }
+
+    /// Returns the median and the highest value.
+    pub fn median_and_worst(&self) -> String {
+        let worst = self.sorted().pop().unwrap_or(f64::NAN);
+        format!("{} / {}", number(self.median()), number(worst))
+    }
+
     /// Returns the median, or NaN if there are no values.
     pub fn median(&self) -> f64 {
         match &self.sorted()[..] {

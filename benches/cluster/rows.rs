@@ -9,7 +9,7 @@ use crate::quantity::Quantity::{
 };
 use crate::quantity::{Quantity, StoreQuantity};
 use crate::report::number;
-use crate::scenario::Place::{Follower, Leader, Voters};
+use crate::scenario::Place::{Agent, Agents, Follower, Leader, Voters};
 use crate::scenario::Scenario::{
     self, HolderKilled, Idle, Keepalives, LeaderKilled, Load, OneLock, Poll, Watch,
 };
@@ -64,7 +64,7 @@ pub fn comparison() -> Vec<Row> {
         row("get, 64 clients: rate", Load(Get, 64, Voters), Rate).drawn(),
         row("lock and release, 1 client: p50", Load(Lock, 1, Follower), P50).drawn(),
         row("lock and release, 32 clients: rate", Load(Lock, 32, Voters), Rate).drawn(),
-        row("hand-over of one lock, 32 waiters: p50", OneLock(32), WriteP50),
+        row("hand-over of one lock, 32 waiters: p50", OneLock(32, Voters), WriteP50),
         row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
         row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
         row("write until 1,000 long polls have 100 keys: p50", Poll(1_000), P50),
@@ -76,7 +76,29 @@ pub fn comparison() -> Vec<Row> {
     ]
 }
 
-/// Returns variants of the rows above, which are measured only if `--only` selects them.
+/// Returns the rows that are measured in zones.
+pub fn zones() -> Vec<Row> {
+    vec![
+        row("put, 1 client at the leader: p50", Load(Put, 1, Leader), WriteP50).drawn(),
+        row("put, 1 client at a follower: p50", Load(Put, 1, Follower), WriteP50).drawn(),
+        row("put, 64 clients: rate", Load(Put, 64, Voters), Rate).drawn(),
+        row("put, 256 clients: rate", Load(Put, 256, Voters), Rate).drawn(),
+        row("put, 256 clients: p99", Load(Put, 256, Voters), P99).drawn(),
+        row("get, 1 client at a follower: p50", Load(Get, 1, Follower), P50).drawn(),
+        row("get, 64 clients: rate", Load(Get, 64, Voters), Rate).drawn(),
+        row("lock and release, 1 client: p50", Load(Lock, 1, Follower), P50).drawn(),
+        row("lock and release, 1 client at an agent: p50", Load(Lock, 1, Agent), P50),
+        row("lock and release, 32 clients: rate", Load(Lock, 32, Voters), Rate).drawn(),
+        row("one lock, 32 contenders: rate", OneLock(32, Voters), Rate).drawn(),
+        row("one lock, 32 contenders at agents: rate", OneLock(32, Agents), Rate),
+        row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
+        row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
+        row("death of a holder, for=5s: p50", HolderKilled(Grant::Lock(5)), P50),
+        row("leader killed: first write", LeaderKilled, P50),
+    ]
+}
+
+/// Returns variants of the default rows, which are measured only if `--only` selects them.
 pub fn variants() -> Vec<Row> {
     vec![
         row("put, 64 clients at the leader: rate", Load(Put, 64, Leader), Rate),

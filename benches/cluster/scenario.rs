@@ -15,7 +15,8 @@ use tokio::time::{interval, sleep, timeout};
 use crate::death::{self, Grant};
 use crate::machine::{Sample, least_disturbed, sample};
 use crate::process::{cpu_seconds, disk_bytes, kill, resident_mb};
-use crate::service::{Cluster, Session};
+use crate::service::{Cluster, Session, Terms};
+use crate::site::remote_host_of;
 
 /// The value that is written to each key.
 pub const VALUE: [u8; 256] = [b'v'; 256];
@@ -36,6 +37,8 @@ const READY_PAUSE: Duration = Duration::from_millis(20);
 pub const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Time to live of leases that are not kept alive. It is longer than any benchmark.
 pub const LEASE_TTL: Duration = Duration::from_secs(3_600);
+/// The steps that the clients of a load request.
+const STEPS: Terms = Terms { step: Duration::from_secs(1), ttl: None };
 /// Number of leases that are kept alive, and the number of clients that do it.
 const LEASES: usize = 5_000;
 const KEEPERS: usize = 30;
@@ -62,7 +65,7 @@ pub enum Scenario {
     /// This number of clients repeat an operation, each with its own connection.
     Load(Work, usize, Place),
     /// This number of clients wait for one lock. Each releases it as soon as it holds it.
-    OneLock(usize),
+    OneLock(usize, Place),
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
     /// This number of clients read a prefix after each change that another client makes there.
@@ -98,6 +101,10 @@ pub enum Place {
     Leader,
     Follower,
     Voters,
+    /// A follower's host without a member, which exists only in zones.
+    Agent,
+    /// All hosts without a member.
+    Agents,
 }
 
 /// How a scenario is measured.
@@ -125,9 +132,9 @@ pub struct Measured {
 
 type Times = Rc<RefCell<Vec<Duration>>>;
 
-/// Waits until all nodes of a new cluster are ready. Fails at once if a server ends.
-pub async fn wait_until_ready<C: Cluster>(cluster: &C) -> Result<()> {
-    let mut ready = pin!(write_to_all(cluster));
+/// Waits until this number of nodes of a new cluster are ready. Fails at once if a server ends.
+pub async fn wait_until_ready<C: Cluster>(cluster: &C, nodes: usize) -> Result<()> {
+    let mut ready = pin!(write_to_all(cluster, nodes));
     loop {
         match timeout(READY_PAUSE, &mut ready).await {
             Ok(result) => return result,
@@ -136,9 +143,9 @@ pub async fn wait_until_ready<C: Cluster>(cluster: &C) -> Result<()> {
     }
 }
 
-async fn write_to_all<C: Cluster>(cluster: &C) -> Result<()> {
-    for voter in 0..3 {
-        first_write(cluster, &[voter]).await?;
+async fn write_to_all<C: Cluster>(cluster: &C, nodes: usize) -> Result<()> {
+    for node in 0..nodes {
+        first_write(cluster, &[node]).await?;
     }
     let begin = Instant::now();
     while let Err(error) = cluster.pids() {
@@ -227,10 +234,10 @@ impl Scenario {
                     clients.spawn_local(repeat(session, work, keys, times.clone()));
                 }
             }
-            Self::OneLock(waiters) => {
+            Self::OneLock(waiters, place) => {
                 let released = Rc::new(Cell::new(Instant::now()));
                 for waiter in 0..waiters {
-                    let session = cluster.session(waiter % 3).await?;
+                    let session = cluster.session(place.node(leader, waiter)).await?;
                     clients.spawn_local(pass_on(session, released.clone(), times.clone()));
                 }
             }
@@ -278,6 +285,8 @@ impl Place {
             Self::Follower => (leader + 1) % 3,
             Self::Leader => leader,
             Self::Voters => client % 3,
+            Self::Agent => remote_host_of(Self::Follower.node(leader, client)),
+            Self::Agents => remote_host_of(client % 3),
         }
     }
 }
@@ -334,7 +343,8 @@ fn sorted_millis(mut times: Vec<Duration>) -> Vec<f64> {
     times.iter().map(|time| time.as_secs_f64() * 1e3).collect()
 }
 
-async fn leader<C: Cluster>(cluster: &C) -> Result<usize> {
+/// Returns the node that leads the cluster.
+pub async fn leader<C: Cluster>(cluster: &C) -> Result<usize> {
     for voter in 0..3 {
         if cluster.session(voter).await?.leads().await? {
             return Ok(voter);
@@ -383,7 +393,7 @@ async fn repeat<S: Session>(
         let sent = Instant::now();
         match work {
             Work::Get => session.get(&own).await?,
-            Work::Lead => session.request_step(&own).await?,
+            Work::Lead => session.keep_leading(&own, STEPS, &lease).await?,
             Work::Lock => session.lock_and_release(&own, &lease).await?,
             Work::LockWithPid => {
                 let held = session.wait_for(Grant::Lock(5), &own, &lease).await?;

@@ -1,11 +1,11 @@
-//! Starts, restarts and kills the server processes of another system.
+//! Starts, restarts and kills the server processes of a cluster.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::process::has_ended;
 
@@ -69,6 +69,13 @@ impl Drop for Servers {
     fn drop(&mut self) {
         let _ = self.stop();
     }
+}
+
+/// Runs a command that must succeed, and returns what it has printed.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
 /// Returns `N` groups of unused loopback ports. Each group has one port for each server.

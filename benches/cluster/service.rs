@@ -1,6 +1,6 @@
 //! Defines what the benchmark needs from a cluster, so that the same code measures all systems.
 //!
-//! `quorumd.rs`, `etcd.rs`, `zookeeper.rs` and `redis.rs` implement these traits.
+//! `quorumd.rs`, `sidecars.rs`, `etcd.rs`, `zookeeper.rs` and `redis.rs` implement these traits.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,17 +9,25 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::death::Grant;
+use crate::site::Endpoint;
 
-/// The socket or the loopback port of a node, with its protocol.
+/// The socket or the TCP port of a node, with its protocol.
 #[derive(Deserialize, Serialize)]
 pub enum Address {
-    Etcd(u16),
+    Etcd(Endpoint),
     Quorumd(PathBuf),
-    ZooKeeper(u16),
+    ZooKeeper(Endpoint),
+}
+
+/// The `for` and the `ttl` of a candidate of quorumd. In the other systems, its lease decides.
+#[derive(Clone, Copy)]
+pub struct Terms {
+    pub step: Duration,
+    pub ttl: Option<Duration>,
 }
 
 /// A running cluster of three nodes. All processes end when it is dropped.
-pub trait Cluster {
+pub trait Cluster: 'static {
     /// A client with its own connection.
     type Session: Session + 'static;
 
@@ -29,7 +37,7 @@ pub trait Cluster {
     fn address(&self, _node: usize) -> Result<Address> {
         bail!("this system has no clients in other processes")
     }
-    /// Returns the process ids of the nodes. Fails until all nodes are ready.
+    /// Returns the process ids of the members. Fails until all nodes are ready.
     fn pids(&self) -> Result<Vec<u32>>;
     /// Fails if a process of the cluster has ended.
     fn require_running(&self) -> Result<()>;
@@ -53,9 +61,13 @@ pub trait Session {
     async fn purge(&mut self, _prefix: &str) -> Result<()> {
         bail!("only the client of quorumd can purge keys")
     }
-    /// Requests a step in an election. Fails unless it is granted.
-    async fn request_step(&mut self, _name: &str) -> Result<()> {
-        bail!("only quorumd grants steps")
+    /// Campaigns in an election, and returns when this candidate leads.
+    async fn lead(&mut self, _name: &str, _terms: Terms, _lease: &str) -> Result<()> {
+        bail!("this client has no elections")
+    }
+    /// Extends the time for which this candidate leads.
+    async fn keep_leading(&mut self, _name: &str, _terms: Terms, lease: &str) -> Result<()> {
+        self.keepalive(lease).await
     }
     /// Creates a lease.
     async fn grant(&mut self, ttl: Duration) -> Result<String>;

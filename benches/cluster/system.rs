@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tempfile::TempDir;
 
 use crate::death::Grant;
 use crate::etcd::{Etcd, EtcdPorts};
@@ -15,8 +14,10 @@ use crate::names::{self, Tenth};
 use crate::quorumd::Quorumd;
 use crate::redis::Redis;
 use crate::rows::{Figure, Row};
-use crate::scenario::{Measured, Scenario, Window, Work, wait_until_ready, warm_up};
+use crate::scenario::{Measured, Place, Scenario, Window, Work, wait_until_ready, warm_up};
 use crate::service::Cluster;
+use crate::sidecars::Sidecars;
+use crate::site::{Site, Sites, WITH_REMOTE_HOSTS};
 use crate::zookeeper::ZooKeeper;
 
 /// A system that has a column in the table.
@@ -35,11 +36,16 @@ pub enum System {
 pub struct Turn<'a> {
     pub system: System,
     pub program: &'a Path,
-    /// The directory in which each cluster gets its own.
-    pub directory: &'a Path,
+    pub sites: &'a Sites,
     pub window: Window,
     /// Duration of ZooKeeper's warm-up. The other systems have no JIT compiler, and need none.
     pub warm_up: Duration,
+}
+
+/// A cluster that is ready. Its servers stop before their site is removed.
+pub struct Running<C> {
+    pub cluster: C,
+    pub site: Site,
 }
 
 /// The raw results of a turn.
@@ -75,7 +81,13 @@ impl System {
     /// Returns true if the system has such a figure.
     fn has(self, figure: Figure) -> bool {
         match figure {
-            Figure::Native(Scenario::Load(Work::Lock, ..) | Scenario::OneLock(_), _) => true,
+            Figure::Native(
+                Scenario::Load(Work::Lock, _, place) | Scenario::OneLock(_, place),
+                _,
+            ) => {
+                // The unix socket of Redis crosses no network.
+                self != Self::Redis || !matches!(place, Place::Agent | Place::Agents)
+            }
             Figure::Native(Scenario::Load(Work::LockWithPid, ..), _) => {
                 matches!(self, Self::Baseline | Self::Quorumd)
             }
@@ -137,8 +149,8 @@ impl Outcome {
     }
 }
 
-/// A function that starts a program as a cluster in an empty directory.
-type Start<C> = fn(&Path, &Path) -> Result<C>;
+/// A function that starts a program as a cluster.
+pub type Start<C> = fn(&Path, &Site) -> Result<C>;
 
 impl Turn<'_> {
     /// Measures the rows that apply to the system.
@@ -151,6 +163,9 @@ impl Turn<'_> {
             ),
             System::ZooKeeper => (self.measure(ZooKeeper::start, &plan).await?, BTreeMap::new()),
             System::Redis => (self.measure(Redis::start, &plan).await?, BTreeMap::new()),
+            System::Baseline | System::Quorumd if self.sites.delays.is_some() => {
+                (self.measure(Sidecars::start, &plan).await?, BTreeMap::new())
+            }
             System::Baseline | System::Quorumd => (
                 self.measure(Quorumd::start, &plan).await?,
                 self.scenarios(EtcdPorts::start, &plan.etcd_clients).await?,
@@ -165,14 +180,12 @@ impl Turn<'_> {
         let mut outcome = Outcome { native, ..Outcome::default() };
         for store in &plan.stores {
             eprintln!("  {store:?}");
-            let directory = self.new_directory()?;
-            let mut cluster = self.start(start, directory.path()).await?;
-            outcome.stores.insert(*store, store.run(&mut cluster, directory.path()).await?);
+            let Running { cluster, site } = &mut self.start(start).await?;
+            outcome.stores.insert(*store, store.run(cluster, site.directory()).await?);
         }
         if plan.has_names {
             eprintln!("  a million lock names");
-            let directory = self.new_directory()?;
-            outcome.names = names::run(&self.start(start, directory.path()).await?).await?;
+            outcome.names = names::run(&self.start(start).await?.cluster).await?;
         }
         Ok(outcome)
     }
@@ -187,13 +200,12 @@ impl Turn<'_> {
         if scenarios.is_empty() {
             return Ok(results);
         }
-        let directory = self.new_directory()?;
-        let cluster = self.start(start, directory.path()).await?;
+        let Running { cluster, site } = &self.start(start).await?;
         let first_busy = scenarios.iter().find(|scenario| **scenario != Scenario::Idle);
         for scenario in scenarios {
             if self.system == System::ZooKeeper && Some(scenario) == first_busy {
                 eprintln!("  warm-up");
-                warm_up(&cluster, directory.path(), self.warm_up).await?;
+                warm_up(cluster, site.directory(), self.warm_up).await?;
             }
             eprintln!("  {scenario:?}");
             let supported = match (self.system, *scenario) {
@@ -202,19 +214,33 @@ impl Turn<'_> {
                 }
                 _ => *scenario,
             };
-            let measured = supported.run(&cluster, directory.path(), self.window).await?;
+            let measured = supported.run(cluster, site.directory(), self.window).await?;
             results.insert(*scenario, measured);
         }
         Ok(results)
     }
 
-    async fn start<C: Cluster>(&self, start: Start<C>, directory: &Path) -> Result<C> {
-        let cluster = start(self.program, directory)?;
-        wait_until_ready(&cluster).await.context("the cluster did not become ready")?;
-        Ok(cluster)
+    async fn start<C: Cluster>(&self, start: Start<C>) -> Result<Running<C>> {
+        self.start_all(start, 1, WITH_REMOTE_HOSTS).await?.pop().context("no cluster has started")
     }
 
-    fn new_directory(&self) -> Result<TempDir> {
-        Ok(tempfile::Builder::new().prefix("bench-").tempdir_in(self.directory)?)
+    /// Starts several clusters at once, and waits until all are ready.
+    pub async fn start_all<C: Cluster>(
+        &self,
+        start: Start<C>,
+        clusters: usize,
+        hosts: usize,
+    ) -> Result<Vec<Running<C>>> {
+        // No server may start while a site's delays are measured.
+        let sites = (0..clusters).map(|_| self.sites.create(hosts)).collect::<Result<Vec<_>>>()?;
+        let fsyncs = Vec::from_iter(sites.iter().map(Site::fsyncs));
+        let run = |site| Ok(Running { cluster: start(self.program, &site)?, site });
+        let all = sites.into_iter().map(run).collect::<Result<Vec<_>>>()?;
+        for (Running { cluster, site }, before) in all.iter().zip(fsyncs) {
+            let ready = wait_until_ready(cluster, site.nodes()).await;
+            ready.context("the cluster did not become ready")?;
+            site.require_fsyncs(&before, cluster.pids()?.len())?;
+        }
+        Ok(all)
     }
 }

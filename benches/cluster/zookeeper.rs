@@ -1,44 +1,47 @@
 //! Runs a cluster of three ZooKeeper servers without TLS, and uses it with the standard recipes.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::jute::{Connection, Mode, Request, Response, take_string, take_strings};
 use crate::scenario::LEASE_TTL;
 use crate::servers::{Servers, free_ports, node_directory};
 use crate::service::{Address, Cluster, Session};
+use crate::site::{Endpoint, Site};
 
 const MAIN_CLASS: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
 /// A cluster of three ZooKeeper servers.
 pub struct ZooKeeper {
-    /// The port of each node for clients.
-    ports: [u16; 3],
+    /// Where the clients of each node connect.
+    endpoints: Vec<Endpoint>,
     servers: Servers,
 }
 
 impl ZooKeeper {
     /// Starts a cluster in an empty directory. The manifest of `jar` must name the libraries that
     /// ZooKeeper needs, as in Debian's package.
-    pub fn start(jar: &Path, directory: &Path) -> Result<Self> {
-        let ports = free_ports()?;
+    pub fn start(jar: &Path, site: &Site) -> Result<Self> {
+        let directory = site.directory();
+        let addresses = free_ports()?.map(|ports| site.addresses(ports));
         let command = |node: usize| {
             let home = node_directory(directory, node);
             fs::create_dir(&home)?;
             fs::write(home.join("myid"), (node + 1).to_string())?;
-            fs::write(home.join("zoo.cfg"), configuration(&home, node, &ports))?;
+            fs::write(home.join("zoo.cfg"), configuration(&home, node, &addresses))?;
             let mut command = Command::new("java");
             command.arg("-cp").arg(jar).arg(MAIN_CLASS).arg(home.join("zoo.cfg"));
             anyhow::Ok(command)
         };
-        let servers = Servers::start([command(0)?, command(1)?, command(2)?], directory)?;
-        Ok(Self { ports: ports[0], servers })
+        let servers =
+            Servers::start(site.place([command(0)?, command(1)?, command(2)?])?, directory)?;
+        Ok(Self { endpoints: site.endpoints(addresses[0]), servers })
     }
 }
 
@@ -46,21 +49,26 @@ impl ZooKeeper {
 ///
 /// Sessions outlast the benchmark, like the leases of the other systems. Clients therefore send no
 /// pings, and no session of an earlier scenario expires during a measurement.
-fn configuration(home: &Path, node: usize, [clients, peers, elections]: &[[u16; 3]; 3]) -> String {
-    let server = |n: usize| format!("server.{}=127.0.0.1:{}:{}\n", n + 1, peers[n], elections[n]);
+fn configuration(
+    home: &Path,
+    node: usize,
+    [clients, peers, elections]: &[[SocketAddr; 3]; 3],
+) -> String {
+    let server = |n: usize| format!("server.{}={}:{}\n", n + 1, peers[n], elections[n].port());
     format!(
         "tickTime=2000\n\
          initLimit=10\n\
          syncLimit=5\n\
          dataDir={}\n\
-         clientPortAddress=127.0.0.1\n\
+         clientPortAddress={}\n\
          clientPort={}\n\
          maxClientCnxns=0\n\
          maxSessionTimeout={}\n\
          admin.enableServer=false\n\
          {}",
         home.display(),
-        clients[node],
+        clients[node].ip(),
+        clients[node].port(),
         LEASE_TTL.as_millis(),
         [0, 1, 2].map(server).concat(),
     )
@@ -70,11 +78,11 @@ impl Cluster for ZooKeeper {
     type Session = Client;
 
     async fn session(&self, node: usize) -> Result<Client> {
-        Client::connect(self.ports[node], LEASE_TTL).await
+        Client::connect(&self.endpoints[node], LEASE_TTL).await
     }
 
     fn address(&self, node: usize) -> Result<Address> {
-        Ok(Address::ZooKeeper(self.ports[node]))
+        Ok(Address::ZooKeeper(self.endpoints[node].clone()))
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -92,7 +100,7 @@ impl Cluster for ZooKeeper {
 
 /// A client with its own connection and session.
 pub struct Client {
-    port: u16,
+    endpoint: Endpoint,
     connection: Connection,
     /// The path of the watched znode.
     watched: Option<String>,
@@ -100,7 +108,7 @@ pub struct Client {
 
 impl Session for Client {
     async fn leads(&mut self) -> Result<bool> {
-        let mut socket = TcpStream::connect(("127.0.0.1", self.port)).await?;
+        let mut socket = self.endpoint.connect().await?;
         socket.write_all(b"srvr").await?;
         let mut status = String::new();
         socket.read_to_string(&mut status).await?;
@@ -163,9 +171,10 @@ impl Session for Client {
 }
 
 impl Client {
-    /// Connects to a loopback port, and requests a session with this timeout.
-    pub async fn connect(port: u16, timeout: Duration) -> Result<Self> {
-        Ok(Self { port, connection: Connection::open(port, timeout).await?, watched: None })
+    /// Connects to a server, and requests a session with this timeout.
+    pub async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Self> {
+        let connection = Connection::open(endpoint.connect().await?, timeout).await?;
+        Ok(Self { endpoint: endpoint.clone(), connection, watched: None })
     }
 
     /// Returns the timeout that the server has chosen for the session.
