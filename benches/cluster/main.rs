@@ -201,14 +201,15 @@ async fn run(arguments: &Arguments, sites: &Sites, rows: &[Row]) -> Result<()> {
 
 /// Checks the programs and the machine, so that a mistyped path does not fail a long run midway.
 fn prepare(arguments: &Arguments, sites: &Sites) -> Result<()> {
-    let has_rows = matches!(arguments.part, Part::Loopback | Part::Zones);
     for Turn { system, program, .. } in arguments.turns(sites) {
         ensure!(program.is_file(), "{}: {} is not a file", system.name(), program.display());
         let is_in_all_parts = matches!(system, System::Etcd | System::Quorumd);
-        ensure!(has_rows || is_in_all_parts, "this part cannot measure {}", system.name());
+        ensure!(
+            arguments.has_rows() || is_in_all_parts,
+            "this part cannot measure {}",
+            system.name()
+        );
     }
-    let selects_rows = !arguments.only.is_empty() || arguments.svg.is_some();
-    ensure!(has_rows || !selects_rows, "--only and --svg need the part loopback or zones");
     if sites.delays.is_some() {
         zones::isolate()?;
     }
@@ -273,8 +274,14 @@ fn publish(arguments: &Arguments, rows: &[Row], results: &Results) -> Result<()>
 }
 
 impl Arguments {
+    fn has_rows(&self) -> bool {
+        matches!(self.part, Part::Loopback | Part::Zones)
+    }
+
     /// Returns the rows to measure.
     fn rows(&self) -> Result<Vec<Row>> {
+        let uses_rows = !self.only.is_empty() || self.svg.is_some();
+        ensure!(self.has_rows() || !uses_rows, "--only and --svg need the part loopback or zones");
         let mut rows = if self.part == Part::Zones { rows::zones() } else { rows::comparison() };
         if self.only.is_empty() {
             return Ok(rows);
