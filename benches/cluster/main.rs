@@ -2,8 +2,8 @@
 //! build of quorumd for comparison.
 //!
 //! `docs/reference/benchmarks.md` explains how to run it and what each row means. `cluster/rows.rs`
-//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them. `cluster/zones/`
-//! adds delays to links and disks, and `cluster/parts.rs` leads to the other tables.
+//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them.
+//! `cluster/zones/` delays links and disks, and `cluster/parts.rs` leads to the other tables.
 
 #![allow(
     clippy::disallowed_types,

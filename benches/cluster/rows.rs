@@ -79,6 +79,7 @@ pub fn comparison() -> Vec<Row> {
 /// Returns the rows that are measured in zones.
 pub fn zones() -> Vec<Row> {
     vec![
+        row("idle: memory", Idle, Memory).drawn(),
         row("put, 1 client at the leader: p50", Load(Put, 1, Leader), WriteP50).drawn(),
         row("put, 1 client at a follower: p50", Load(Put, 1, Follower), WriteP50).drawn(),
         row("put, 64 clients: rate", Load(Put, 64, Voters), Rate).drawn(),
