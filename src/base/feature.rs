@@ -84,6 +84,8 @@ features! {
     Owners = 7,
     /// A write can name a lock or an election, and is refused unless its token holds.
     Fences = 7,
+    /// A candidate can choose its time to live, so its step may last almost as long as its lease.
+    CandidateTtls = 8,
 
     // These add something to what members store. The code that avoids writing it is needed as long
     // as a rolling upgrade can start from an older format.
@@ -122,8 +124,6 @@ features! {
     FormerMembers = 6,
     /// Members keep a record of each election and job behind the agents of a rule.
     RuleRecords = 7,
-    /// A candidate can choose its time to live, so its step may last almost as long as its lease.
-    CandidateTtls = 8,
 
     // These exist only between peers. The code for older formats is likewise needed only for
     // rolling upgrades.

@@ -204,6 +204,7 @@ pub const STEP_MAX: Span = Span::from_secs(12 * 60 * 60);
 /// Minimum time to live that a candidate can choose.
 pub const CANDIDATE_TTL_MIN: Span = Span::from_secs(2);
 /// Minimum time to live of a candidate before its first step, so that it outlasts an election.
+/// Must be equal on all replicas.
 pub const WAITING_CANDIDATE_TTL_MIN: Span = Span::from_secs(3);
 /// Maximum time to live of a candidate before its first step. Must be equal on all replicas.
 pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);

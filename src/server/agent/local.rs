@@ -153,19 +153,20 @@ pub(super) async fn serve(
             }
         }
     }
-    drop(stop);
+    drop((stop, sockets));
 
     let _ = timeout(REQUESTS_GRACE, shutdown.shutdown()).await;
     connections.shutdown().await;
     sleep(EXIT_NOTICE).await;
-    // The releases get their time only once they can be sent. Lingering has waited for that.
+    // The releases get their time only once they can be sent. `--linger` has limited that wait.
     if linger.is_zero() {
         tokio::select! {
             () = agent.grants.candidates.until_marked() => {}
             () = stop_signal() => {}
         }
     }
-    if timeout(RELEASES_GRACE, agent.uplink.until_nothing_is_owed()).await.is_err() {
+    let delivered = timeout(RELEASES_GRACE, agent.uplink.until_nothing_is_owed()).await;
+    if delivered.is_err() || agent.grants.candidates.owes_delete() {
         log::warn!("some releases were not delivered; their grants last until their TTL");
     }
 }

@@ -113,7 +113,11 @@ impl Drop for OpenRequest<'_> {
         if finished.is_none() {
             // The request may have entered the queue again, after the release.
             let departure = self.departure.get().copied();
-            self.candidates.release(self.names.clone(), departure, self.step.longest_ttl());
+            self.candidates.release(
+                self.names.clone(),
+                departure,
+                self.step.ttl().max(self.step.default_ttl()),
+            );
         }
     }
 }
@@ -312,6 +316,11 @@ impl Candidates {
         }
     }
 
+    /// Returns true if a `DELETE` is stuck because the candidate's file cannot be changed.
+    pub(super) fn owes_delete(&self) -> bool {
+        lock(&self.table).values().any(|it| it.owes_delete && !it.has_expired(Clock.instant()))
+    }
+
     /// Returns true if this request for a step comes from the leader of its election.
     pub(super) fn leads(&self, caller: &Caller, name: &str, call: &Call) -> bool {
         let params = Params::parse(call.param("id"), &["id"]);
@@ -448,7 +457,7 @@ impl Candidates {
 
         // A disk that hangs must not keep a stopping agent for a lease that has expired.
         let now = Clock.instant();
-        let time_left = entry.expiry.get_or_insert(now + entry.candidate.kept().ttl).since(now);
+        let time_left = entry.expiry.get_or_insert(now + entry.candidate.lease_lasts()).since(now);
         if entry.was_sent {
             let finishing = timeout(time_left.as_duration(), finishing);
             self.uplink.owe(async { _ = finishing.await });
@@ -473,7 +482,7 @@ impl Candidates {
 
         // Releases must not pile up while no member can be reached.
         if entry.was_sent && *progress.borrow() != Leaving::Released {
-            self.release(names, departure, entry.candidate.kept().ttl);
+            self.release(names, departure, entry.candidate.lease_lasts());
         } else {
             self.files.remove(&names);
         }

@@ -5,7 +5,7 @@
 
 use quorumd_base::{Feature, Span, limits};
 
-use super::promises::ttl_covering;
+use super::promises::{on_slowest_clock, ttl_covering};
 
 /// By default, the time that a leader has between the end of a step and the grant of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);
@@ -58,19 +58,23 @@ impl Step {
         self.chosen_ttl.map(|_| Feature::CandidateTtls)
     }
 
-    /// Returns the longest time to live that a request for this step gives to a lease. Any write
-    /// that may enter the queue requests at least the time to live of a waiter.
-    pub fn longest_ttl(self) -> Span {
-        self.ttl().max(limits::WAITING_CANDIDATE_TTL_MIN)
-    }
-
-    /// Returns the time to live of a waiter's lease.
-    pub(super) fn waiting_ttl(self) -> Span {
-        self.longest_ttl().min(limits::WAITING_CANDIDATE_TTL)
+    /// Returns the time to live that a lease needs for the `rest` of earlier steps on this node's
+    /// clock, and for the time that this request leaves between steps.
+    pub(super) fn ttl_for_earlier(self, rest: Span) -> Span {
+        let spare = if self.chosen_ttl.is_some() { Span::ZERO } else { TIME_BETWEEN_STEPS };
+        ttl_covering(on_slowest_clock(rest)) + spare
     }
 
     /// Returns true if a lease is so long that it would delay the failover after its host's loss.
     pub(super) fn wants_less_than(self, ttl: Span) -> bool {
-        ttl > self.chosen_ttl.unwrap_or(self.default_ttl() + WORTH_SHORTENING)
+        match self.chosen_ttl {
+            Some(chosen) => ttl > chosen,
+            None => ttl > self.default_ttl() + WORTH_SHORTENING,
+        }
+    }
+
+    /// Returns the time to live of a waiter's lease.
+    pub(super) fn waiting_ttl(self) -> Span {
+        self.ttl().clamp(limits::WAITING_CANDIDATE_TTL_MIN, limits::WAITING_CANDIDATE_TTL)
     }
 }

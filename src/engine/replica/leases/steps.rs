@@ -65,7 +65,7 @@ impl StepRequest {
     /// Returns the write that enters the queue. Only a node that sees its candidate first requests
     /// a long lease. One that applies no entries would block the election with that lease.
     pub(super) fn join(&self, machine: &StateMachine) -> StepAction {
-        self.lead(self.step.waiting_ttl(), machine)
+        self.lead(self.candidacy.ttl.min(limits::WAITING_CANDIDATE_TTL), machine)
     }
 
     /// Decides the next action for a candidate in the queue, on a daemon's host or behind an agent.
@@ -111,7 +111,7 @@ impl StepRequest {
         }
 
         if !lease.covers_steps(candidacy.ttl) {
-            return self.lead(self.step.longest_ttl(), machine);
+            return self.lead(candidacy.ttl, machine);
         }
         if new_ttl.is_some() || !lease.admits(candidacy.owner.as_deref()) {
             return claim(new_ttl.unwrap_or(lease.ttl));
@@ -209,10 +209,14 @@ impl StepRecord {
             && lease.ttl > self.needed_ttl
     }
 
-    /// Returns true if the lease is still long because of a wait or a step that has ended.
+    fn ttl_for_earlier(&self, step: Step, now: Instant) -> Span {
+        step.ttl_for_earlier(self.end().unwrap_or_default().since(now))
+    }
+
+    /// Returns true if the lease is still long because of a step that has ended.
     fn may_shorten(&self, candidate: &Candidate<'_>, step: Step, now: Instant) -> bool {
         let lease = candidate.lease;
-        self.stays_until() <= now + step.ttl()
+        self.ttl_for_earlier(step, now) <= step.ttl()
             && step.wants_less_than(lease.ttl)
             && lease.keys.len() == 1
     }
@@ -280,8 +284,8 @@ impl Steps {
         let ttl = candidacy.ttl;
         let is_too_long = Feature::Claims.is_in(machine.format())
             && record.may_shorten(&candidate, request.step, now);
-        let new_ttl =
-            (is_claim_open || is_too_long).then(|| ttl.max(record.stays_until().since(now)));
+        let new_ttl = (is_claim_open || is_too_long)
+            .then(|| ttl.max(record.ttl_for_earlier(request.step, now)));
 
         let action = request.next_action(&candidate, new_ttl, view, now);
         match &action {

@@ -62,7 +62,7 @@ impl Host {
 
     /// Serves a request, and returns the token if the step is granted.
     fn request(&mut self, who: &str, seconds: u64) -> Option<Token> {
-        for _ in 0..5 {
+        for _ in 0..4 {
             match self.decide(who, seconds) {
                 StepAction::Grant(token) => return Some(token),
                 StepAction::Refuse(..) | StepAction::Outdated(_) | StepAction::Left => return None,
@@ -214,14 +214,14 @@ caught_by!(RestartAssumesSpareTime, a_restarted_daemon_assumes_a_step_that_fills
 fn a_leader_gets_its_chosen_ttl_and_a_waiter_at_least_three_seconds() {
     let mut host = Host::new();
     host.ttl = Some(2);
+    let start = host.applied();
     host.request("a", 1).unwrap();
     assert_eq!(host.request("b", 1), None);
     assert_eq!(["a", "b"].map(|who| host.lease_ttl(who)), [2, 3].map(Span::from_secs));
 
-    let start = host.applied();
     host.pass(1);
     assert!(host.request("a", 1).is_some() && host.request("b", 1).is_none());
-    assert_eq!(host.applied(), start);
+    assert_eq!(host.applied(), start + 2);
 
     host.cluster.advance(Span::from_millis(2_100));
     host.request("b", 1).unwrap();
@@ -231,9 +231,10 @@ fn a_leader_gets_its_chosen_ttl_and_a_waiter_at_least_three_seconds() {
 #[test]
 fn a_shorter_ttl_waits_for_the_earlier_steps() {
     let mut host = Host::new();
+    host.ttl = Some(3_600);
     host.request("a", 5).unwrap();
     host.ttl = Some(3);
-    for seconds in [9, 9, 9, 9, 9, 3] {
+    for seconds in [3_600, 3_600, 3] {
         host.pass(1);
         host.request("a", 1).unwrap();
         assert_eq!(host.lease_ttl("a"), Span::from_secs(seconds));
@@ -440,7 +441,17 @@ fn a_refused_longer_step_delays_no_failover() {
     host.pass(1);
     host.request("b", 1).unwrap();
     host.pass(5);
-    assert!(matches!(host.hand_over("b", None), Handover::Now(_)));
+    assert_eq!(host.queue_length(), 0);
+}
+
+#[test]
+fn a_silent_leader_leaves_before_a_lease_that_was_not_worth_shortening() {
+    let mut host = Host::new();
+    host.request("a", 5).unwrap();
+    host.pass(6);
+    host.request("a", 1).unwrap();
+    host.pass(5);
+    assert!(matches!(host.hand_over("a", None), Handover::Now(_)));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! `replica/leases/steps.rs` decides when a step is granted.
 
 use bytes::Bytes;
-use quorumd_base::{NodeId, RequestId, Span, Token, limits, mutant};
+use quorumd_base::{Feature, NodeId, RequestId, Span, Token, limits, mutant};
 
 use crate::state::machine::Effects;
 use crate::state::{
@@ -54,9 +54,13 @@ impl Candidacy {
     }
 
     /// A waiter gets a short lease, so that a dead one cannot block the election for a whole step.
-    fn as_waiter(&self) -> Acquire {
+    fn as_waiter(&self, format: u32) -> Acquire {
+        let mut ttl = self.ttl.min(limits::WAITING_CANDIDATE_TTL);
+        if Feature::CandidateTtls.is_in(format) {
+            ttl = ttl.max(limits::WAITING_CANDIDATE_TTL_MIN);
+        }
         let lease = NewLease {
-            ttl: self.ttl.min(limits::WAITING_CANDIDATE_TTL),
+            ttl,
             bind: Bind::None,
             pid: self.pid,
             uid: self.uid,
@@ -107,7 +111,7 @@ impl StateMachine {
         let queue = candidacy.queue();
         let (lease, token) = match self.candidate(request.node, &queue, &candidacy.identity) {
             Some(candidate) => (candidate.lease.id, candidate.token),
-            None => match self.acquire(request, &candidacy.as_waiter(), effects) {
+            None => match self.acquire(request, &candidacy.as_waiter(self.format), effects) {
                 Outcome::Acquired { lease, token, .. } => {
                     self.change_lease(lease, |new| new.process = Some(candidacy.identity.clone()));
                     (lease, token)
@@ -120,7 +124,10 @@ impl StateMachine {
         let is_prepared = self.lease(lease).is_some_and(|lease| lease.covers_steps(candidacy.ttl));
         mutant!(ShortStepShortensLease, let is_prepared = false);
         if !is_prepared && !self.is_waiting(&queue, token) {
-            let ttl = self.lease(lease).map_or(candidacy.ttl, |it| it.ttl.max(candidacy.ttl));
+            // No step relies on the lease of a waiter, which may be longer than the leader wants.
+            let may_shorten = Feature::CandidateTtls.is_in(self.format);
+            let earlier = self.lease(lease).filter(|it| !(may_shorten && it.awaits_first_step()));
+            let ttl = earlier.map_or(candidacy.ttl, |it| it.ttl.max(candidacy.ttl));
             mutant!(ShortStepShortensLease, let ttl = candidacy.ttl);
             self.restart_lease(lease, ttl, request.node, owner, effects);
         }

@@ -48,8 +48,8 @@ struct Campaign<'a> {
     uid: u32,
     process: Option<Arc<Process>>,
     pid: NamedPid,
-    /// For how long a refused request makes its host a standby. A short `ttl` must not make the
-    /// host disappear between two requests.
+    /// For how long a refused request makes its host a standby. A short `ttl` must not hide a
+    /// host between two requests, and a long one must not list a dead host.
     standby_for: Span,
     permit: AccessPermit,
     timeout: Span,
@@ -102,7 +102,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         uid: request.caller.uid,
         process: request.caller.process.clone(),
         pid,
-        standby_for: step.step.ttl().max(step.step.default_ttl()),
+        standby_for: step.step.default_ttl(),
         permit,
         timeout: params.timeout()?,
         wait: params.duration("wait")?.unwrap_or_default(),

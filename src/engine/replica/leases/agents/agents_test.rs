@@ -117,11 +117,14 @@ fn a_lease_is_shortened_when_its_long_step_has_ended() {
 fn a_lease_gets_a_chosen_ttl_however_little_that_saves() {
     let mut agent = Agent::new();
     let chosen = SHORT.with_ttl(Span::from_secs(2)).unwrap();
-    agent.step(0, SHORT, None);
-    agent.step(1, chosen, None);
-    assert_eq!(agent.lease().ttl, SHORT.ttl(), "the first step still has its time");
+    agent.step(0, chosen, None);
+    assert_eq!(agent.lease().ttl, chosen.ttl());
 
-    agent.cluster.advance(Span::from_millis(2_200));
+    agent.step(0, Step::of(Span::from_secs(2)), None);
+    agent.step(1, chosen, None);
+    assert!(agent.lease().ttl > chosen.ttl(), "the longer step still needs its time");
+
+    agent.cluster.advance(Span::from_secs(1));
     agent.step(1, chosen, None);
     let lease = agent.lease();
     assert_eq!(lease.ttl, chosen.ttl());
@@ -136,6 +139,7 @@ fn a_late_request_shortens_no_later_step() {
     agent.cluster.advance(Span::from_secs(24));
     let late = agent.candidate.begin(None, SHORT, agent.cluster.now);
     assert!(late.is_some());
+    assert_eq!(agent.candidate.lease_lasts(), LONG.ttl(), "the order may never arrive");
 
     agent.restart();
     agent.step(1, LONG, None);

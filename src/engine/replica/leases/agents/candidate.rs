@@ -1,6 +1,6 @@
 //! Keeps the steps that an agent has passed on to one candidate, and decides when it leaves.
 
-use quorumd_base::{Instant, Span, Token, mutant};
+use quorumd_base::{Instant, Span, Token, limits, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::member::CandidateLease;
@@ -13,6 +13,8 @@ use crate::replica::{Step, Worker};
 #[derive(Debug, Default)]
 pub struct AgentCandidate {
     kept: Kept,
+    /// Unlike `kept.ttl`, this is not lowered by a shortening, which may never happen.
+    longest_ttl: Span,
     ends: GrantEnds<StepEnd>,
     /// Until then, a step from before the agent's restart may last.
     inherited_until: Instant,
@@ -65,7 +67,8 @@ impl AgentCandidate {
         let end = now + kept.ttl;
         mutant!(AgentForgetsStep, let end = now);
         let has_ordered = kept.shortening.is_some();
-        Self { kept, inherited_until: end, is_resumed: true, has_ordered, ..Self::default() }
+        let new = Self { kept, longest_ttl: kept.ttl, ..Self::default() };
+        Self { inherited_until: end, is_resumed: true, has_ordered, ..new }
     }
 
     /// Returns true until a member has responded after a restart of the agent.
@@ -83,6 +86,11 @@ impl AgentCandidate {
         self.kept
     }
 
+    /// Returns for how long the lease can outlast the last request.
+    pub fn lease_lasts(&self) -> Span {
+        self.longest_ttl.max(limits::WAITING_CANDIDATE_TTL_MIN)
+    }
+
     /// Begins a request, which must end with [`finish`](Self::finish). Returns how the member must
     /// shorten the lease, which would otherwise delay the failover after the loss of this host.
     pub fn begin(
@@ -93,7 +101,7 @@ impl AgentCandidate {
     ) -> Option<CandidateLease> {
         self.ends.request(worker);
         let ttl = step.ttl();
-        let granted_ttl = self.end().stays_until.since(now);
+        let granted_ttl = step.ttl_for_earlier(self.end().work.since(now));
 
         // An open request could be granted a long step under the old generation.
         if self.open_requests == 0
@@ -102,7 +110,8 @@ impl AgentCandidate {
         {
             self.kept = Kept { ttl, shortening: Some((lease.token, lease.generation)) };
         }
-        self.kept.ttl = self.kept.ttl.max(step.longest_ttl());
+        self.kept.ttl = self.kept.ttl.max(ttl);
+        self.longest_ttl = self.longest_ttl.max(ttl);
         self.open_requests += 1;
 
         let (token, generation) = self.kept.shortening?;
