@@ -232,28 +232,19 @@ impl Uplink {
 
     /// Sends a release until a member has decided it, or until the lease has expired anyway. A
     /// cluster that was down starts its leases again, so that time does not count. Returns the
-    /// status of the decision.
-    pub(super) fn release(
-        self: Arc<Self>,
-        call: Call,
-        ttl: Span,
-    ) -> impl Future<Output = Option<StatusCode>> {
-        // A stopping agent must see the release even before its task has run.
-        let pending = self.releases.clone().try_read_owned();
-        async move {
-            let mut left = ttl;
-            while left > Span::ZERO {
-                if let Some(status) = self.decision(&call).await {
-                    return Some(status);
-                }
-                sleep(jittered(RELEASE_PAUSE)).await;
-                if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
-                    left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
-                }
+    /// status of the decision. A stopping agent waits for it only inside [`owe`](Self::owe).
+    pub(super) async fn release(self: Arc<Self>, call: Call, ttl: Span) -> Option<StatusCode> {
+        let mut left = ttl;
+        while left > Span::ZERO {
+            if let Some(status) = self.decision(&call).await {
+                return Some(status);
             }
-            drop(pending);
-            None
+            sleep(jittered(RELEASE_PAUSE)).await;
+            if self.link(Health::Ready, Duration::ZERO).await.is_ok() {
+                left = left.less(Span::from_duration(RELEASE_PAUSE / 2));
+            }
         }
+        None
     }
 
     /// Sends a release once, and returns the status if a member has decided it.
@@ -264,7 +255,6 @@ impl Uplink {
 
     /// Lets a member serve a survey. One that refuses it is too old to know owners.
     pub(super) async fn survey(self: Arc<Self>, survey: Survey) -> Option<Inheritance> {
-        let _pending = survey.exited.as_ref().and_then(|_| self.releases.try_read().ok());
         let mut call = Call::delete(format!("{GRANTS_PATH}/"));
         write_header(&mut call.headers, SURVEY_HEADER, &survey);
         let (reply, _) = self.forward(&call).await.ok()?;

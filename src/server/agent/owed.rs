@@ -1,20 +1,16 @@
 //! Counts the releases that the agent still has to deliver, so that it does not exit before.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::StatusCode;
 use quorumd_client::messages::Code;
 use quorumd_engine::replica::{Inheritance, Survey};
-use tokio::time::sleep;
+use tokio::task::yield_now;
 
 use super::forward::{Call, Reply};
 use super::uplink::Uplink;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::inherited;
-
-/// How often a stopping agent looks whether it still owes a release.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Runs a function when it is dropped, unless the function was taken out.
 struct OnDrop<F: FnOnce()>(Option<F>);
@@ -30,7 +26,7 @@ impl<F: FnOnce()> Drop for OnDrop<F> {
 impl Uplink {
     /// Runs the delivery of a release in the background. It is owed from this call on.
     pub(super) fn owe(&self, delivery: impl Future<Output = ()> + Send + 'static) {
-        let owed = self.releases.clone().try_read_owned();
+        let owed = self.releases.subscribe();
         tokio::spawn(async move {
             let _owed = owed;
             delivery.await;
@@ -38,13 +34,14 @@ impl Uplink {
     }
 
     pub(super) fn owes_releases(&self) -> bool {
-        self.releases.try_write().is_err()
+        self.releases.receiver_count() > 0
     }
 
-    /// Waits until nothing is owed. A writer in the lock's queue would hide all later releases.
     pub(super) async fn until_nothing_is_owed(&self) {
         while self.owes_releases() {
-            sleep(LOOK_EVERY).await;
+            self.releases.closed().await;
+            // The end of a survey may have woken a task that is about to owe a release.
+            yield_now().await;
         }
     }
 
@@ -73,7 +70,7 @@ impl Uplink {
         candidate: Option<String>,
         exited: Option<String>,
     ) -> Inheritance {
-        let _owed = exited.is_some().then(|| self.releases.try_read());
+        let _owed = exited.is_some().then(|| self.releases.subscribe());
         let serve = |it| self.clone().survey(Survey { candidate: candidate.clone(), ..it });
         inherited::survey(serve, exited).await
     }

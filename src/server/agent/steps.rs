@@ -17,7 +17,6 @@ use super::Grants;
 use super::candidate_file::{CandidateFile, NO_RESPONSE, Need};
 use super::file_writer::FileWriter;
 use super::forward::{Call, Reply, granted, is_decided, replace_json};
-use super::owed::LOOK_EVERY;
 use super::step_files::{Found, Names};
 use super::uplink::Uplink;
 use crate::host::Caller;
@@ -34,6 +33,8 @@ use crate::sidecar::workers::{NamedPid, Workers};
 const CANDIDATES_MAX: usize = 4_096;
 /// When the agent looks again at a candidate that is leaving, in case its file cannot be marked.
 const LOOK_AGAIN: Span = Span::from_secs(1);
+/// How often a stopping agent looks whether the files of its leaving candidates are marked.
+const LOOK_EVERY: Span = Span::from_millis(10);
 const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
 
 /// The candidates behind this agent, by their local names.
@@ -312,7 +313,7 @@ impl Candidates {
     pub(super) async fn until_marked(&self) {
         let waits = |it: &Entry| it.was_sent && it.leaving.is_some();
         while lock(&self.table).values().any(|it| waits(it) && !it.has_expired(Clock.instant())) {
-            sleep(LOOK_EVERY).await;
+            sleep(LOOK_EVERY.as_duration()).await;
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use quorumd_base::{lock, log};
 use quorumd_support::systemd::{NotifyState, notify};
-use tokio::sync::{RwLock, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::dial::{Fault, Link, Session, jittered};
@@ -51,8 +51,8 @@ pub(super) struct Uplink {
     /// Limits only the log. Unlike a member, an agent does not repeat what has stalled, so a new
     /// connection helps until a caller does. A pause would cost the other callers their leases.
     stalls: Mutex<StallSeries>,
-    /// Each release of the agent's own holds this for reading, so that a stop can wait for them.
-    pub(super) releases: Arc<RwLock<()>>,
+    /// Has one receiver for each release that is owed, so that a stop can wait for them.
+    pub(super) releases: watch::Sender<()>,
 }
 
 impl Uplink {
@@ -61,7 +61,7 @@ impl Uplink {
             current: watch::Sender::new(None),
             faults: Mutex::default(),
             stalls: Mutex::new(StallSeries::new()),
-            releases: Arc::default(),
+            releases: watch::Sender::new(()),
         }
     }
 
