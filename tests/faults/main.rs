@@ -6,6 +6,7 @@
 //! `declared/` has the cluster of half of the runs, and the incidents that only it must survive.
 //! `availability/` is a second kind of run, which asks whether services stay up.
 //! `killed.rs` is a third, which counts the grants that killed processes leave behind.
+//! `distance.rs` uses the same hosts to check that agents prefer near members.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -15,6 +16,7 @@ mod checks;
 mod clients;
 mod cluster;
 mod declared;
+mod distance;
 mod history;
 mod killed;
 mod known_errors;
@@ -96,6 +98,14 @@ fn long_killed_processes_leave_no_grant() {
             setting("VICTIMS").unwrap_or(1_000),
             setting("SEED").unwrap_or(1),
         );
+    }
+}
+
+#[test]
+#[ignore = "long: voters in two regions, as root"]
+fn long_agents_spread_over_the_near_members() {
+    if is_ready_to_run() {
+        distance::run(&tested_version());
     }
 }
 

@@ -1,7 +1,7 @@
 //! Opens a session with one member, and reads its beats.
 
 use std::io;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,11 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorumd_client::messages::Problem;
 use quorumd_support::os::random_u64;
-use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::names::MemberNames;
-use crate::peer::transport::socket::connect_to;
+use super::nearest::Connected;
 use crate::peer::transport::stall::OneWayStall;
 use crate::peer::transport::tcp_info::sending;
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
@@ -31,7 +29,7 @@ use crate::sidecar::protocol::{
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
 pub(super) const ORIGIN: &str = "https://quorumd";
 /// Longest time for connecting, for the handshake, and for the member to become ready.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// What the agent buffers for a caller that does not read.
 const STREAM_WINDOW: u32 = 256 * 1024;
@@ -90,6 +88,7 @@ pub(super) struct Link {
 /// A connection to a member. Dropping it breaks all its requests and streams.
 pub(super) struct Session {
     pub(super) link: Arc<Link>,
+    pub(super) ip: SocketAddr,
     /// Where the member has said that others serve agents.
     pub(super) hints: Vec<String>,
     /// The CAs that members trust, as far as the agent knows.
@@ -175,9 +174,9 @@ impl Session {
         self.stall.beat(gap, sending(&self.socket.0))
     }
 
-    /// Returns true if the kernel may hold back further requests for seconds, as after a partition.
+    /// Returns true if the kernel holds back all requests for over a second, as after a partition.
     pub(super) fn has_backed_off(&self) -> bool {
-        sending(&self.socket.0).has_stalled()
+        sending(&self.socket.0).has_backed_off()
     }
 
     /// Waits until the member is ready.
@@ -190,25 +189,18 @@ impl Session {
     }
 
     /// Opens a session for the agent of this host.
-    pub(super) async fn open(
-        tcp: TcpStream,
-        address: String,
-        agent: Introduction,
-    ) -> Result<Self, Fault> {
-        let handshake = Self::handshake(tcp, address, agent);
+    pub(super) async fn open(connected: Connected, agent: Introduction) -> Result<Self, Fault> {
+        let handshake = Self::handshake(connected, agent);
         timeout(ATTEMPT_TIMEOUT, handshake).await.map_err(|_| Fault::SilentHandshake)?
     }
 
-    async fn handshake(
-        tcp: TcpStream,
-        address: String,
-        agent: Introduction,
-    ) -> Result<Self, Fault> {
+    async fn handshake(connected: Connected, agent: Introduction) -> Result<Self, Fault> {
+        let Connected { address, ip, tcp } = connected;
         let Introduction { host, token, cas, urgency } = agent;
         let tls = token.client_config_with(&cas, urgency)?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
-        let stream = TlsConnector::from(tls).connect(tcp.peer_addr()?.ip().into(), tcp).await;
+        let stream = TlsConnector::from(tls).connect(ip.ip().into(), tcp).await;
         let stream = stream.map_err(Fault::Handshake)?;
 
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
@@ -236,6 +228,7 @@ impl Session {
         }
         Ok(Self {
             link,
+            ip,
             hints: Vec::new(),
             cas,
             name: String::new(),
@@ -248,17 +241,6 @@ impl Session {
             last_beat_at: Instant::now(),
         })
     }
-}
-
-/// Connects to one IP address of a name, because a name may stand for several members.
-pub(super) async fn connect(
-    names: MemberNames,
-    address: String,
-    pass: usize,
-) -> Result<TcpStream, Fault> {
-    let ips = names.resolve(&address).await.ok_or(Fault::Unresolved)?;
-    let connecting = timeout(ATTEMPT_TIMEOUT, connect_to(ips[pass % ips.len()]));
-    Ok(connecting.await.map_err(|_| Fault::Silent)??)
 }
 
 /// Returns a random time from half of `most` to `most`, so that agents do not dial together.

@@ -23,6 +23,7 @@ mod linger;
 mod local;
 mod locks;
 mod names;
+mod nearest;
 mod owed;
 mod search;
 mod step_files;

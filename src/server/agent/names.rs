@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::peer::resolve;
 
-/// The longest wait for DNS if a name has had addresses before.
-const LOOKUP_PATIENCE: Duration = Duration::from_millis(200);
+/// The longest wait for DNS if the agent can go on without the result.
+pub(super) const LOOKUP_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The last addresses of each name. Clones share them.
 #[derive(Clone, Default)]
@@ -25,6 +25,14 @@ impl MemberNames {
         let lookup = self.look_up(address.to_owned());
         let _ = timeout(if is_known { LOOKUP_PATIENCE } else { Duration::MAX }, lookup).await;
         lock(&self.0).get(address).cloned()
+    }
+
+    /// Returns the addresses of `HOST:PORT` that need no lookup.
+    pub(super) fn known(&self, address: &str) -> Vec<SocketAddr> {
+        match address.parse() {
+            Ok(literal) => vec![literal],
+            Err(_) => lock(&self.0).get(address).cloned().unwrap_or_default(),
+        }
     }
 
     /// Begins a lookup. A late result serves the next attempt.

@@ -2,19 +2,24 @@
 //!
 //! The configured addresses and the members' hints are dialed on separate schedules, because either
 //! list may lead nowhere: a token can be outdated, and hints are useless behind a load balancer.
-//! Only a member that has accepted a connection delays both.
+//! Only a member that has accepted a connection delays both. `nearest.rs` makes the connections.
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumd_support::os::random_u64;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::dial::{Fault, Introduction, Session, connect, jittered};
-use super::names::MemberNames;
+use super::dial::{Fault, Introduction, Session, jittered};
+use super::names::{LOOKUP_PATIENCE, MemberNames};
+use super::nearest::{Connected, Connector};
+use super::uplink::Health;
 use super::{Grants, Options, token_file};
+use crate::peer::transport::socket::SYN_REPEATED_AFTER;
 use crate::pki::{AgentToken, Pin, Urgency};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
@@ -35,21 +40,33 @@ const PATIENCE: Duration = Duration::from_millis(1_600);
 /// Agents often start together, and their second attempts would keep the holders waiting. With one
 /// hung member, the sum stays below the time for which a request waits for a member.
 const PATIENCE_AT_START: Duration = Duration::from_secs(3);
+/// If a member is silent and no other responds, the network has failed. When it returns soon, the
+/// member's kernel sends the lost beats again within this time, which saves a handshake.
+const BEATS_RESUME_WITHIN: Duration = Duration::from_millis(1_200);
 
 /// Knows where members may be.
 pub(super) struct Dialer {
     options: Options,
     grants: Arc<Grants>,
     names: MemberNames,
+    /// The first lookups of the configured names, until a search has waited for them.
+    lookups: Vec<JoinHandle<()>>,
     hints: Vec<String>,
     /// The CAs that the last member trusted. Members trust a new CA before any of them uses it, so
     /// a running agent outlasts a rotation.
     cas: Vec<Pin>,
-    /// The member that the agent is leaving.
-    last: Option<String>,
+    last: Option<LastMember>,
     /// The pass of the last result. The next search begins with the next IP address of each name.
     last_pass: usize,
     token_in_file: watch::Receiver<AgentToken>,
+}
+
+/// The member that the agent is leaving.
+struct LastMember {
+    address: String,
+    ip: SocketAddr,
+    /// `None` if the session is over.
+    health: Option<Health>,
 }
 
 /// Where an address comes from.
@@ -65,10 +82,12 @@ struct Schedule {
     source: Source,
     due: Instant,
     /// The rest of this pass.
-    untried: std::vec::IntoIter<String>,
+    untried: VecDeque<String>,
     pass: usize,
     pause: Duration,
     open_attempts: u32,
+    /// No second attempt begins before this time, unless the first one gets a response.
+    quiet_until: Option<Instant>,
 }
 
 /// One address in one pass.
@@ -80,24 +99,26 @@ struct Attempt {
 
 impl Dialer {
     pub(super) fn new(options: Options, grants: Arc<Grants>) -> Self {
-        let (names, hints, cas, last) = Default::default();
+        let (names, lookups, hints, cas, last) = Default::default();
         let last_pass = usize::from(random_u64() as u16);
         let token_in_file = token_file::follow(options.token_file.clone(), options.token.clone());
-        let dialer = Self { options, grants, names, hints, cas, last, last_pass, token_in_file };
+        let mut dialer =
+            Self { options, grants, names, lookups, hints, cas, last, last_pass, token_in_file };
         // DNS may be down by the time that the agent needs a second member.
         for address in dialer.addresses(Source::Configured) {
-            dialer.names.look_up(address);
+            dialer.lookups.push(dialer.names.look_up(address));
         }
         dialer
     }
 
     /// Remembers what the next search needs from the current session.
-    pub(super) fn learn(&mut self, session: &Session) {
+    pub(super) fn learn(&mut self, session: &Session, health: Option<Health>) {
         self.hints.clone_from(&session.hints);
         if session.token.ca() == self.options.token.ca() {
             self.cas.clone_from(&session.cas);
         }
-        self.last = Some(session.link.address.clone());
+        let address = session.link.address.clone();
+        self.last = Some(LastMember { address, ip: session.ip, health });
     }
 
     /// Returns true if the file has another valid token than the session has used.
@@ -108,8 +129,11 @@ impl Dialer {
 
     /// Dials until a member is ready. An attempt that hangs only delays the next one.
     pub(super) async fn search(&mut self, report: impl Fn(&str, &Fault)) -> Session {
+        let connector = self.connector().await;
+        let handshake_began = Arc::new(Notify::new());
+
         // Each attempt passes through these three stages.
-        let mut connecting = JoinSet::<(Attempt, _)>::new();
+        let mut connecting = JoinSet::<(Attempt, Option<Result<Connected, Fault>>)>::new();
         let mut opening = JoinSet::<(Attempt, Result<Session, Fault>)>::new();
         let mut unready = JoinSet::<(Attempt, _)>::new();
 
@@ -119,18 +143,19 @@ impl Dialer {
         let began_at = Instant::now();
         let mut accepted_at = began_at;
         loop {
-            let next = schedules.iter_mut().min_by_key(|it| it.due).expect("there are two");
+            let next = schedules.iter_mut().min_by_key(|it| it.next_at()).expect("there are two");
             let mut restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
             if is_patient && !opening.is_empty() {
                 restraint += PATIENCE_AT_START;
             }
 
             let (attempt, result) = tokio::select! {
-                () = sleep_until(next.due.max(accepted_at + restraint)) => {
+                () = sleep_until(next.next_at().max(accepted_at + restraint)) => {
                     self.read_token();
                     if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
-                        let address = attempt.address.clone();
-                        let tcp = connect(self.names.clone(), address, attempt.pass);
+                        let (address, all) = (attempt.address.clone(), self.addresses(next.source));
+                        let tcp = connector.clone().connect(address, attempt.pass, all);
+                        let tcp = unless_superseded(tcp, handshake_began.clone());
                         connecting.spawn(async { (attempt, tcp.await) });
                     }
                     continue;
@@ -139,16 +164,27 @@ impl Dialer {
                     is_patient = false;
                     continue;
                 }
-                Some(Ok((attempt, tcp))) = connecting.join_next() => match tcp {
-                    Ok(tcp) => {
-                        accepted_at = Instant::now();
-                        let address = attempt.address.clone();
-                        let session = Session::open(tcp, address, self.introduction());
-                        opening.spawn(async { (attempt, session.await) });
-                        continue;
+                Some(Ok((mut attempt, connected))) = connecting.join_next() => {
+                    let (schedule, now) = (&mut schedules[attempt.source as usize], Instant::now());
+                    schedule.quiet_until = None;
+                    match connected {
+                        Some(Ok(connected)) if now >= accepted_at + restraint => {
+                            accepted_at = now;
+                            handshake_began.notify_waiters();
+                            connector.set_tried(connected.ip);
+                            schedule.redirect(&mut attempt, &connected.address);
+                            let session = Session::open(connected, self.introduction());
+                            opening.spawn(async { (attempt, session.await) });
+                            continue;
+                        }
+                        // After a partition, all open attempts connect. One handshake is enough.
+                        Some(Ok(_)) | None => {
+                            schedule.postpone(attempt, now);
+                            continue;
+                        }
+                        Some(Err(fault)) => (attempt, Err(fault)),
                     }
-                    Err(fault) => (attempt, Err(fault)),
-                },
+                }
                 Some(Ok((attempt, session))) = opening.join_next() => match session {
                     Ok(session) => {
                         unready.spawn(async { (attempt, session.ready().await) });
@@ -174,6 +210,20 @@ impl Dialer {
         }
     }
 
+    async fn connector(&mut self) -> Connector {
+        // Only members whose names are resolved can be compared.
+        let deadline = Instant::now() + LOOKUP_PATIENCE;
+        for lookup in self.lookups.drain(..) {
+            let _ = timeout_at(deadline, lookup).await;
+        }
+        let failed = self.last.as_ref().filter(|last| last.health != Some(Health::Ready));
+        Connector::new(self.names.clone(), failed.map(|last| last.ip))
+    }
+
+    fn is_last(&self, address: &str) -> bool {
+        self.last.as_ref().is_some_and(|last| last.address == address)
+    }
+
     fn urgency(&self) -> Urgency {
         // After a restart, the holder of a lease shows itself only with its next renewal.
         let may_have_holders = self.last.is_none() && self.grants.has_predecessor;
@@ -192,17 +242,21 @@ impl Dialer {
     /// Returns the schedules by [`Source`]. Hints come second, unless the only configured address
     /// is the one that the agent is leaving.
     fn schedules(&self) -> [Schedule; 2] {
-        let prefers_hints = self.addresses(Source::Configured) == self.last.as_slice()
+        let configured = self.addresses(Source::Configured);
+        let prefers_hints = matches!(&configured[..], [only] if self.is_last(only))
             && !self.addresses(Source::Hint).is_empty();
         let first = if prefers_hints { Source::Hint } else { Source::Configured };
         let now = Instant::now();
+        let can_wait_for_beats = self.urgency() == Urgency::Ordinary
+            && self.last.as_ref().is_some_and(|last| last.health == Some(Health::Silent));
         [Source::Configured, Source::Hint].map(|source| Schedule {
             source,
             due: if source == first { now } else { now + jittered(HEAD_START) },
-            untried: Vec::new().into_iter(),
+            untried: VecDeque::new(),
             pass: self.last_pass,
             pause: STAGGER / 4,
             open_attempts: 0,
+            quiet_until: can_wait_for_beats.then(|| now + BEATS_RESUME_WITHIN),
         })
     }
 
@@ -218,7 +272,7 @@ impl Dialer {
             }
             Source::Hint => Vec::new(),
         };
-        addresses.sort_by_cached_key(|it| (self.last.as_ref() == Some(it), random_u64()));
+        addresses.sort_by_cached_key(|it| (self.is_last(it), random_u64()));
         addresses
     }
 
@@ -232,14 +286,35 @@ impl Dialer {
     }
 }
 
+/// Gives up a connection that has found no member at once, when a handshake begins on another.
+/// Otherwise the kernel would complete it as soon as a partition ends.
+async fn unless_superseded<T>(
+    connecting: impl Future<Output = T>,
+    handshake_began: Arc<Notify>,
+) -> Option<T> {
+    let superseded = async {
+        sleep(SYN_REPEATED_AFTER).await;
+        handshake_began.notified().await;
+    };
+    tokio::select! {
+        connected = connecting => Some(connected),
+        () = superseded => None,
+    }
+}
+
 impl Schedule {
+    fn next_at(&self) -> Instant {
+        let quiet_until = self.quiet_until.filter(|_| self.open_attempts > 0);
+        quiet_until.map_or(self.due, |until| until.max(self.due))
+    }
+
     /// Takes the next address, if the source has any, and decides when the one after it is due.
     fn begin_attempt(&mut self, dialer: &Dialer, now: Instant) -> Option<Attempt> {
         if self.is_pass_over() {
-            self.untried = dialer.addresses(self.source).into_iter();
+            self.untried = dialer.addresses(self.source).into();
             self.pass += 1;
         }
-        let address = self.untried.next();
+        let address = self.untried.pop_front();
         self.open_attempts += u32::from(address.is_some());
 
         self.due = now + jittered(STAGGER) * self.open_attempts;
@@ -248,6 +323,27 @@ impl Schedule {
             self.pause = PAUSE_MAX.min(self.pause * 2);
         }
         Some(Attempt { source: self.source, address: address?, pass: self.pass })
+    }
+
+    /// Lets an attempt go on with the address that has connected. If that is a nearer one, the
+    /// attempt's own address is the next to be dialed.
+    fn redirect(&mut self, attempt: &mut Attempt, connected: &str) {
+        if attempt.address != connected {
+            self.untried.retain(|address| address != connected);
+            self.put_back(std::mem::replace(&mut attempt.address, connected.to_owned()));
+        }
+    }
+
+    /// Ends an attempt that has not failed, so that it is repeated when the handshakes allow it.
+    fn postpone(&mut self, attempt: Attempt, now: Instant) {
+        self.open_attempts -= 1;
+        self.put_back(attempt.address);
+        self.due = self.due.min(now);
+    }
+
+    fn put_back(&mut self, address: String) {
+        self.untried.retain(|untried| *untried != address);
+        self.untried.push_front(address);
     }
 
     /// Ends the wait for an attempt. Only the pause between two passes remains.
@@ -264,6 +360,6 @@ impl Schedule {
     }
 
     fn is_pass_over(&self) -> bool {
-        self.untried.as_slice().is_empty()
+        self.untried.is_empty()
     }
 }

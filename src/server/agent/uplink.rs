@@ -128,7 +128,7 @@ impl Uplink {
                 continue;
             }
 
-            dialer.learn(&session);
+            dialer.learn(&session, health);
             let may_recover = health == Some(Health::Unready) && !session.link.is_closed();
             let grace = if may_recover { UNREADY_GRACE } else { Duration::ZERO };
             let mut search = pin!(async {
@@ -164,8 +164,8 @@ impl Uplink {
                 self.report(&session.link.address, &Fault::Stalled);
                 Ok(Health::Silent)
             }
-            // A stopping agent would exit before the next retransmission.
-            Ok(Ok(_)) if self.owes_releases() && session.has_backed_off() => Ok(Health::Silent),
+            // Until the next retransmission, a lease could expire, or a stopping agent exit.
+            Ok(Ok(_)) if session.has_backed_off() => Ok(Health::Silent),
             Ok(Ok(true)) => Ok(Health::Ready),
             Ok(Ok(false)) => Ok(Health::Unready),
             Ok(Err(error)) => Err(error),

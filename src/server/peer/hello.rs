@@ -29,7 +29,7 @@ use super::handshakes::Slot;
 use super::incumbent::{Conflict, Remote};
 use super::ips::with_ip;
 use super::links::{LinkContext, Peer};
-use super::transport::monitor::Monitor;
+use super::transport::monitor::{Monitor, Stall};
 use super::transport::shared_stream::SharedStream;
 use super::transport::socket;
 use super::{Options, PeerAuth, PeerError, PeerFault, Search, join};
@@ -57,6 +57,14 @@ pub(super) struct Accepted {
     pub(super) connection: Connection,
     pub(super) verified: VerifiedChain,
     pub(super) remote: Remote,
+    pub(super) dialed_by: End,
+}
+
+/// One of the two nodes of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    ThisNode,
+    Peer,
 }
 
 /// The purpose of a connection that another host has dialed.
@@ -129,12 +137,12 @@ pub(crate) async fn identify(
 }
 
 /// Opens a further connection to a peer with which there is a link. `ip` is dialed after the
-/// peer's addresses. `connect_within` limits the time until the TLS handshake begins.
+/// peer's addresses.
 pub(super) async fn open_connection(
     shared: &LinkContext,
     peer: &Peer,
     ip: Option<IpAddr>,
-    connect_within: Option<Duration>,
+    stall: Option<Stall>,
 ) -> Result<OpenedConnection, PeerError> {
     let recorded = peer.address().ok_or(PeerError::Unreachable(io::ErrorKind::AddrNotAvailable))?;
     let stated =
@@ -148,28 +156,50 @@ pub(super) async fn open_connection(
     let stale = lock(&peer.stale_address).clone();
     routes.sort_by_key(|route| Some(&route.address) == stale.as_ref());
 
-    let open = |route| open_at(shared, peer, route, connect_within);
+    let open = |route: Route| {
+        let (connecting, stall) = (connect(shared, peer, &route), stall.clone());
+        let opener = opener(shared, peer, route);
+        async move {
+            let socket = match stall {
+                Some(stall) => stall.if_confirmed(connecting).await?,
+                None => connecting.await?,
+            };
+            opener.open(socket).await
+        }
+    };
     let opened = socket::dial_member(routes, open).await;
     opened.inspect_err(|_| *lock(&peer.stale_address) = None)
 }
 
-/// The first half of dialing: opens a TLS connection to a node that proves the peer's name. Sends
-/// no hello yet.
-pub(super) fn open_at(
+/// Opens a TCP connection to one address of a peer.
+pub(super) fn connect(
     shared: &LinkContext,
     peer: &Peer,
-    route: Route,
-    connect_within: Option<Duration>,
-) -> impl Future<Output = Result<OpenedConnection, PeerError>> + use<> {
-    let mut tls = shared.tls.follow();
-    let (cluster_name, name) = (shared.options.cluster_name.clone(), peer.name.clone());
+    route: &Route,
+) -> impl Future<Output = Result<TcpStream, PeerError>> + use<> {
     let hints = Arc::clone(&shared.options.hints);
-    async move {
-        let connecting = hints.originals.connect(&name, &route.address);
-        let socket = match connect_within {
-            Some(limit) => timeout(limit, connecting).await.map_err(|_| PeerError::TimedOut)??,
-            None => connecting.await?,
-        };
+    let (name, address) = (peer.name.clone(), route.address.clone());
+    async move { hints.originals.connect(&name, &address).await }
+}
+
+/// What the TLS handshake at one address needs, in a task of its own.
+pub(super) struct Opener {
+    route: Route,
+    tls: TlsFollower,
+    cluster_name: String,
+    name: String,
+}
+
+pub(super) fn opener(shared: &LinkContext, peer: &Peer, route: Route) -> Opener {
+    let (cluster_name, name) = (shared.options.cluster_name.clone(), peer.name.clone());
+    Opener { route, tls: shared.tls.follow(), cluster_name, name }
+}
+
+impl Opener {
+    /// The first half of dialing: opens a TLS connection to a node that proves the peer's name.
+    /// Sends no hello yet.
+    pub(super) async fn open(self, socket: TcpStream) -> Result<OpenedConnection, PeerError> {
+        let Self { route, mut tls, cluster_name, name } = self;
         let current = tls.current();
         let securing = tls_handshake(&current, socket, route.origin, &cluster_name, &name);
         let stream =
@@ -243,7 +273,7 @@ pub(super) async fn exchange_hello(
     let remote = Remote { boot: claim.boot, ip };
     let format = format(&hello, &response);
     let connection = Connection::new(node, format, stream, received, BytesMut::new());
-    Ok(Accepted { connection, verified, remote })
+    Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
 }
 
 /// Returns true if a response may come from a daemon that shares only its name with `node`.
@@ -397,7 +427,7 @@ async fn receive_hello(
         let name = hello.name;
         let stream = SharedStream::new(stream);
         let connection = Connection::new(node, format, stream, buffer, encoded.into());
-        let accepted = Accepted { connection, verified, remote };
+        let accepted = Accepted { connection, verified, remote, dialed_by: End::Peer };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
             _ => Received::Link { node, name, accepted },

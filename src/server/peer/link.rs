@@ -13,8 +13,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-use super::dialer::{Dialer, Origin, PAUSES};
-use super::hello::{self, Accepted, HANDSHAKE_TIMEOUT, OpenedConnection};
+use super::dialer::{Dialer, Origin, PAUSES, Turn};
+use super::hello::{self, Accepted, End, HANDSHAKE_TIMEOUT, OpenedConnection};
 use super::incumbent::Remote;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::{Renewal, open_after_stall};
@@ -44,9 +44,10 @@ pub(super) async fn run(
     let mut stalls = StallSeries::new();
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
+    let mut turn = Turn::First;
 
     while !shared.forget_unneeded(&peer, &accepted) {
-        let dialer = Dialer::new(&shared, &peer, delay, rng.fork());
+        let dialer = Dialer::new(&shared, &peer, delay, turn, rng.fork());
         let Some(first) = connect(&shared, &peer, dialer, &mut accepted, &mut lost).await else {
             return;
         };
@@ -66,7 +67,10 @@ pub(super) async fn run(
         } else {
             delay = upper_half(&mut rng, pauses.pause());
         }
-        let Err(error) = ended else { return };
+        let Err(Lost { error, dialed_by }) = ended else { return };
+        // A process that exits closes its connections, so these errors come from the network.
+        let may_be_partition = matches!(error, PeerError::TimedOut | PeerError::Unreachable(_));
+        turn = if may_be_partition && dialed_by == End::Peer { Turn::Second } else { Turn::First };
         lost = true;
         record_failure(&shared, &peer, error);
     }
@@ -146,6 +150,13 @@ async fn exchange_hello(
     timeout(CROSSING_TIMEOUT, accepted.recv()).await.ok().flatten().ok_or(PeerError::Closed)
 }
 
+/// How a link has ended.
+struct Lost {
+    error: PeerError,
+    /// Who had dialed its last connection.
+    dialed_by: End,
+}
+
 /// Sends and receives on `newest`, and on each connection that replaces it. Returns `Ok` after the
 /// outbox was closed, and an error if the link was lost.
 async fn carry_frames(
@@ -155,11 +166,11 @@ async fn carry_frames(
     accepted: &mut mpsc::Receiver<Accepted>,
     stalls: &mut StallSeries,
     rng: &mut Rng,
-) -> Result<(), PeerError> {
+) -> Result<(), Lost> {
     let sending_bulk = when_woken(bulk::send(shared, peer));
     tokio::pin!(sending_bulk);
     loop {
-        let Accepted { mut connection, verified, remote } = newest;
+        let Accepted { mut connection, verified, remote, dialed_by } = newest;
         let mut renewal = Renewal::new(shared, peer, verified, rng);
         let monitor = connection.monitor();
 
@@ -202,8 +213,9 @@ async fn carry_frames(
                 never = &mut sending_bulk => match never {},
             }
         };
-        newest = next.inspect_err(|_| {
+        newest = next.map_err(|error| {
             shared.peer_auth.link_changed(&peer.name, LinkChange::Ended(connection.last_worked()));
+            Lost { error, dialed_by }
         })?;
 
         log::debug!(peer = %peer.name, "a new connection replaces the old one");

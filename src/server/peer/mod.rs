@@ -12,6 +12,7 @@
 //!   connected at once, and it is enough if one of the two nodes can reach the other.
 //! - If the peer is not at its recorded address, the node also dials hints (`addresses.rs`), and
 //!   the IP addresses at which the peer was seen (`ips.rs`). None delays another (`dialer.rs`).
+//! - After a partition, the node that dialed the last link goes first, which saves a handshake.
 //! - A daemon on a copy of a volume does not dial the real members (`originals.rs`).
 //! - If both nodes dial at the same time, the connection of the node with the smaller id is used.
 //! - A node also accepts links with members that it does not know yet: they may have been added

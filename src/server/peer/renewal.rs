@@ -3,6 +3,7 @@
 //!
 //! `link.rs` moves the link to its new connection.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorumd_base::{Rng, log};
@@ -27,17 +28,17 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_
 pub(super) async fn open_after_stall(
     shared: &LinkContext,
     peer: &Peer,
-    monitor: &Monitor,
+    monitor: &Arc<Monitor>,
     stalls: &mut StallSeries,
 ) -> OpenedConnection {
     loop {
-        let connect_within = monitor.until_stalled().await;
+        let stall = monitor.until_stalled().await;
         stalls.stalled(Instant::now());
         if stalls.is_paused(Instant::now()) {
             continue;
         }
 
-        match hello::open_connection(shared, peer, peer.ip(), Some(connect_within)).await {
+        match hello::open_connection(shared, peer, peer.ip(), Some(stall)).await {
             Ok(opened) if monitor.is_overdue() => {
                 if stalls.replaced(Instant::now()) {
                     log::info!(peer = %peer.name, "a connection delivers nothing; replacing it");

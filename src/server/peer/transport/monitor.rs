@@ -4,20 +4,22 @@
 //! finds an acknowledgement overdue starts one. Consensus repeats what gets no response, so such a
 //! write follows every loss that matters.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorumd_base::limits::SEGMENT_BYTES_MAX;
 use quorumd_base::lock;
 use rustix::net::sockopt::set_socket_linger;
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::error::PeerError;
 use super::replacement::{GiveUp, HelloWait};
 use super::shared_stream::SharedStream;
 use super::stall::{Redials, Sending, Verdict};
-use super::tcp_info::sending;
+use super::tcp_info::{round_trip, sending};
 
 /// The time between two reports while a connection is being replaced.
 const POLL_EVERY: Duration = Duration::from_millis(25);
@@ -29,6 +31,31 @@ pub(in crate::peer) struct Monitor {
     is_watching: AtomicBool,
     began_watching: Notify,
     redials: Mutex<Redials>,
+}
+
+/// The permission for one dial of a replacement.
+#[derive(Clone)]
+pub(in crate::peer) struct Stall {
+    monitor: Arc<Monitor>,
+    connect_within: Duration,
+}
+
+impl Stall {
+    /// Returns the new connection if it shows that the old one must be replaced.
+    pub(in crate::peer) async fn if_confirmed(
+        self,
+        connecting: impl Future<Output = Result<TcpStream, PeerError>>,
+    ) -> Result<TcpStream, PeerError> {
+        let Self { monitor, connect_within } = self;
+        let socket =
+            timeout(connect_within, connecting).await.map_err(|_| PeerError::TimedOut)??;
+        let is_confirmed = lock(&monitor.redials).connected(
+            monitor.sending(),
+            round_trip(&socket),
+            Instant::now(),
+        );
+        if is_confirmed { Ok(socket) } else { Err(PeerError::TimedOut) }
+    }
 }
 
 impl Monitor {
@@ -55,18 +82,19 @@ impl Monitor {
         }
     }
 
-    /// Waits until a replacement should be dialed, and returns the time in which it must connect.
-    /// Cancel-safe. Must run in the task that writes.
-    pub(in crate::peer) async fn until_stalled(&self) -> Duration {
+    /// Waits until a replacement should be dialed. Cancel-safe. Must run in the task that writes.
+    pub(in crate::peer) async fn until_stalled(self: &Arc<Self>) -> Stall {
         loop {
             while !self.is_watching.load(Ordering::Relaxed) {
                 self.began_watching.notified().await;
             }
 
-            let verdict = lock(&self.redials).judge(self.sending());
+            let verdict = lock(&self.redials).judge(self.sending(), Instant::now());
             match verdict {
                 Verdict::Delivered => self.is_watching.store(false, Ordering::Relaxed),
-                Verdict::Dial(connect_within) => return connect_within,
+                Verdict::Dial(connect_within) => {
+                    return Stall { monitor: Arc::clone(self), connect_within };
+                }
                 Verdict::Wait(time) => sleep(time).await,
             }
         }

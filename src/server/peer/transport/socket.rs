@@ -32,6 +32,9 @@ pub(crate) const DEAD_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
 pub(crate) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+/// Shortly after this time, the kernel repeats the first packet of a dial. A connection that takes
+/// longer does not show when the path began to work.
+pub(crate) const SYN_REPEATED_AFTER: Duration = Duration::from_millis(900);
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;
 /// Timeout for opening a connection to one address.

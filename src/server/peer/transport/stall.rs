@@ -4,13 +4,17 @@
 //! acknowledges, and the retransmission timeout adapts to a long or full link. So only failed
 //! retransmissions count. Two of them take 0.6 to 0.8 seconds on a LAN.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use super::socket::SYN_REPEATED_AFTER;
 
 /// A connection has stalled when so many retransmissions in a row have failed. One fails now and
 /// then on every link that loses packets.
 const FAILURES_MIN: u8 = 2;
 /// The precision of the kernel's times, with some reserve.
 const TICK: Duration = Duration::from_millis(20);
+/// A new connection is worth its handshake if it saves more than this wait for a retransmission.
+const BACKED_OFF: Duration = Duration::from_secs(1);
 /// A beat of a member is late if it takes half as long again as it should.
 const LATE: f32 = 1.5;
 
@@ -45,9 +49,19 @@ impl Sending {
         self.retransmissions > 0 || self.failures() > 0
     }
 
-    /// Returns true if so many retransmissions have failed that the next one may be seconds away.
-    pub(crate) fn has_stalled(&self) -> bool {
+    /// Returns true if more retransmissions have failed than lost packets would explain.
+    pub(super) fn has_stalled(&self) -> bool {
         self.failures() >= FAILURES_MIN
+    }
+
+    /// Returns true if the connection will deliver nothing for long, even if the path works again.
+    pub(crate) fn has_backed_off(&self) -> bool {
+        // The kernel does not say when the next probe is due.
+        self.has_stalled() && (self.is_probing() || self.timeout > self.since_sent + BACKED_OFF)
+    }
+
+    fn is_probing(&self) -> bool {
+        self.probes > self.retransmissions
     }
 
     /// Returns how many retransmissions in a row have had their time, and have failed.
@@ -60,6 +74,9 @@ impl Sending {
 
     /// Returns the earliest time at which one more retransmission can have failed.
     fn until_next_failure(&self) -> Duration {
+        if self.is_probing() {
+            return 2 * TICK;
+        }
         let verdict_after = self.round_trip + TICK;
         let next = match self.retransmissions > 0 && self.since_sent < verdict_after {
             true => verdict_after,
@@ -80,34 +97,63 @@ pub(super) enum Verdict {
     Wait(Duration),
 }
 
-/// Allows one dial for each failed retransmission of a stalled connection.
+/// Allows one dial for each failed retransmission of a stalled connection, and a handshake only if
+/// the path works while the connection does not.
 ///
-/// A dial that connects just after a retransmission has failed shows that the path works, and the
-/// connection does not. In a partition both fail, which costs one packet and no handshake. When the
-/// partition ends, the next retransmission precedes the next dial, and the connection goes on.
+/// A dial shows that if it connects just after a retransmission has failed, or before. In a
+/// partition both fail, which costs one packet. A dial that connects later may only have found the
+/// end of a partition, so the next retransmission decides.
 #[derive(Debug, Default)]
 pub(super) struct Redials {
     /// The failures for which a dial was allowed.
     used: u8,
+    /// When the last of them was sent at the earliest, if that is known.
+    failed_at: Option<Instant>,
+    /// The failures at the first dial of this stall that has connected.
+    connected_after: Option<u8>,
+    judged_at: Option<Instant>,
 }
 
 impl Redials {
     /// Leaves time to resolve a name.
     const CONNECT_WITHIN_MIN: Duration = Duration::from_millis(200);
-    /// After a second, the kernel would repeat the first packet of the dial.
-    const CONNECT_WITHIN_MAX: Duration = Duration::from_millis(900);
+    /// What "just after" means, besides the round trips of the retransmission and the dial.
+    const JUST_AFTER: Duration = Duration::from_millis(60);
 
-    pub(super) fn judge(&mut self, sending: Sending) -> Verdict {
+    pub(super) fn judge(&mut self, sending: Sending, now: Instant) -> Verdict {
+        if sending.is_delivered() {
+            *self = Self::default();
+            return Verdict::Delivered;
+        }
+
         let failures = sending.failures();
         let used = std::mem::replace(&mut self.used, failures);
-        if sending.is_delivered() {
-            Verdict::Delivered
-        } else if sending.has_stalled() && failures != used {
-            let connect_within = Self::CONNECT_WITHIN_MIN + 2 * sending.round_trip;
-            Verdict::Dial(connect_within.min(Self::CONNECT_WITHIN_MAX))
-        } else {
-            Verdict::Wait(sending.until_next_failure())
+        let judged_at = self.judged_at.replace(now);
+        if failures < used {
+            self.connected_after = None;
         }
+        if !sending.has_stalled() || failures == used {
+            return Verdict::Wait(sending.until_next_failure());
+        }
+
+        self.failed_at =
+            if sending.is_probing() { judged_at } else { now.checked_sub(sending.since_sent) };
+        let connect_within = Self::CONNECT_WITHIN_MIN + 2 * sending.round_trip;
+        Verdict::Dial(connect_within.min(SYN_REPEATED_AFTER))
+    }
+
+    /// Notes that a dial has connected, with this round trip. Returns true if its handshake should
+    /// follow.
+    pub(super) fn connected(
+        &mut self,
+        sending: Sending,
+        round_trip: Duration,
+        now: Instant,
+    ) -> bool {
+        let worked_before = *self.connected_after.get_or_insert(self.used) < self.used;
+        let just_after = Self::JUST_AFTER + sending.round_trip + round_trip;
+        let worked_just_after = self.failed_at.is_some_and(|at| now < at + just_after);
+        sending.has_stalled() && (worked_before || worked_just_after)
     }
 }
 
@@ -168,8 +214,9 @@ mod tests {
     /// Follows the verdicts about such a segment for five seconds, and returns when they dial.
     fn dials(round_trip: Duration) -> Vec<u128> {
         let (mut redials, mut age, mut dials) = (Redials::default(), Duration::ZERO, Vec::new());
+        let start = Instant::now();
         while age < millis(5_000) {
-            match redials.judge(lost_since(age, round_trip)) {
+            match redials.judge(lost_since(age, round_trip), start + age) {
                 Verdict::Delivered => panic!("the segment is not acknowledged"),
                 Verdict::Dial(within) => {
                     assert!(round_trip < within && within < millis(1_000), "{within:?}");
@@ -187,13 +234,41 @@ mod tests {
         assert_eq!(dials(millis(300)), [1_820, 3_820]);
     }
 
+    /// Returns which dials get a handshake. Each begins and connects so long after the loss.
+    fn handshakes<const N: usize>(dials: [(u64, u64); N]) -> [bool; N] {
+        let (mut redials, start) = (Redials::default(), Instant::now());
+        let lost = |age| lost_since(millis(age), Duration::ZERO);
+        dials.map(|(begins, connects)| {
+            redials.judge(lost(begins), start + millis(begins));
+            redials.connected(lost(connects), Duration::ZERO, start + millis(connects))
+        })
+    }
+
+    #[test]
+    fn a_dial_that_may_have_found_the_end_of_a_partition_gets_no_handshake() {
+        assert_eq!(handshakes([(620, 625)]), [true]);
+        assert_eq!(handshakes([(620, 830), (620, 835)]), [false, false]);
+        assert_eq!(handshakes([(1_250, 1_251)]), [false]);
+    }
+
+    #[test]
+    fn a_late_dial_gets_a_handshake_after_the_next_failure() {
+        assert_eq!(handshakes([(620, 830), (1_420, 1_630)]), [false, true]);
+    }
+
+    #[test]
+    fn only_a_long_wait_for_the_next_retransmission_is_a_backoff() {
+        let has_backed_off = |age| lost_since(millis(age), Duration::ZERO).has_backed_off();
+        assert_eq!([700, 1_500, 2_500, 3_100].map(has_backed_off), [false, true, false, true]);
+    }
+
     #[test]
     fn a_new_stall_gets_a_new_dial() {
         let mut redials = Redials::default();
         for _ in 0..2 {
             let stalled = lost_since(millis(700), Duration::ZERO);
-            assert!(matches!(redials.judge(stalled), Verdict::Dial(_)));
-            assert_eq!(redials.judge(Sending::default()), Verdict::Delivered);
+            assert!(matches!(redials.judge(stalled, Instant::now()), Verdict::Dial(_)));
+            assert_eq!(redials.judge(Sending::default(), Instant::now()), Verdict::Delivered);
         }
     }
 
@@ -204,14 +279,15 @@ mod tests {
         // A kernel with a full buffer responds to at most two probes in a second.
         let paused = Sending { probes: 2, since_sent: millis(60_000), ..Sending::default() };
         for sending in [full, paused] {
-            assert!(matches!(Redials::default().judge(sending), Verdict::Wait(_)), "{sending:?}");
+            let verdict = Redials::default().judge(sending, Instant::now());
+            assert!(matches!(verdict, Verdict::Wait(_)), "{sending:?}");
         }
     }
 
     #[test]
     fn segments_that_this_host_drops_are_a_stall() {
         let sending = Sending { probes: 3, ..Sending::default() };
-        assert!(matches!(Redials::default().judge(sending), Verdict::Dial(_)));
+        assert!(matches!(Redials::default().judge(sending, Instant::now()), Verdict::Dial(_)));
     }
 
     /// Returns what an agent concludes at beats that arrive so long after its segment was lost.

@@ -3,6 +3,8 @@
 //!
 //! Needs `ip` and `ss` of iproute2, and `nft`.
 
+mod partitions;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
