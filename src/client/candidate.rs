@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorumd_base::Feature;
 use quorumd_support::os::random_bytes;
 use tokio::task::JoinHandle;
 
@@ -14,13 +15,21 @@ use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::fence::Fence;
-use super::leadership::{Leadership, RENEW_WITHIN};
+use super::leadership::Leadership;
 use super::messages::{Code, DurationText, LeadAnswer, LeaveAnswer};
+use super::timing::{RENEW_WITHIN, Timing, whole_millis};
 
 /// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
+/// From a second on, a member renews a waiter by itself, even if the host of its agent has died.
+/// That waiter would then outlast a dead leader of the same host, and delay the successor.
+const REQUEST_WAIT_MAX_WITH_TTL: Duration = Duration::from_millis(900);
 /// Shortest time from one request to its repetition, because a request can fail at once.
-pub(super) const REPEAT_AFTER: Duration = Duration::from_millis(200);
+const REPEAT_AFTER: Duration = Duration::from_millis(200);
+/// What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this library.
+const RELEASED_REFUSAL: &str = "a step needs no \"ttl\"";
+const TOO_OLD: &str =
+    "the sidecar or its member is too old for \"ttl\": upgrade quorumd, or lead without a ttl";
 
 /// One candidate in an election, with an id of its own.
 ///
@@ -81,14 +90,23 @@ impl Candidate {
     /// error means that repeating the request will not help. Earlier steps stay valid in all cases,
     /// even if this future is dropped.
     pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
-        let length = whole_millis(length);
-        let request = self.step_request(length);
+        self.step_with(whole_millis(length), None, wait).await
+    }
+
+    async fn step_with(
+        &self,
+        length: Duration,
+        ttl: Option<Duration>,
+        wait: Duration,
+    ) -> Result<Option<Step>, Error> {
+        let request = self.step_request(length, ttl);
+        let wait_max = if ttl.is_some() { REQUEST_WAIT_MAX_WITH_TTL } else { REQUEST_WAIT_MAX };
 
         let give_up = BootInstant::now() + wait;
         let mut sent_before = None;
         loop {
             let sent = BootInstant::now();
-            let attempt = request.clone().waiting(give_up.since(sent).min(REQUEST_WAIT_MAX));
+            let attempt = request.clone().waiting(give_up.since(sent).min(wait_max));
             let paced_from = match self.client.grant::<LeadAnswer>(&attempt).await {
                 Ok(LeadAnswer { token, watches_pid, .. }) => {
                     let watches_pid = watches_pid == Some(true);
@@ -97,6 +115,15 @@ impl Candidate {
                 // An early refusal means that it is this candidate's turn, so only a second one
                 // pauses.
                 Err(error) if error.code() == Some(Code::LockHeld) => sent_before,
+                Err(Error::Problem(mut problem))
+                    if problem.detail.starts_with(RELEASED_REFUSAL) =>
+                {
+                    TOO_OLD.clone_into(&mut problem.detail);
+                    return Err(Error::Problem(problem));
+                }
+                Err(error) if ttl.is_some() && self.awaits_upgrade(&error).await => {
+                    return Err(error);
+                }
                 Err(error) if error.is_transient() => Some(sent),
                 Err(error) => return Err(error),
             };
@@ -111,6 +138,16 @@ impl Candidate {
         }
     }
 
+    /// Returns true if the cluster's format has no `ttl`, for which no standby must wait silently.
+    /// Members then respond with the same code as in an outage.
+    async fn awaits_upgrade(&self, error: &Error) -> bool {
+        if error.code() != Some(Code::Unavailable) {
+            return false;
+        }
+        let status = self.client.status().await;
+        status.is_ok_and(|status| status.ready && !Feature::CandidateTtls.is_in(status.format))
+    }
+
     /// Returns the condition that the token of this step still leads, for [`Client::with_fence`].
     pub fn fence(&self, step: &Step) -> Fence {
         Fence::election(&self.name, step.token)
@@ -119,29 +156,52 @@ impl Candidate {
     /// Waits like [`Candidate::step`], and then keeps leading for work of any length.
     ///
     /// `grace` is the time that the work needs to stop after [`Leadership::lost`]. Each step lasts
-    /// 4 s longer than that, so that an outage of 3 s stops nothing.
+    /// 4 s longer than that, so that an outage of 3 s stops nothing. If this host dies, it is
+    /// replaced after 7.8 s plus 1.2 times `grace`.
     pub async fn lead(
         &mut self,
         grace: Duration,
         wait: Duration,
     ) -> Result<Option<Leadership<'_>>, Error> {
+        self.lead_with(Timing::without_ttl(grace), wait).await
+    }
+
+    /// Like [`Candidate::lead`], but if this host dies, it is replaced after `ttl`.
+    ///
+    /// A shorter `ttl` also shortens [`Leadership::tolerated_outage`]. One that could not outlast a
+    /// Raft election is an [`Error::Invalid`], which names the smallest `ttl` for this `grace`.
+    /// This also fails, without waiting, until the sidecar and all members support `ttl`.
+    pub async fn lead_with_ttl(
+        &mut self,
+        grace: Duration,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Leadership<'_>>, Error> {
+        self.lead_with(Timing::with_ttl(grace, ttl)?, wait).await
+    }
+
+    async fn lead_with(
+        &mut self,
+        timing: Timing,
+        wait: Duration,
+    ) -> Result<Option<Leadership<'_>>, Error> {
         let give_up = BootInstant::now() + wait;
-        let grace = whole_millis(grace);
-        let length = grace.saturating_add(RENEW_WITHIN);
+        let length = timing.length();
+        let needed = length.saturating_sub(timing.first_step_age_max());
         self.finish_renewals().await;
 
         let first = loop {
-            match self.step(length, give_up.remaining()).await? {
+            match self.step_with(length, timing.ttl, give_up.remaining()).await? {
                 // A late response may leave no time to work.
-                Some(step) if step.remaining() > grace => break step,
+                Some(step) if step.remaining() > needed => break step,
                 _ if give_up.remaining().is_zero() => return Ok(None),
                 _ => {}
             }
         };
 
-        let request = self.step_request(length);
+        let request = self.step_request(length, timing.ttl);
         let (leadership, renewals) =
-            Leadership::begin(self.client.clone(), request, first, grace, self.fence(&first));
+            Leadership::begin(self.client.clone(), request, first, timing, self.fence(&first));
         self.renewals = Some(renewals);
         Ok(Some(leadership))
     }
@@ -163,8 +223,9 @@ impl Candidate {
         self.renewals = None;
     }
 
-    fn step_request(&self, length: Duration) -> Call {
+    fn step_request(&self, length: Duration, ttl: Option<Duration>) -> Call {
         let request = self.call(Method::POST).query("for", DurationText(length).to_string());
+        let request = request.query_some("ttl", ttl.map(DurationText));
         match &self.value {
             Some(value) => request.query("value", value),
             None => request,
@@ -176,9 +237,4 @@ impl Candidate {
         let id = format!("{}-{:032x}", std::process::id(), self.random_id);
         Call::new(method, "/v1/lead/").name(&self.name).query("id", id)
     }
-}
-
-/// A request has whole milliseconds, and a step must not be longer than was requested.
-fn whole_millis(length: Duration) -> Duration {
-    Duration::new(length.as_secs(), length.subsec_millis() * 1_000_000)
 }

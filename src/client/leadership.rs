@@ -1,8 +1,8 @@
 //! Renews a candidate's steps in the background, and tells its work when to stop.
 //!
-//! Each step lasts [`RENEW_WITHIN`] plus the work's time to stop. The leadership is lost at the
-//! latest when the first part has passed, so the work always has the second part. A refusal does
-//! not take that time away, because a sidecar hands over only when the granted steps have ended.
+//! The leadership is lost at the latest when only the grace is left of its last step (`timing.rs`).
+//! A refusal does not take that time away, because a sidecar hands over only when the granted steps
+//! have ended.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -11,15 +11,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::call::{Call, Client};
-use super::candidate::{Candidate, REPEAT_AFTER, Step};
+use super::candidate::{Candidate, Step};
 use super::clock::BootInstant;
 use super::fence::Fence;
 use super::hold::Loss;
 use super::messages::LeadAnswer;
-
-const RENEW_EVERY: Duration = Duration::from_millis(500);
-/// Covers the time between renewals, an outage of 3 s, and a retry.
-pub(super) const RENEW_WITHIN: Duration = Duration::from_secs(4);
+use super::timing::Timing;
 
 /// The right to work under one token, which a tokio task renews: see [`Candidate::lead`].
 ///
@@ -32,6 +29,7 @@ pub(super) const RENEW_WITHIN: Duration = Duration::from_secs(4);
 #[must_use = "dropping it ends the renewals"]
 pub struct Leadership<'a> {
     first: Step,
+    timing: Timing,
     fence: Fence,
     state: watch::Receiver<State>,
     candidate: PhantomData<&'a mut Candidate>,
@@ -57,13 +55,13 @@ impl Leadership<'_> {
         client: Client,
         request: Call,
         first: Step,
-        grace: Duration,
+        timing: Timing,
         fence: Fence,
     ) -> (Self, JoinHandle<()>) {
         let (sender, state) =
-            watch::channel(State { stop_at: first.valid_until - grace, refusal: None });
-        let renewals = tokio::spawn(renew(client, request, first.token, sender));
-        (Self { first, fence, state, candidate: PhantomData }, renewals)
+            watch::channel(State { stop_at: first.valid_until - timing.grace, refusal: None });
+        let renewals = tokio::spawn(renew(client, request, first.token, timing, sender));
+        (Self { first, timing, fence, state, candidate: PhantomData }, renewals)
     }
 
     /// Returns the fencing token. A new token is a loss, so it never changes.
@@ -79,6 +77,11 @@ impl Leadership<'_> {
     /// Returns true if the leadership ends when this process exits: see [`Client::with_pid`].
     pub fn watches_pid(&self) -> bool {
         self.first.watches_pid
+    }
+
+    /// Returns for how long the sidecar or its quorum can fail without stopping the work.
+    pub fn tolerated_outage(&self) -> Duration {
+        self.timing.tolerated_outage()
     }
 
     /// Returns why the work must stop, or `None` if it may continue. A loss is final.
@@ -109,8 +112,14 @@ impl Drop for Leadership<'_> {
 }
 
 /// Runs until the leadership is lost or dropped. `request` has no `wait`, which would delay a 409.
-async fn renew(client: Client, request: Call, token: u64, state: watch::Sender<State>) {
-    let mut due = state.borrow().stop_at - RENEW_WITHIN + RENEW_EVERY;
+async fn renew(
+    client: Client,
+    request: Call,
+    token: u64,
+    timing: Timing,
+    state: watch::Sender<State>,
+) {
+    let mut due = state.borrow().stop_at - timing.renew_within + timing.renew_every();
     loop {
         tokio::select! {
             () = state.closed() => {}
@@ -130,18 +139,18 @@ async fn renew(client: Client, request: Call, token: u64, state: watch::Sender<S
             Ok(step) if step.token == token => None,
             Ok(step) => Some(format!("the candidate has the new token {}", step.token)),
             Err(error) if error.is_transient() => {
-                due = sent + REPEAT_AFTER;
+                due = sent + timing.retry_every();
                 continue;
             }
             Err(error) => Some(error.to_string()),
         };
 
-        due = sent + RENEW_EVERY;
+        due = sent + timing.renew_every();
         state.send_modify(|state| {
             // A late response must not take back a loss that the work may have seen.
             if state.loss().is_none() {
                 let refusal = refusal.map(|reason| Loss::Reported { reason });
-                *state = State { stop_at: sent + RENEW_WITHIN, refusal };
+                *state = State { stop_at: sent + timing.renew_within, refusal };
             }
         });
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
 use tokio::time::{sleep, timeout};
 
-use super::leadership::RENEW_WITHIN;
-use super::{BootInstant, Candidate, Client, Fence, Leadership, Loss};
+use super::timing::RENEW_WITHIN;
+use super::{BootInstant, Candidate, Client, Code, Error, Fence, Leadership, Loss};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Long enough for two more renewals, if there were any.
@@ -104,4 +104,66 @@ async fn leaving_waits_for_the_last_renewal() {
     drop(leadership);
     assert!(candidate.leave().await.unwrap().released);
     assert!(BootInstant::now() > begun + A_WHILE);
+}
+
+const GRACE: Duration = Duration::from_millis(500);
+const TTL: Duration = Duration::from_secs(3);
+
+#[tokio::test]
+async fn each_request_has_the_ttl_and_a_standby_renews_its_own_lease() {
+    let (daemon, mut candidate) = start(vec![granted(7), granted(8)]);
+    let [grace, ttl] = [1_400, 1_800].map(Duration::from_secs);
+    let leadership = candidate.lead_with_ttl(grace, ttl, PATIENCE).await.unwrap().unwrap();
+    assert_eq!(leadership.tolerated_outage(), Duration::from_secs(99));
+    leadership.lost().await;
+
+    let [first, renewal] = daemon.seen().try_into().unwrap();
+    assert!(first.target.contains("&for=1500s&ttl=1800s&value=v&wait=900ms&"), "{first:?}");
+    assert!(renewal.target.contains("&for=1500s&ttl=1800s&value=v&pid="), "{renewal:?}");
+}
+
+#[tokio::test]
+async fn a_short_ttl_stops_the_work_before_its_grace() {
+    let daemon = ScriptedDaemon::start(|_| granted(7));
+    let mut candidate = Client::new(&daemon.socket).candidate("e");
+    let leadership = candidate.lead_with_ttl(GRACE, TTL, PATIENCE).await.unwrap().unwrap();
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(leadership.loss(), Some(Loss::Expired));
+}
+
+#[tokio::test]
+async fn with_a_ttl_no_work_begins_with_a_step_that_is_half_over() {
+    let (_daemon, mut candidate) = start(vec![Reply::Late(A_WHILE, granted(7).into())]);
+    assert!(candidate.lead_with_ttl(GRACE, TTL, Duration::ZERO).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_ttl_that_is_too_short_is_not_sent() {
+    let (daemon, mut candidate) = start(Vec::new());
+    let error = candidate.lead_with_ttl(TTL, TTL, PATIENCE).await.unwrap_err();
+    assert!(matches!(error, Error::Invalid { .. }) && daemon.seen().is_empty(), "{error}");
+}
+
+#[tokio::test]
+async fn the_refusal_of_a_released_sidecar_names_the_upgrade() {
+    let daemon = ScriptedDaemon::start(|_| {
+        let detail = r#"a step needs no "ttl": give its length, as in ?for=5s"#;
+        let problem = serde_json::json!({
+            "type": "", "title": "", "status": 400, "code": "invalid_request", "detail": detail,
+        });
+        Reply::json(400, problem)
+    });
+    let mut candidate = Client::new(&daemon.socket).with_pid().candidate("e");
+    let error = candidate.lead_with_ttl(GRACE, TTL, PATIENCE).await.unwrap_err();
+    assert_eq!(error.code(), Some(Code::InvalidRequest));
+    assert!(error.to_string().contains("upgrade quorumd"), "{error}");
+    assert!(daemon.seen().iter().all(|request| request.target.contains("&ttl=3s")));
+}
+
+#[tokio::test]
+async fn with_a_ttl_a_standby_still_waits_through_an_outage() {
+    let unavailable = || Reply::problem(503, "unavailable", "no");
+    let (_daemon, mut candidate) = start(vec![unavailable(), unavailable(), granted(7)]);
+    let leadership = candidate.lead_with_ttl(GRACE, 2 * PATIENCE, PATIENCE).await.unwrap();
+    assert_eq!(leadership.unwrap().token(), 7);
 }

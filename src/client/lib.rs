@@ -51,6 +51,7 @@ mod services;
 mod stream;
 mod tether;
 mod timed;
+mod timing;
 mod token;
 mod watch;
 

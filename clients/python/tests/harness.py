@@ -255,6 +255,6 @@ def document(**fields: object) -> bytes:
     return b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(body) + body
 
 
-def refusal(status: int, code: str) -> bytes:
-    answer = document(status=status, code=code, title="", detail="")
+def refusal(status: int, code: str, detail: str = "") -> bytes:
+    answer = document(status=status, code=code, title="", detail=detail)
     return answer.replace(b"200 OK", b"%d No" % status)

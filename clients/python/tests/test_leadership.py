@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import queue
+import re
 import signal
 import socket
 import subprocess
@@ -15,7 +16,10 @@ from pathlib import Path
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, Case, document, refusal, serve, some, until
+from harness import PATIENCE, Case, Node, document, refusal, serve, some, until
+from quorumd._timing import Timing
+
+REPOSITORY = Path(__file__).parents[3]
 
 # Work whose clean-up lasts until its input ends.
 CONSUME = """
@@ -33,6 +37,34 @@ async def consume(token):
 
 def granted(token: int) -> bytes:
     return document(name="a", token=token, revision=9)
+
+
+class Times(unittest.TestCase):
+    def test_they_are_those_of_the_rust_client(self) -> None:
+        rows = (REPOSITORY / "src/client/timings.txt").read_text().splitlines()
+        for grace_ms, ttl_ms, *expected in (row.split() for row in rows if row[0] != "#"):
+            grace = float(grace_ms) / 1000
+            if expected[0] == "needs":
+                advice = f"at least ttl={int(expected[1]) / 1000}$"
+                with self.assertRaisesRegex(quorumd.Invalid, advice):
+                    Timing.with_ttl(grace, float(ttl_ms) / 1000)
+                continue
+
+            if ttl_ms == "-":
+                timing = Timing.without_ttl(grace)
+            else:
+                timing = Timing.with_ttl(grace, float(ttl_ms) / 1000)
+            derived = [timing.length, timing.renew_within, timing.renew_every, timing.retry_every]
+            derived += [timing.tolerated_outage, timing.first_step_age_max]
+            self.assertEqual([f"{time * 1000:g}" for time in derived], expected)
+
+    def test_the_guide_shows_them(self) -> None:
+        guide = (REPOSITORY / "docs/guides/applications.md").read_text(encoding="utf-8")
+        rows = re.findall(r"^\| ([\d.]+) s \| ([\d.]+) s\b.* ([\d.]+) s \|$", guide, re.MULTILINE)
+        self.assertTrue(rows)
+        for grace, ttl, outage in rows:
+            timing = Timing.with_ttl(float(grace), float(ttl))
+            self.assertAlmostEqual(timing.tolerated_outage, float(outage), delta=0.05)
 
 
 class WithScript(unittest.TestCase):
@@ -95,6 +127,50 @@ class WithScript(unittest.TestCase):
         leadership = self.candidate(granted(7)).lead(grace=3600, wait=0)
         with sent_long_ago, self.assertRaises(quorumd.TimedOut), leadership:
             self.fail("the work has begun")
+
+    def test_each_request_has_the_ttl_and_a_standby_renews_its_own_lease(self) -> None:
+        leadership = self.candidate(granted(7), granted(8)).lead(grace=1400, ttl=1800)
+        with self.assertRaises(quorumd.HoldLost), leadership:
+            self.assertEqual(leadership.tolerated_outage, 99)
+            leadership.lost(PATIENCE)
+        self.assertRegex(self.requests.get(), rb"for=1500000ms&ttl=1800000ms&.*&wait=900ms&")
+        self.assertRegex(self.requests.get(), rb"for=1500000ms&ttl=1800000ms&id=\w+&value=v&pid")
+
+    def test_the_ttl_decides_when_the_work_stops(self) -> None:
+        async def main() -> None:
+            candidate = quorumd.AsyncClient(self.daemon(granted(7))).candidate("a")
+            async with candidate.lead(grace=1000, ttl=1800) as leadership:
+                with mock.patch("quorumd._follower.now", return_value=quorumd.now() + 400):
+                    leadership.check()
+                with mock.patch("quorumd._follower.now", return_value=quorumd.now() + 500):
+                    self.assertRaises(quorumd.HoldLost, leadership.check)
+                raise KeyError
+
+        self.assertRaises(KeyError, asyncio.run, main())
+
+    def test_with_a_ttl_no_work_begins_with_a_step_that_is_half_over(self) -> None:
+        sent_earlier = mock.patch("quorumd._candidate.now", return_value=quorumd.now() - 1)
+        leadership = self.candidate(granted(7)).lead(grace=0.5, ttl=3, wait=0)
+        with sent_earlier, self.assertRaises(quorumd.TimedOut), leadership:
+            self.fail("the work has begun")
+
+    def test_an_invalid_ttl_is_not_sent(self) -> None:
+        for grace, ttl in (2, 3), (0, 0), (1, -3), (1, float("inf")), (float("inf"), 3):
+            self.assertRaises(quorumd.Invalid, self.candidate().lead, grace=grace, ttl=ttl)
+
+    def test_the_refusal_of_a_released_sidecar_names_the_upgrade(self) -> None:
+        detail = 'a step needs no "ttl": give its length, as in ?for=5s'
+        response = refusal(400, "invalid_request", detail)
+        leadership = self.candidate(response, response).lead(grace=0.5, ttl=3)
+        self.assertRaisesRegex(quorumd.Problem, "upgrade quorumd", leadership.__enter__)
+        self.assertIn(b"&ttl=3000ms&", self.last_of(2))
+
+    def test_with_a_ttl_a_standby_still_waits_through_an_outage(self) -> None:
+        outage = refusal(503, "unavailable")
+        candidate = self.candidate(outage, outage, granted(7), granted(8))
+        with self.assertRaises(quorumd.HoldLost), candidate.lead(grace=2, ttl=1800) as leadership:
+            self.assertEqual(leadership.token, 7)
+            leadership.lost(PATIENCE)
 
     def test_a_cancelled_block_is_renewed_and_leaves_after_its_last_renewal(self) -> None:
         client = quorumd.AsyncClient(self.daemon(granted(7), granted(7)))
@@ -259,6 +335,19 @@ class WithDaemon(Case):
                     self.client.put(self.name, "2", fence=first.fence())
             with candidate.lead(grace=PATIENCE) as second:
                 self.assertGreater(second.token, first.token)
+
+    def test_the_lease_has_the_ttl(self) -> None:
+        with self.client.candidate(self.name) as candidate, candidate.lead(grace=2, ttl=600):
+            lease = some(self.other.election(self.name).leader).lease
+            self.assertEqual(self.other.lease(lease).ttl_ms, 600_000)
+
+    def test_a_ttl_is_an_error_until_the_upgrade(self) -> None:
+        with mock.patch.dict(os.environ, QUORUMD_FORMAT="7"):
+            node = Node("old", "init")
+        self.addCleanup(node.daemon.kill)
+        self.addCleanup(node.process.kill)
+        leadership = node.client.candidate("a").lead(grace=0.5, ttl=3)
+        self.assertRaisesRegex(quorumd.Problem, "upgraded", leadership.__enter__)
 
     def test_an_exception_hands_over(self) -> None:
         candidate = self.client.candidate(self.name)

@@ -1,4 +1,5 @@
-//! Tests that a hold of the Rust client ends when its program can no longer use it, and not before.
+//! Tests that a hold of the Rust client ends when its program can no longer use it, and not before,
+//! and tests its candidates.
 
 mod recipe;
 
@@ -9,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorumd::client::{AcquireOptions, Client, Code, Hold, Loss};
+use quorumd::engine::wire::FORMAT;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -210,4 +212,40 @@ fn a_step_ends_early_only_when_its_candidate_leaves() {
         cluster.nodes[0].kill();
         assert_eq!(third.step(hour, no_wait).await.unwrap(), None);
     });
+}
+
+#[test]
+fn a_ttl_is_an_error_until_the_upgrade_and_then_that_of_the_lease() {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    cluster.nodes[0].format = 7;
+    cluster.restart_node(0);
+    let (client, runtime) = (Client::new(cluster.socket(0)), Runtime::new().unwrap());
+    let [grace, ttl, wait] = [2, 600, 60].map(Duration::from_secs);
+    let mut candidate = client.candidate("e");
+    let error = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap_err();
+    assert!(error.to_string().contains("upgraded"), "{error}");
+
+    cluster.nodes[0].stop();
+    cluster.nodes[0].format = FORMAT;
+    cluster.restart_node(0);
+    let node = &cluster.nodes[0];
+    wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
+    let _leadership = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap().unwrap();
+    let leader = node.get("/v1/elections/e").json()["leader"].take();
+    let lease = node.get(&format!("/v1/leases/{}", leader["lease"].as_str().unwrap()));
+    assert_eq!(lease.json()["ttl_ms"], 600_000);
+}
+
+#[test]
+fn the_smallest_ttl_is_granted_and_outlasts_an_election_at_the_default_timings() {
+    let cluster = one_node();
+    let (client, runtime) = (Client::new(cluster.socket(0)), Runtime::new().unwrap());
+    let [grace, ttl, wait] = [500, 2_520, 60_000].map(Duration::from_millis);
+    let mut candidate = client.candidate("e");
+    let leadership = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap().unwrap();
+
+    // "Margin during a leader election" in docs/operations/failover.md has these terms.
+    let raft = quorumd::engine::raft::Options::default();
+    let silence = raft.election_timeout.times(3).divided_by(2) + raft.campaign_jitter.times(2);
+    assert!(leadership.tolerated_outage() >= silence.as_duration() + Duration::from_millis(200));
 }

@@ -227,13 +227,19 @@ class Candidate:
     step = _blocking(AsyncCandidate.step)
     leave = _blocking(AsyncCandidate.leave)
 
-    def lead(self, *, grace: Duration, wait: Duration | None = None) -> Leadership:
+    def lead(
+        self, *, grace: Duration, ttl: Duration | None = None, wait: Duration | None = None
+    ) -> Leadership:
         """Returns a context manager that waits for its turn, and leads until its block has ended.
 
         `grace` is the time that the work needs to stop. After `wait`, entering raises the last
         error, which is `LockHeld` for a standby.
+
+        `ttl` is the time after which this leader is replaced if its host dies, by default 7.8 s
+        plus 1.2 times `grace`. A shorter one also shortens `tolerated_outage`. One that could not
+        outlast a Raft election raises `Invalid`.
         """
-        return Leadership(self._twin.lead(grace=grace, wait=wait))
+        return Leadership(self._twin.lead(grace=grace, ttl=ttl, wait=wait))
 
     def __enter__(self) -> Self:
         return self

@@ -9,18 +9,19 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
-from ._errors import Connect, Error, LockHeld
+from ._errors import Connect, Error, LockHeld, Problem
 from ._fence import Fence
 from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
 from ._threads import native_thread
+from ._timing import Timing
 from ._wait import NEVER, now, sleep_until
-from .messages import LeadAnswer
+from .messages import LeadAnswer, StatusAnswer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -31,6 +32,10 @@ _log = logging.getLogger("quorumd")
 _REQUEST_WAIT_MAX = 30.0
 # The shortest time from one request to its repetition, because a request can fail at once.
 _REPEAT_AFTER = 0.2
+_FORMAT_WITH_TTL = 8
+# What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this package.
+_RELEASED_REFUSAL = 'a step needs no "ttl"'
+_TOO_OLD = 'the sidecar or its member is too old for "ttl": upgrade quorumd, or lead without a ttl'
 
 
 @dataclass
@@ -111,18 +116,28 @@ class AsyncCandidate:
         an `Error` if repeating the request will not help. Earlier steps stay valid in all cases,
         even if this call is cancelled.
         """
-        outcome = await self._step(seconds(length), deadline_after(wait), _REQUEST_WAIT_MAX)
+        outcome = await self._step(seconds(length), None, deadline_after(wait), _REQUEST_WAIT_MAX)
         return outcome if isinstance(outcome, Step) else None
 
-    def lead(self, *, grace: Duration, wait: Duration | None = None) -> AsyncLeadership:
+    def lead(
+        self, *, grace: Duration, ttl: Duration | None = None, wait: Duration | None = None
+    ) -> AsyncLeadership:
         """Returns a context manager that waits for its turn, and leads until its block has ended.
 
         `grace` is the time that the work needs to stop. After `wait`, entering raises the last
         error, which is `LockHeld` for a standby.
-        """
-        return AsyncLeadership(self, seconds(grace), wait)
 
-    async def _step(self, length: float, give_up: float, wait_max: float) -> Step | Error | None:
+        `ttl` is the time after which this leader is replaced if its host dies, by default 7.8 s
+        plus 1.2 times `grace`. A shorter one also shortens `tolerated_outage`. One that could not
+        outlast a Raft election raises `Invalid`.
+        """
+        if ttl is None:
+            return AsyncLeadership(self, Timing.without_ttl(seconds(grace)), wait)
+        return AsyncLeadership(self, Timing.with_ttl(seconds(grace), seconds(ttl)), wait)
+
+    async def _step(
+        self, length: float, ttl: float | None, give_up: float, wait_max: float
+    ) -> Step | Error | None:
         """Returns the last error at `give_up`, and None after a concurrent `leave`."""
         # With a new id after `leave`, a DELETE that arrives late cannot end the new step.
         candidacy = self._candidacy
@@ -132,7 +147,7 @@ class AsyncCandidate:
         sent = -NEVER
         while candidacy.is_active():
             sent_before, sent = sent, now()
-            outcome = await self._request(candidacy, length, min(give_up - sent, wait_max))
+            outcome = await self._request(candidacy, length, ttl, min(give_up - sent, wait_max))
             if not candidacy.is_active():
                 # A concurrent `leave` may have overtaken the request, which then joined again.
                 await self._leave_quietly(candidacy)
@@ -179,14 +194,15 @@ class AsyncCandidate:
                 with contextlib.suppress(Error):  # The queue entry expires by itself.
                     await call.fetch(now() + LEAVE_WITHIN)
 
-    def _step_request(self, candidacy: _Candidacy, length: float) -> Call:
-        query = {"for": duration_text(length), "id": candidacy.id, "value": self._value}
+    def _step_request(self, candidacy: _Candidacy, length: float, ttl: float | None) -> Call:
+        query: dict[str, Data | None] = {"for": duration_text(length), "ttl": duration_text(ttl)}
+        query.update(id=candidacy.id, value=self._value)
         return self._daemon.call("POST", "/v1/lead/", self._name, **query)
 
     async def _request(
-        self, candidacy: _Candidacy, length: float, wait: float
+        self, candidacy: _Candidacy, length: float, ttl: float | None, wait: float
     ) -> LeadAnswer | Error:
-        call = self._step_request(candidacy, length)
+        call = self._step_request(candidacy, length, ttl)
         if wait > 0:
             call.waiting(wait)
 
@@ -197,9 +213,30 @@ class AsyncCandidate:
             if isinstance(error, Connect) and not self._has_warned:
                 self._has_warned = True
                 _log.warning("no step is granted until the daemon can be reached: %s", error)
+            if ttl is not None and isinstance(error, Problem):
+                await self._check_ttl_support(error)
             if error.is_transient or isinstance(error, LockHeld):
                 return error
             raise
+
+    async def _check_ttl_support(self, error: Problem) -> None:
+        """Raises the error if only an upgrade helps, so that no standby waits for that silently."""
+        if error.problem.detail.startswith(_RELEASED_REFUSAL):
+            raise Problem(replace(error.problem, detail=_TOO_OLD)) from None
+        if error.code != "unavailable":
+            return
+
+        # A cluster in an older format responds with the same code as in an outage.
+        try:
+            status = (
+                await self._daemon.call("GET", "/v1/status")
+                .within(retry_for=0)
+                .answer(StatusAnswer)
+            )
+        except Error:
+            return
+        if status.ready and status.format < _FORMAT_WITH_TTL:
+            raise error
 
     async def _leave_quietly(self, candidacy: _Candidacy | None) -> None:
         if call := self._end(candidacy):

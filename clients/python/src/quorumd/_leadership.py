@@ -1,8 +1,8 @@
 """Renews a candidate's steps in a thread, and tells its work when to stop.
 
-Each step lasts `RENEW_WITHIN` plus the work's time to stop. The leadership is lost at the latest
-when the first part has passed, so the work always has the second part. A refusal does not take that
-time away, because a sidecar hands over only when the granted steps have ended.
+The leadership is lost at the latest when only the grace is left of its last step (`_timing.py`). A
+refusal does not take that time away, because a sidecar hands over only when the granted steps have
+ended.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from ._fence import Fence
 from ._follower import EXPIRED, RELEASED, Validity
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
+from ._timing import Timing
 from ._wait import NEVER, in_thread, now, sleep_until
 from .messages import LeadAnswer, Loss
 
@@ -29,12 +30,11 @@ if TYPE_CHECKING:
 
     from ._candidate import AsyncCandidate, Step
 
-_RENEW_EVERY = 0.5
-_RETRY_EVERY = 0.2
 # A paused standby notices a `leave` only when its request ends.
 _WAIT_MAX = 2.0
-# Covers the time between renewals, an outage of 3 s, and a retry.
-RENEW_WITHIN = 4.0
+# From a second on, a member renews a waiter by itself, even if the host of its agent has died. That
+# waiter would then outlast a dead leader of the same host, and delay the successor.
+_WAIT_MAX_WITH_TTL = 0.9
 
 LEFT = Loss(kind="reported", reason="its candidate is leaving")
 
@@ -59,13 +59,14 @@ class _Steps(Validity):
 class Term(_Steps):
     """The steps of one block of work. The term is lost when the work must stop."""
 
-    def __init__(self, first: Step, grace: float) -> None:
-        super().__init__(first, grace)
+    def __init__(self, first: Step, timing: Timing) -> None:
+        super().__init__(first, timing.grace)
+        self.timing = timing
         self.is_working = True
         """True until the block has ended, even after a loss."""
         self.resignation: Call | None = None
         """The request of a `leave` that must wait for the end of the block."""
-        self._renewed = _Steps(first, grace)
+        self._renewed = _Steps(first, timing.grace)
         """Is lost when the renewals must stop. Unlike the term, it outlasts a `leave`."""
         self._is_renewing = True
 
@@ -75,7 +76,7 @@ class Term(_Steps):
 
     async def run_renewals(self, request: Call) -> None:
         """`request` has no `wait`, which would delay a 409."""
-        due = self.first._valid_until - self.grace - RENEW_WITHIN + _RENEW_EVERY
+        due = self.first._valid_until - self.timing.length + self.timing.renew_every
         try:
             while not await self._renewed.lost(due):
                 due = await self._renew(request)
@@ -90,17 +91,17 @@ class Term(_Steps):
         except Error as error:
             if not error.is_transient:
                 self._stop(Loss(kind="reported", reason=str(error)))
-            return sent + _RETRY_EVERY
+            return sent + self.timing.retry_every
 
         if token == self.first.token:
-            self._renewed.extend(sent + RENEW_WITHIN + self.grace)
-            self.extend(sent + RENEW_WITHIN + self.grace)
+            self._renewed.extend(sent + self.timing.length)
+            self.extend(sent + self.timing.length)
             if self.state().loss is EXPIRED:  # The grant came too late for the work.
                 self._stop(EXPIRED)
         else:
             self.first._candidacy.token = token
             self._stop(Loss(kind="reported", reason=f"its candidate has the new token {token}"))
-        return sent + _RENEW_EVERY
+        return sent + self.timing.renew_every
 
     def _stop(self, loss: Loss) -> None:
         self._renewed.lose(loss)
@@ -149,6 +150,11 @@ class BaseLeadership(abc.ABC):
         """True if the leadership ends when this process exits: see `with_pid`."""
         return self._term().first.watches_pid
 
+    @property
+    def tolerated_outage(self) -> float:
+        """The seconds for which the sidecar or its quorum can fail without stopping the work."""
+        return self._term().timing.tolerated_outage
+
     def fence(self) -> Fence:
         """Returns the `fence` for writes that only this leader may make."""
         return Fence("election", self.name, self.token)
@@ -169,10 +175,10 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
     If it is lost, `async with` cancels its block and raises `HoldLost`.
     """
 
-    def __init__(self, candidate: AsyncCandidate, grace: float, wait: Duration | None) -> None:
+    def __init__(self, candidate: AsyncCandidate, timing: Timing, wait: Duration | None) -> None:
         self.name = candidate._name.decode(errors="surrogateescape")
         self._candidate = candidate
-        self._grace = grace
+        self._timing = timing
         self._wait = wait
         self._entered: Term | None = None
 
@@ -186,14 +192,15 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
         return self._entered
 
     async def _first_step(self) -> Step:
-        give_up = deadline_after(self._wait)
+        give_up, timing = deadline_after(self._wait), self._timing
+        wait_max = _WAIT_MAX if timing.ttl is None else _WAIT_MAX_WITH_TTL
         while True:
-            step = await self._candidate._step(RENEW_WITHIN + self._grace, give_up, _WAIT_MAX)
+            step = await self._candidate._step(timing.length, timing.ttl, give_up, wait_max)
             if isinstance(step, Error):
                 raise step
             if step is None:
                 raise HoldLost(self.name, LEFT)
-            if now() < step._valid_until - self._grace:
+            if now() < step._valid_until - timing.length + timing.first_step_age_max:
                 return step
             if now() >= give_up:
                 raise TimedOut("the step was granted too late to begin any work")
@@ -210,8 +217,8 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
         first = await self._first_step()
 
         candidacy = first._candidacy
-        request = self._candidate._step_request(candidacy, RENEW_WITHIN + self._grace)
-        term = self._entered = Term(first, self._grace)
+        request = self._candidate._step_request(candidacy, self._timing.length, self._timing.ttl)
+        term = self._entered = Term(first, self._timing)
         try:
             with candidacy.mutex:
                 self._refuse_second_block()  # Both may have waited for the same turn.
