@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::cluster::{Cluster, Part, query};
 use crate::history::{Event, MILLISECOND, Record, Time, now, time_until};
 use crate::machine::host::{Host, send_signal};
-use crate::machine::programs::{AGENT_TOKEN, LOCKS, Program, STEP_ELECTIONS};
+use crate::machine::programs::{AGENT_TOKEN, LOCKS, Program, SHORT_TTL_ELECTIONS, STEP_ELECTIONS};
 use crate::nemesis::{Fault, choose};
 use crate::operator::run;
 
@@ -125,4 +125,19 @@ pub fn missing_grants(history: &[Record]) -> impl Iterator<Item = String> {
         .into_iter()
         .filter(|(_, is_granted)| !is_granted)
         .map(|(grant, _)| format!("{grant} through an agent"))
+}
+
+/// Returns the sidecars behind which no leader with a short TTL has worked in the whole run.
+pub fn missing_leaders(history: &[Record]) -> impl Iterator<Item = String> {
+    let has_led = |election: &str, is_agent: bool| {
+        history.iter().any(|Record { host, event, .. }| {
+            matches!(event, Event::Valid { lock, .. } if lock == election)
+                && AGENT_HOSTS.contains(&host.as_str()) == is_agent
+        })
+    };
+    let sidecars = [("a member", false), ("an agent", true)];
+    let pairs = SHORT_TTL_ELECTIONS.into_iter().flat_map(move |name| sidecars.map(|it| (name, it)));
+    pairs
+        .filter(move |&(name, (_, is_agent))| !has_led(name, is_agent))
+        .map(|(name, (sidecar, _))| format!("a leader of {name} behind {sidecar}"))
 }

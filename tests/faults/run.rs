@@ -233,6 +233,9 @@ fn recover(cluster: &Cluster, plan: &Plan, healthy: &[&Host]) -> Result<(), Stri
         if cluster.has_agents {
             missing.extend(agents::missing_grants(&history));
         }
+        if cluster.has_agents && version.has_step_ttls {
+            missing.extend(agents::missing_leaders(&history));
+        }
         missing.is_empty().then_some(())
     });
     recovered.ok_or_else(|| format!("{missing:?}"))?;

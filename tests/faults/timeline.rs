@@ -6,7 +6,7 @@ use std::fmt::Write;
 use crate::checks::{Violation, exclusion, mortals, resources};
 use crate::clients::counters::COUNTER;
 use crate::history::{Event, MortalGrant, Record, Request, Response, SECOND, Time};
-use crate::machine::programs::LOCKS;
+use crate::machine::programs::{LOCKS, SHORT_TTL_ELECTIONS};
 
 /// Returns one line for each event that helps to understand a violation.
 pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
@@ -95,6 +95,8 @@ pub fn summary(history: &[Record]) -> String {
             _ => {}
         }
     }
+    let short = holds.iter().filter(|(lock, _)| SHORT_TTL_ELECTIONS.contains(&lock.as_str()));
+    let short = short.count();
     let (holds, count) = (holds.len(), faults.values().sum::<usize>());
     let leaders = leaders.len();
     let handovers = mortals::handovers(history).filter(|(_, left)| *left > 0).count();
@@ -102,7 +104,8 @@ pub fn summary(history: &[Record]) -> String {
         (exclusion::refused_writes(history), resources::long_lives(history).len());
     format!(
         "{operations} operations, {changes} watched changes, {holds} holds, {timed} grants of \
-         timed locks, {steps} steps of {leaders} leaders, {handovers} early handovers, \
+         timed locks, {steps} steps of {leaders} leaders, {short} leaders with a short TTL, \
+         {handovers} early handovers, \
          {increments} increments of which {fenced} came too late, \
          {refused} writes with old tokens, {lives} processes old enough to show leaks, \
          {count} faults {faults:?}"

@@ -6,7 +6,7 @@ use super::{mortals, operations};
 use crate::clients::counters::COUNTER;
 use crate::history::{Event, Record, Response};
 use crate::machine::programs::{
-    ELECTION, LOCKS, MORTAL_QUEUES, SLOW_ELECTION, STEP_ELECTIONS, Version,
+    ELECTION, LOCKS, MORTAL_QUEUES, SHORT_TTL_ELECTIONS, SLOW_ELECTION, STEP_ELECTIONS, Version,
 };
 
 /// Returns what has not happened since the faults ended. `hosts` are the healthy ones.
@@ -26,6 +26,9 @@ pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSe
         for (name, _) in mortals::handovers(&history[healed..]) {
             missing.remove(&handover(name));
         }
+    }
+    if version.has_step_ttls {
+        missing.extend(SHORT_TTL_ELECTIONS.map(holder));
     }
     for host in hosts {
         missing.extend(["http", "etcd", "rust", "python"].map(|client| write(client, host)));

@@ -1,6 +1,6 @@
-"""Uses registers and the locks in its arguments through the Python package.
+"""Uses registers, the locks in its arguments and an election through the Python package.
 
-It records the events of ../history.rs, as registers.rs and holders.rs do.
+It records the events of ../history.rs, as registers.rs, holders.rs and leaders.rs do.
 """
 
 import contextlib
@@ -15,6 +15,9 @@ from history import now, record
 import quorumd
 
 LONG_LOCKS = ["long-a", "long-b", "long-c"]
+ELECTION = "short-ttl-python"
+# Pairs of a grace and a TTL. Most TTLs are the smallest for their grace.
+TIMES = [(0.066, 2), (0.5, 3), (0.9, 3), (2, 4.32)]
 
 
 def use_registers(client: quorumd.Client) -> None:
@@ -64,6 +67,31 @@ def hold_locks(client: quorumd.Client, locks: list[str]) -> None:
             keep(lock, hold, is_bound=is_bound)
 
 
+def work_as_leader(leadership: quorumd.Leadership, grace: float) -> None:
+    """Work that begins before a loss may take its whole grace."""
+    token, is_bound = leadership.token, leadership.watches_pid
+    end = now() + random.randint(1_000_000, 6_000_000)
+    # The process can be paused at any point, so it reads the clock before it checks.
+    while (began := now()) < end and not leadership.lost(0):
+        until = began + int(grace * 1e6)
+        record("valid", lock=ELECTION, token=token, until=until, is_bound=is_bound)
+        time.sleep(0.04)
+
+
+def lead_with_short_ttl(client: quorumd.Client) -> None:
+    while True:
+        time.sleep(random.uniform(0.5, 1))
+        grace, ttl = random.choice(TIMES)
+        candidate = random.choice([client, client.with_pid()]).candidate(ELECTION)
+        # `ttl` is refused until the end of an upgrade.
+        with contextlib.suppress(quorumd.Error):
+            with candidate.lead(grace=grace, ttl=ttl) as leadership:
+                work_as_leader(leadership, grace)
+            if random.random() < 0.5:
+                record("releasing", lock=ELECTION, token=leadership.token)
+                candidate.leave()
+
+
 def crash(failure: threading.ExceptHookArgs) -> None:
     threading.__excepthook__(failure)
     record("ending", process=os.getpid())
@@ -75,4 +103,6 @@ if __name__ == "__main__":
     threading.Thread(target=use_registers, args=[quorumd.Client(retry_for=10)]).start()
     for locks in (sys.argv[1:], LONG_LOCKS):
         threading.Thread(target=hold_locks, args=[quorumd.Client(retry_for=10), locks]).start()
+    sidecar = quorumd.Client(os.environ.get("FAULTS_AGENT"))
+    threading.Thread(target=lead_with_short_ttl, args=[sidecar]).start()
     threading.Event().wait()

@@ -5,6 +5,7 @@ mod candidates;
 pub mod counters;
 mod habits;
 mod holders;
+mod leaders;
 pub mod registers;
 mod timed;
 mod watcher;
@@ -127,6 +128,7 @@ fn run_client() {
             |client| candidates::with_id(client.prefer_agent()),
             |client| candidates::erratically(client.prefer_agent()),
             |client| candidates::slowly(client.prefer_agent()),
+            |client| leaders::with_short_ttl(client.prefer_agent()),
             |client| timed::hold_locks(client.prefer_agent()),
         ],
         "serve" => &[|client| client.work_until(Time::MAX)],

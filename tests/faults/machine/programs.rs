@@ -26,6 +26,9 @@ pub const ELECTION: &str = "election";
 pub const STEP_ELECTIONS: [&str; 2] = ["steps-by-process", "steps-by-id"];
 /// The election of `POST /v1/lead` in which every lease ends before its candidate calls again.
 pub const SLOW_ELECTION: &str = "slow-steps";
+/// The elections in which the Rust and the Python client lead with a short TTL. `client.py` has the
+/// second name too.
+pub const SHORT_TTL_ELECTIONS: [&str; 2] = ["short-ttl-rust", "short-ttl-python"];
 /// The timed lock and the election whose callers send `pid`, fork and die.
 pub const MORTAL_QUEUES: [&str; 2] = ["mortal-lock", "mortal-steps"];
 
@@ -45,9 +48,9 @@ pub enum Program {
     Agent,
     /// Reads, writes and watches keys: `registers.rs`, `counters.rs` and `watcher.rs`.
     Keys,
-    /// Holds locks and leads in steps: `holders.rs`, `timed.rs` and `candidates.rs` in `clients/`.
+    /// Holds locks and leads in steps: `holders.rs`, `timed.rs`, `candidates.rs` and `leaders.rs`.
     Holders,
-    /// Uses keys and locks with the Python package: `clients/client.py`.
+    /// Uses keys, locks and an election with the Python package: `clients/client.py`.
     Python,
     /// Starts callers that send `pid`, fork and die: `clients/mortals.py`.
     Mortals,
@@ -73,6 +76,8 @@ pub struct Version {
     pub has_agents: bool,
     /// Releases before 0.6.0 refuse a write that names its lock.
     pub has_fences: bool,
+    /// Releases before 0.7.0 refuse a step with `ttl`.
+    pub has_step_ttls: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
@@ -84,12 +89,16 @@ impl Version {
             help.args(command.split(' ')).arg("--help").stdout(Stdio::null()).stderr(Stdio::null());
             help.status().unwrap().success()
         };
+        let version = Command::new(folder.join("quorumd")).arg("--version").output().unwrap();
+        let version = String::from_utf8(version.stdout).unwrap();
+        let number = Vec::from_iter(version.split([' ', '.']).flat_map(str::parse::<u32>).take(2));
         Self {
             folder: folder.to_owned(),
             is_first_release: !has_command("quorumctl", "service"),
             can_be_declared: has_command("quorumd", "secret"),
             has_agents: has_command("quorumd", "agent"),
             has_fences: has_command("quorumctl", "delete --if-token=1"),
+            has_step_ttls: number[..] >= [0, 7][..],
             mutation: None,
         }
     }
