@@ -663,6 +663,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/limit"}
         - {$ref: "#/components/parameters/start_after"}
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -693,6 +694,7 @@ paths:
       description: A lock that nobody uses has no holders and no waiters.
       x-access: rules
       parameters:
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -809,6 +811,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/limit"}
         - {$ref: "#/components/parameters/start_after"}
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -847,6 +850,7 @@ paths:
           in: query
           description: Follow the changes of the leader.
           schema: {type: boolean, default: false}
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -1089,6 +1093,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/limit"}
         - {$ref: "#/components/parameters/start_after"}
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -1120,6 +1125,7 @@ paths:
       description: A barrier that nobody uses has no participants.
       x-access: rules
       parameters:
+        - {$ref: "#/components/parameters/joined"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/min_revision"}
         - {$ref: "#/components/parameters/timeout"}
@@ -2134,6 +2140,11 @@ components:
       required: true
       description: The id of the lease.
       schema: {$ref: "#/components/schemas/HexId"}
+    joined:
+      name: joined
+      in: query
+      description: Adds `joined_ms` to the queue entries that have no `since_ms`.
+      schema: {type: boolean}
     fence_lock:
       name: lock
       in: query
@@ -3297,8 +3308,10 @@ components:
       description: "An entry in the queue of a lock, an election or a barrier: one holder or waiter."
       properties:
         info: {"description":"A description for people.","type":"string"}
+        joined_ms: {"description":"Only with `joined=true`, for an entry without `since_ms`: when it has joined the queue, in milliseconds since 1970. Absent if that is no longer known.","format":"int64","type":"integer"}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to. The entry ends with the lease."}
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
+        no_command: {"description":"True for `quorumctl lock` or `quorumctl elect` without a command. Absent otherwise, and in the messages of a stream.","type":"boolean"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}

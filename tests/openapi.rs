@@ -75,6 +75,16 @@ fn the_schemas_are_those_of_the_types() {
                 `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
         });
     }
+    schemas["Place"]["properties"]["joined_ms"] = json!({
+        "description": "Only with `joined=true`, for an entry without `since_ms`: when it has \
+            joined the queue, in milliseconds since 1970. Absent if that is no longer known.",
+        "format": "int64", "type": "integer",
+    });
+    schemas["Place"]["properties"]["no_command"] = json!({
+        "description": "True for `quorumctl lock` or `quorumctl elect` without a command. Absent \
+            otherwise, and in the messages of a stream.",
+        "type": "boolean",
+    });
     schemas["ElectionView"]["properties"]["epoch"] = json!({
         "description": "Only with `wait_after`: the epoch of `revision`.",
         "format": "int64", "type": "integer",

@@ -11,9 +11,9 @@ use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{
     AcquireRequest, CampaignRequest, Code, ElectionMessage, ElectionView, ElectionsAnswer,
-    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, GrantLeaseRequest,
-    HeldAnswer, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer,
-    LockView, LocksAnswer, MaybeTimed, ReleaseAnswer, RevokeAnswer,
+    FullElectionView, FullLeasesAnswer, FullLockView, GrantLeaseRequest, HeldAnswer, HexId,
+    KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer,
+    MaybeTimed, ReleaseAnswer, RevokeAnswer,
 };
 use super::stream::Messages;
 
@@ -237,7 +237,7 @@ impl Client {
     }
 
     /// Reads the state of this node, or that of the cluster if the daemon is an agent.
-    async fn read_nearest<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
+    pub(super) async fn read_nearest<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
         let local = call.clone().read(&ReadOptions::local());
         if let Some(response) = self.unless_agent(self.json(&local)).await {
             return response;
@@ -265,18 +265,6 @@ impl Client {
     /// Like [`Client::lock_view`], but also shows which entries are timed, and when they end.
     pub async fn full_lock_view(&self, name: impl AsRef<[u8]>) -> Result<FullLockView, Error> {
         self.json(&Call::new(Method::GET, "/v1/locks/").name(name.as_ref())).await
-    }
-
-    #[doc(hidden)]
-    pub async fn full_locks(&self) -> Result<FullLocksAnswer, Error> {
-        let name = |it: &FullLockView| it.name.clone();
-        let (locks, revision) = self.all_pages("/v1/locks", name).await?;
-        Ok(FullLocksAnswer { locks, more: false, revision })
-    }
-
-    #[doc(hidden)]
-    pub async fn first_full_locks(&self, limit: u64) -> Result<FullLocksAnswer, Error> {
-        self.first("/v1/locks", limit).await
     }
 
     #[doc(hidden)]

@@ -46,6 +46,7 @@ pub mod messages;
 mod node;
 mod own_lease;
 mod pages;
+mod queue_views;
 mod retry;
 mod services;
 mod stream;

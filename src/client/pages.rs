@@ -24,14 +24,23 @@ impl Client {
         path: &str,
         name: fn(&T) -> N,
     ) -> Result<(Vec<T>, u64), Error> {
+        self.pages_from(Call::new(Method::GET, path), name).await
+    }
+
+    /// The same for a request that has parameters.
+    pub(super) async fn pages_from<T: DeserializeOwned, N: AsRef<[u8]>>(
+        &self,
+        first: Call,
+        name: fn(&T) -> N,
+    ) -> Result<(Vec<T>, u64), Error> {
         let mut all = Vec::new();
-        let mut call = Call::new(Method::GET, path);
+        let mut call = first.clone();
         loop {
             let page: Page<T> = self.json(&call).await?;
             let last = if page.more { page.items.last().map(name) } else { None };
             all.extend(page.items);
             let Some(last) = last else { return Ok((all, page.revision)) };
-            call = Call::new(Method::GET, path).query("start_after", last);
+            call = first.clone().query("start_after", last);
         }
     }
 }

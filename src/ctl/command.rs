@@ -119,7 +119,7 @@ pub(super) enum Command {
     /// Show the access rules of this host, and check what they allow
     #[command(subcommand)]
     Access(AccessCommand),
-    /// Keep a virtual IP on one host, or show which host has each virtual IP
+    /// Keep a virtual IP on one host; --list only shows which host has it
     Address(Address),
     /// List the connected agents, and when each key was last used
     Agents(Agents),
@@ -149,7 +149,7 @@ pub(super) enum Command {
     Doctor(Doctor),
     /// Move all services and jobs off a host until it is undrained
     Drain(Drain),
-    /// Run a command as the leader of an election, or show the leader with --list
+    /// Become the leader of an election, and run a command; --list only shows the leader
     Elect(Elect),
     #[command(name = "__exec", hide = true)]
     Exec {
@@ -180,7 +180,7 @@ pub(super) enum Command {
     Lease(LeaseCommand),
     /// List keys and their values
     List(List),
-    /// Run a command while holding a lock, or show who holds it
+    /// Acquire a lock, and run a command; --list only shows who holds it
     Lock(Lock),
     /// Show who changed a key or prefix, when, and to what
     Log(Log),

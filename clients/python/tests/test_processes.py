@@ -4,7 +4,7 @@ import json
 import pickle
 import signal
 
-from harness import PATIENCE, Case, differs, members_only, some, stopped, until
+from harness import PATIENCE, Case, members_only, some, stopped, until
 
 
 class Processes(Case):
@@ -88,8 +88,7 @@ class Processes(Case):
                 client.txn([hold.fence()], [quorumd.Put(name, "kept")])
                 print(next(mirror).values[name])
         """)
-        has_pid = not differs("callers")
-        self.assertEqual([self.said(parent), self.said(parent)], [f"0.0 {has_pid}", "b'kept'"])
+        self.assertEqual([self.said(parent), self.said(parent)], ["0.0 True", "b'kept'"])
         self.assertEqual(parent.wait(PATIENCE), 0)
 
     def test_a_child_can_neither_use_nor_end_the_step_of_its_parent(self) -> None:

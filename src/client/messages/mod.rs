@@ -91,7 +91,8 @@ pub use services::{
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use timed::TimedLockAnswer;
 pub use timed_views::{
-    FullElectionView, FullLeasesAnswer, FullLockView, FullLocksAnswer, MaybeTimed, Timed,
+    FullBarrierView, FullBarriersAnswer, FullElectionView, FullElectionsAnswer, FullLeasesAnswer,
+    FullLockView, FullLocksAnswer, MaybeTimed, Timed,
 };
 pub use tokens::{
     FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest,

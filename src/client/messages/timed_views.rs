@@ -1,9 +1,9 @@
-//! Locks and leases with the field `timed`, which the exhaustive types of `queue.rs` cannot gain.
+//! Queues and leases with the fields that the exhaustive types of `queue.rs` cannot gain.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ElectionView, LeaseView, PastHolder, Place, text};
+use super::{BarrierView, ElectionView, LeaseView, PastHolder, Place, text};
 
 /// When a timed lock ends, unless it is extended or released. The times are for people: they are
 /// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before
@@ -37,18 +37,25 @@ pub struct MaybeTimed<T> {
     /// Present if it belongs to a timed lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timed: Option<Timed>,
+    /// When a queue entry without `since_ms` has joined, in milliseconds since 1970. Present only
+    /// if the request had `joined=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joined_ms: Option<u64>,
+    /// True for the queue entry of `quorumctl lock` or `quorumctl elect` without a command.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_command: bool,
 }
 
 impl<T> MaybeTimed<T> {
     #[doc(hidden)]
     pub fn new(view: T, timed: Option<Timed>) -> Self {
-        Self { view, timed }
+        Self { view, timed, joined_ms: None, no_command: false }
     }
 }
 
 impl<T> From<T> for MaybeTimed<T> {
     fn from(view: T) -> Self {
-        Self { view, timed: None }
+        Self::new(view, None)
     }
 }
 
@@ -106,6 +113,64 @@ impl FullElectionView {
         let ElectionView { name, leader, candidates, history, revision } = view;
         let candidates = candidates.into_iter().map(&describe).collect();
         Self { name, leader: leader.map(describe), candidates, history, revision, epoch: None }
+    }
+}
+
+/// An [`ElectionsAnswer`](super::ElectionsAnswer) with all fields of its entries.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullElectionsAnswer {
+    pub elections: Vec<FullElectionView>,
+    #[serde(default)]
+    pub more: bool,
+    pub revision: u64,
+}
+
+impl FullElectionsAnswer {
+    pub fn new(elections: Vec<FullElectionView>, more: bool, revision: u64) -> Self {
+        Self { elections, more, revision }
+    }
+}
+
+/// A [`BarrierView`] with all fields of its entries.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullBarrierView {
+    #[serde(flatten, with = "text::name")]
+    pub name: Bytes,
+    pub count: Option<u32>,
+    #[serde(default)]
+    pub waiting: Vec<MaybeTimed<Place>>,
+    #[serde(default)]
+    pub ready: Vec<MaybeTimed<Place>>,
+    #[serde(default)]
+    pub revision: u64,
+}
+
+impl FullBarrierView {
+    pub fn new(view: BarrierView, describe: impl Fn(Place) -> MaybeTimed<Place>) -> Self {
+        let BarrierView { name, count, waiting, ready, revision } = view;
+        let [waiting, ready] = [waiting, ready].map(|it| it.into_iter().map(&describe).collect());
+        Self { name, count, waiting, ready, revision }
+    }
+}
+
+/// A [`BarriersAnswer`](super::BarriersAnswer) with all fields of its entries.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullBarriersAnswer {
+    pub barriers: Vec<FullBarrierView>,
+    #[serde(default)]
+    pub more: bool,
+    pub revision: u64,
+}
+
+impl FullBarriersAnswer {
+    pub fn new(barriers: Vec<FullBarrierView>, more: bool, revision: u64) -> Self {
+        Self { barriers, more, revision }
     }
 }
 

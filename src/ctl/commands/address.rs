@@ -17,6 +17,9 @@ const DIRECTORY: &str = "/etc/quorumd/addresses";
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+With a NAME, this host becomes a candidate, and may take the virtual IP. Only --list and --check
+change nothing.
+
 The file needs at least the lines `address: 10.0.0.100` and `interface: eth0`. The unit
 quorumd-address@NAME runs this command.
 

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorumd_client::{
-    CampaignOptions, ElectionMessage, ElectionView, ElectionWatch, Error, Place, WriteOptions,
-};
-use quorumd_supervisor::candidate::pause::{Paused, pause_key};
+use quorumd_client::messages::{FullElectionView, MaybeTimed};
+use quorumd_client::{CampaignOptions, ElectionMessage, ElectionWatch, Error, Place, WriteOptions};
+use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
 
+use super::entries::entry_lines;
 use super::history::history_page;
+use super::pause::note_pause;
 use super::watch::command::fail_if_removed;
 use super::work::{Ttl, WorkOptions};
 use crate::confirm::confirm_takeover;
@@ -28,8 +29,12 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+Without a command, `quorumctl elect NAME` is a candidate too, and leads until it is interrupted.
+Only --list, --history and --observe look without changing anything.
+
 Examples:
   quorumctl elect reports --value web1:8080 -- ./worker
+  quorumctl elect reports --list
   quorumctl elect reports --observe
   quorumctl elect reports --history")]
 pub(crate) struct Elect {
@@ -54,7 +59,8 @@ pub(crate) struct Elect {
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     #[arg(conflicts_with_all = ["list", "resign"])]
     pub(crate) observe: bool,
-    /// List the leader and the candidates of this election, or of all elections
+    /// List the leader and the candidates of this election, or of all elections, without becoming
+    /// a candidate
     #[arg(long, conflicts_with = "resign")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
     list: bool,
@@ -80,11 +86,13 @@ impl Elect {
         };
 
         if self.list || self.history {
-            let view = session.client.election(&name).await;
+            let view = session.client.listed_election(&name).await;
             let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
             let text = match self.history {
                 true => {
-                    let leader = view.leader.clone().map(Into::into);
+                    // `timed` marks a leader in steps, whose leadership has no planned end.
+                    let mut leader = view.leader.clone();
+                    leader.iter_mut().for_each(|it| it.timed = None);
                     history_page(leader.as_slice(), view.history.as_deref().unwrap_or(&[]))
                 }
                 false => page(&view),
@@ -120,23 +128,13 @@ impl Elect {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.elections().await?;
+    let response = session.client.full_elections().await?;
     session.output.print_pages(&response, response.elections.iter().map(page))?;
     // A paused election has no candidates, and so is not in the list.
     for paused in Paused::all(&session.client).await.unwrap_or_default() {
         print_note(&paused.line());
     }
     Ok(SUCCESS)
-}
-
-/// Mentions the pause of an election, if the access rules show it.
-async fn note_pause(session: &Session, election: &[u8]) {
-    for name in [Some(election), election.strip_prefix(b"service/")].into_iter().flatten() {
-        if let Ok(Some(pause)) = session.client.get(pause_key(name)).await {
-            let note = escaped(&pause.value.unwrap_or_default());
-            print_note(&format!("\"{}\" is paused {note}", escaped(name)));
-        }
-    }
 }
 
 /// Prints each new leader until interrupted. Reconnects when the connection breaks.
@@ -201,9 +199,11 @@ fn leader_line(leader: Option<&Place>) -> String {
     leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", place_line(place)))
 }
 
-fn page(view: &ElectionView) -> String {
-    let mut lines = vec![escaped(&view.name), format!("  {}", leader_line(view.leader.as_ref()))];
-    lines.extend(view.candidates.iter().map(|place| format!("  candidate: {}", place_line(place))));
+fn page(view: &FullElectionView) -> String {
+    let show = |role, entry: &MaybeTimed<Place>| entry_lines(role, &place_line(&entry.view), entry);
+    let leader = view.leader.as_ref().map(|leader| show("leader", leader));
+    let mut lines = vec![escaped(&view.name), leader.unwrap_or_else(|| "  no leader".to_owned())];
+    lines.extend(view.candidates.iter().map(|candidate| show("candidate", candidate)));
     lines.join("\n")
 }
 
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn an_election_is_shown_with_its_leader_and_candidates() {
-        let view: ElectionView = serde_json::from_str(
+        let view: FullElectionView = serde_json::from_str(
             r#"{"name":"e",
                 "leader":{"value":"h:80","token":3,"lease":"2","node":"n1","pid":4,"uid":0},
                 "candidates":[{"value":"","token":5,"lease":"4","node":"n2","pid":6,"uid":0}],

@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use quorumd_base::AgentName;
-use quorumd_client::messages::{MaybeTimed, Timed};
+use quorumd_client::messages::{FullLockView, MaybeTimed, Remark, Timed};
 use quorumd_client::{EndReason, PastHolder, Place};
 use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::escaped;
 
+use super::entries::NO_COMMAND;
 use crate::output::table;
 
 /// Stands for a former member whose name is forgotten.
 const REMOVED: &str = "a removed node";
+/// A single timed lock that runs out may only have been slow.
+const UNRELEASED_TURNS_MIN: usize = 2;
 
 /// Returns `@RULE` for the host of an agent. Lists show that in place of the rule's user id.
 pub(crate) fn agent_rule(host: Option<&str>) -> Option<String> {
@@ -25,20 +28,46 @@ pub(crate) fn history_page(holders: &[MaybeTimed<Place>], past: &[PastHolder]) -
         return "no holders are on record".to_owned();
     }
     let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
-    rows.extend(holders.iter().rev().map(|MaybeTimed { view: place, timed, .. }| {
-        let since = place.since_ms.map(time).unwrap_or_default();
+    rows.extend(holders.iter().rev().map(|entry| {
+        let MaybeTimed { view: place, timed, .. } = entry;
+        let since = place.since_ms.or(entry.joined_ms).map(time).unwrap_or_default();
         let holder = holder(place.node.as_deref().unwrap_or(REMOVED), place.pid, place.uid);
         let until = timed.and_then(|it| it.ends_at_ms).map_or_else(|| "now".to_owned(), time);
-        let end = timed.map(|it| format!("still held, timed{}", expiry(it))).unwrap_or_default();
+        let end = match timed {
+            Some(timed) => format!("still held, timed{}", expiry(*timed)),
+            None if entry.no_command => format!("still held, {NO_COMMAND}"),
+            None => String::new(),
+        };
         vec![holder, since, until, end, escaped(place.info.as_bytes())]
     }));
     rows.extend(past.iter().map(|past| {
         let holder = holder(host_of(past), past.pid, Some(past.uid));
         let since = time(past.since_ms);
         let until = time(past.until_ms);
-        vec![holder, since, until, reason(past), escaped(past.info.as_bytes())]
+        let unreleased = if Remark::has_run_out(past) { ", but was never released" } else { "" };
+        vec![holder, since, until, reason(past) + unreleased, escaped(past.info.as_bytes())]
     }));
     table(&rows)
+}
+
+/// Names a process that lets one turn after the other run out, and still has entries in the queue.
+pub(crate) fn unreleased_note(lock: &FullLockView) -> Option<String> {
+    let history = lock.history.as_deref()?;
+    let last = history.first()?;
+    let process = (&last.node, Some(last.pid?));
+
+    let is_unreleased = |it: &&PastHolder| (&it.node, it.pid) == process && Remark::has_run_out(it);
+    let turns = history.iter().take_while(is_unreleased).count();
+    let entries = lock.holders.iter().chain(&lock.waiters);
+    let left = entries.filter(|it| (&it.view.node, it.view.pid) == process).count();
+
+    (turns >= UNRELEASED_TURNS_MIN && left > 0).then(|| {
+        format!(
+            "{} has not released the lock in its last {turns} turns, and has {left} more in the \
+             queue: unless it always lets the lock run out, that process hangs",
+            holder(host_of(last), last.pid, Some(last.uid))
+        )
+    })
 }
 
 /// Says that a lock is timed, and when it ends if that is known.
@@ -85,6 +114,8 @@ pub(crate) fn reason(past: &PastHolder) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -103,5 +134,29 @@ n1 pid 4 uid 0              1970-01-01T00:02:00Z  now                           
 n2 uid 0                    1970-01-01T00:01:00Z  1970-01-01T00:01:59Z  ended by n3 uid 5
 a removed node pid 8 uid 0  1970-01-01T00:00:00Z  1970-01-01T00:01:00Z  host lost";
         assert_eq!(history_page(&holders, &past), wanted);
+    }
+
+    #[test]
+    fn only_a_process_that_keeps_missing_its_turns_is_named() {
+        // Each turn is a pid, with `!` if it ran out. The newest is the first.
+        for (turns, waiter, is_named) in [
+            ("4! 4! 5", 4, true),
+            ("4! 4!", 5, false),
+            ("4! 5! 4!", 4, false),
+            ("4! 4 4!", 4, false),
+            ("4 4! 4!", 4, false),
+        ] {
+            let past = |turn: &str| {
+                let end = if turn.ends_with('!') { "expired" } else { "released" };
+                json!({"token": 1, "node": "n1", "pid": turn[..1].parse::<u32>().unwrap(),
+                    "uid": 0, "info": "", "since_ms": 0, "until_ms": 0, "end": end,
+                    "cause": turn.ends_with('!').then_some("ended on time")})
+            };
+            let lock = json!({"name": "l", "slots": 1,
+                "waiters": [{"token": 2, "lease": "2", "node": "n1", "pid": waiter}],
+                "history": Vec::from_iter(turns.split(' ').map(past))});
+            let note = unreleased_note(&serde_json::from_value(lock).unwrap());
+            assert_eq!(note.is_some(), is_named, "{turns}: {note:?}");
+        }
     }
 }

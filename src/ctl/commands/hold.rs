@@ -11,7 +11,7 @@ use quorumd_supervisor::reporter::Reporter;
 use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
 use serde::Serialize;
 
-use crate::hints::{hint_at_campaign, hint_at_subcommand};
+use crate::hints::{hint_at_acquisition, hint_at_campaign, hint_at_holders, hint_at_subcommand};
 use crate::session::Session;
 
 /// The state of a holder or waiter, as it is printed.
@@ -49,18 +49,36 @@ pub(super) async fn hold_until_interrupted(
             hint_at_campaign(name);
             hint_at_subcommand("elect", name);
         }
-        HoldRequest::Lock(_) => hint_at_subcommand("lock", name),
+        HoldRequest::Lock(_) => {
+            hint_at_acquisition(name);
+            hint_at_subcommand("lock", name);
+        }
     }
 
     let mut signals = Signals::listen()?;
     let reporter = Reporter::start();
-    let mut acquiring = request.place(&session.client, name);
-    acquiring.enter().await?;
+    let mut acquiring = request.place(&session.client, name).without_command();
+
+    // Only the first response is explained. With `--wait 0s`, that is a refusal.
+    let mut is_first = true;
+    let mut hint = |holders: &[Place]| {
+        if std::mem::take(&mut is_first) {
+            hint_at_holders(name, holders);
+        }
+    };
+    if let Err(error) = acquiring.enter().await {
+        if let Some(holders) = error.problem().and_then(|problem| problem.holders.as_deref()) {
+            hint(holders);
+        }
+        return Err(error.into());
+    }
+
     let mut hold = loop {
         tokio::select! {
             turn = next_turn(&mut acquiring, &reporter) => match turn? {
                 Turn::Held(hold) => break hold,
                 Turn::Waiting { position, holders } => {
+                    hint(&holders);
                     let printed_state = PrintedState::Waiting { position, holders: &holders };
                     session.output.print(&printed_state, printed_state.line())?;
                 }
@@ -70,6 +88,8 @@ pub(super) async fn hold_until_interrupted(
             }
         }
     };
+
+    hint(&[]);
 
     let mut last = None;
     loop {

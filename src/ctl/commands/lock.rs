@@ -1,4 +1,4 @@
-//! `quorumctl lock`: runs a command while holding a lock, or shows who holds it.
+//! `quorumctl lock`: runs a command while holding a lock, or lists its holders.
 
 #[cfg(test)]
 mod lock_scene;
@@ -16,9 +16,11 @@ use quorumd_client::{AcquireOptions, Mode, Place, WriteOptions};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
-use quorumd_support::terminal::escaped;
+use quorumd_support::terminal::{escaped, print_note};
 
-use super::history::{history_page, timed_text};
+use super::entries::entry_lines;
+use super::history::{history_page, timed_text, unreleased_note};
+use super::pause::note_pause;
 use super::work::{Ttl, WorkOptions};
 use crate::confirm::confirm_takeover;
 use crate::output::bytes_of;
@@ -26,10 +28,13 @@ use crate::session::{Session, duration};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+Without a command, `quorumctl lock NAME` acquires the lock too, and holds it until it is
+interrupted. Only --list and --history look without changing anything.
+
 Examples:
   quorumctl lock nightly -- ./backup.sh
   quorumctl lock nightly --wait 0s -- ./backup.sh
-  quorumctl lock --list
+  quorumctl lock nightly --list
   quorumctl lock nightly --history")]
 pub(crate) struct Lock {
     /// Name of the lock
@@ -51,7 +56,7 @@ pub(crate) struct Lock {
     /// Free-form description, visible to other users
     #[arg(long)]
     info: Option<String>,
-    /// List the holders and waiters of this lock, or of all locks
+    /// List the holders and waiters of this lock, or of all locks, without acquiring it
     #[arg(long, conflicts_with_all = ["command", "unit", "as_unit", "release"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     list: bool,
@@ -114,15 +119,20 @@ async fn list(session: &Session) -> Result<u8, Failure> {
 }
 
 async fn view(session: &Session, name: &[u8]) -> Result<u8, Failure> {
-    let view = session.client.full_lock_view(name).await?;
+    let view = session.client.listed_lock(name).await?;
     session.output.print(&view, page(&view))?;
+    note_pause(session, name).await;
     Ok(SUCCESS)
 }
 
 async fn history(session: &Session, name: &[u8]) -> Result<u8, Failure> {
-    let view = session.client.full_lock_view(name).await?;
+    let view = session.client.listed_lock(name).await?;
     let past = view.history.as_deref().unwrap_or_default();
     session.output.print(&view, history_page(&view.holders, past))?;
+    if let Some(note) = unreleased_note(&view) {
+        print_note(&note);
+    }
+    note_pause(session, name).await;
     Ok(SUCCESS)
 }
 
@@ -133,8 +143,8 @@ fn page(view: &FullLockView) -> String {
     };
     let slots = if view.slots == 1 { String::new() } else { format!(" ({} slots)", view.slots) };
     let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
-    lines.extend(view.holders.iter().map(|place| format!("  held: {}", line(place))));
-    lines.extend(view.waiters.iter().map(|place| format!("  waiting: {}", line(place))));
+    lines.extend(view.holders.iter().map(|it| entry_lines("held", &line(it), it)));
+    lines.extend(view.waiters.iter().map(|it| entry_lines("waiting", &line(it), it)));
     if view.holders.is_empty() {
         lines.push("  free".to_owned());
     }

@@ -9,6 +9,7 @@ pub(super) mod ca;
 pub(super) mod cluster;
 pub(super) mod diagnosis;
 pub(super) mod elect;
+pub(crate) mod entries;
 pub(super) mod files;
 pub(super) mod history;
 mod hold;

@@ -112,6 +112,16 @@ impl Pause {
     }
 }
 
+/// Mentions the pause of a lock or an election, if the access rules show it.
+pub(super) async fn note_pause(session: &Session, queue: &[u8]) {
+    for name in [Some(queue), queue.strip_prefix(b"service/")].into_iter().flatten() {
+        if let Ok(Some(pause)) = session.client.get(pause_key(name)).await {
+            let note = escaped(&pause.value.unwrap_or_default());
+            print_note(&format!("\"{}\" is paused {note}", escaped(name)));
+        }
+    }
+}
+
 /// Waits until the queues have no holders, and says for whom.
 async fn until_stopped(client: &Client, queues: &[Queue], name: &[u8]) {
     let stopped = || async {

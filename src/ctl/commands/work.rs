@@ -37,6 +37,7 @@ pub(crate) struct WorkOptions {
     #[arg(long, requires = "command")]
     restart: bool,
     /// Command to run as the holder or leader; it is stopped before another caller can take over
+    /// [default: run nothing, and stay the holder or leader until interrupted]
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
     #[command(flatten)]

@@ -8,15 +8,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use quorumd_client::messages::health::{HealthProblem, Severity, problems};
-use quorumd_client::messages::{FullLocksAnswer, MaybeTimed, Timed};
+use quorumd_client::messages::{FullElectionsAnswer, FullLocksAnswer, MaybeTimed, Timed};
 use quorumd_client::{
-    ElectionsAnswer, Error, LeaseView, LeasesAnswer, MemberRole, MemberView, Mode, Place,
-    ServiceView, ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
+    Error, LeaseView, LeasesAnswer, MemberRole, MemberView, Mode, Place, ServiceView,
+    ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
 };
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
 use super::own_records::describe;
+use crate::commands::entries::NO_COMMAND;
+use crate::commands::history::agent_rule;
 use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
 use crate::session::ADDRESS_PREFIX;
 
@@ -31,7 +33,7 @@ pub const PREVIEW_CHARS_MAX: usize = 120;
 pub struct Responses {
     pub status: StatusAnswer,
     pub locks: Result<FullLocksAnswer, Error>,
-    pub elections: Result<ElectionsAnswer, Error>,
+    pub elections: Result<FullElectionsAnswer, Error>,
     pub leases: Result<LeasesAnswer, Error>,
     /// `None` if the daemon is of an older version, or refuses.
     pub services: Option<ServicesAnswer>,
@@ -96,10 +98,13 @@ pub struct QueueRow {
 pub struct HolderRow {
     /// The host and the process.
     pub owner: String,
+    /// The user's id, or `@RULE` behind an agent.
+    pub user: String,
     pub token: u64,
-    /// How long it has held, such as `12s`. Empty for shared holders.
+    /// How long it has held, such as `12s`. For a shared holder: since it has joined the queue.
     pub held_for: String,
-    /// The description or the published value, after `shared` and the end of a timed lock.
+    /// The description or the published value, after `shared`, `no command` and the end of a timed
+    /// lock.
     pub info: String,
     /// Replaces `info` while values are hidden.
     pub info_without_value: String,
@@ -209,10 +214,9 @@ impl Observations {
             });
         }
         for election in elections.iter().flat_map(|response| &response.elections) {
-            let leader = election.leader.clone().map(MaybeTimed::from);
             let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
             let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
-            let row = self.queue(kind, name, leader.as_slice(), &mut holders, clock);
+            let row = self.queue(kind, name, election.leader.as_slice(), &mut holders, clock);
             overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
         }
         self.replace_holders(holders, now);
@@ -246,7 +250,8 @@ impl Observations {
     ) -> QueueRow {
         let name = preview(name, PREVIEW_CHARS_MAX);
         let mut rows = Vec::new();
-        for MaybeTimed { view: place, timed, .. } in places {
+        for entry in places {
+            let MaybeTimed { view: place, timed, .. } = entry;
             let owner = owner(place.node.as_deref(), place.pid);
             let subject = self.held.remove(&place.token).unwrap_or_else(|| {
                 let subject = format!("{kind} {name}");
@@ -256,7 +261,8 @@ impl Observations {
                 subject
             });
             holders.insert(place.token, subject);
-            let held_for = place.since_ms.map(|since| now_ms.saturating_sub(since));
+            let since_ms = place.since_ms.or(entry.joined_ms);
+            let held_for = since_ms.map(|since| now_ms.saturating_sub(since));
             let held_for =
                 held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
 
@@ -266,10 +272,11 @@ impl Observations {
             let end = timed.map(|timed| countdown(timed, now_ms));
             rows.push(HolderRow {
                 owner,
+                user: user(place),
                 token: place.token,
                 held_for,
-                info: info(place, end.clone(), value),
-                info_without_value: info(place, end, public_value),
+                info: info(entry, end.clone(), value),
+                info_without_value: info(entry, end, public_value),
             });
         }
         QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
@@ -401,6 +408,11 @@ fn owner(node: Option<&str>, pid: Option<u32>) -> String {
     pid.map_or_else(|| node.to_owned(), |pid| format!("{node}, process {pid}"))
 }
 
+fn user(place: &Place) -> String {
+    let uid = place.uid.map(|uid| uid.to_string());
+    agent_rule(place.node.as_deref()).or(uid).unwrap_or_default()
+}
+
 /// Says when a timed lock ends. One that outlasts its granted time waits for its lease to expire.
 fn countdown(timed: Timed, now_ms: u64) -> String {
     let left = |at_ms: u64| age(Duration::from_millis(at_ms.saturating_sub(now_ms)));
@@ -411,12 +423,14 @@ fn countdown(timed: Timed, now_ms: u64) -> String {
     }
 }
 
-fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
+fn info(entry: &MaybeTimed<Place>, end: Option<String>, value: Option<&[u8]>) -> String {
+    let place = &entry.view;
+    let no_command = entry.no_command.then(|| NO_COMMAND.to_owned());
     let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
     let texts = [value.unwrap_or_default(), place.info.as_bytes()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());
     let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
-    shared.into_iter().chain(end).chain(texts).collect::<Vec<_>>().join(", ")
+    shared.into_iter().chain(no_command).chain(end).chain(texts).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.

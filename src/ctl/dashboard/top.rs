@@ -123,7 +123,7 @@ impl Page {
         self.add_list(&head, members, Overflow::Cut, "no members");
 
         let queues = overview.queues.iter().flat_map(|it| queue_cells(it, values)).collect();
-        let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO"];
+        let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO", "USER"];
         self.add_list(&head, queues, Overflow::Cut, "no locks or elections to show");
 
         let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
@@ -262,7 +262,7 @@ fn queue_cells(queue: &QueueRow, values: Values) -> Vec<Row> {
             Values::Hidden => &holder.info_without_value,
             Values::Shown => &holder.info,
         };
-        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, info];
+        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, info, &holder.user];
         (Style::Plain, cells.map(str::to_owned).to_vec())
     };
     queue.holders.iter().enumerate().map(row).collect()
@@ -362,6 +362,7 @@ v: show values    q: quit    lines that do not fit: 10
         };
         let holder = |token| HolderRow {
             owner: format!("n1, process {token}"),
+            user: "0".to_owned(),
             token,
             held_for: "3s".to_owned(),
             info: String::new(),
@@ -403,9 +404,9 @@ MEMBER  ROLE    CONNECTION  LAG  ADDRESS
 n1      leader  this node   0    h:1
 n2      voter   lost             h:1
 
-LOCK OR ELECTION  HELD BY        FOR  TOKEN  WAITING  INFO
-lock l            n1, process 4  3s   4      1
-                  n1, process 5  3s   5
+LOCK OR ELECTION  HELD BY        FOR  TOKEN  WAITING  INFO  USER
+lock l            n1, process 4  3s   4      1              0
+                  n1, process 5  3s   5                     0
 
 no lease is at risk
 

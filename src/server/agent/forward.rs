@@ -25,7 +25,7 @@ use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::encode;
 use crate::sidecar::http::stream::Body;
-use crate::sidecar::protocol::{GRANTS_PATH, SURVEY_HEADER, write_header};
+use crate::sidecar::protocol::{GRANTS_PATH, PID_HEADER, SURVEY_HEADER, write_header};
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The longest wait for a member. With the time until a silent one is given up, a long poll ends
@@ -84,6 +84,13 @@ impl Call {
         let new = value.map(|value| format!("{name}={value}"));
         let others = self.query.split('&').filter(|part| part.split('=').next() != Some(name));
         self.query = Vec::from_iter(others.chain(new.as_deref())).join("&");
+    }
+
+    /// Tells the member which process to show in lists.
+    pub(super) fn name_process(&mut self, pid: Option<u32>) {
+        if let Some(pid) = pid {
+            write_header(&mut self.headers, PID_HEADER, &pid);
+        }
     }
 
     pub(super) fn duration(&self, name: &str) -> Result<Option<Span>, ApiError> {

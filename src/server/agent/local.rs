@@ -315,7 +315,7 @@ impl Agent {
     }
 
     /// Treats a request as the table of routes says.
-    async fn relay(&self, caller: &Caller, call: Call) -> Result<Reply, ApiError> {
+    async fn relay(&self, caller: &Caller, mut call: Call) -> Result<Reply, ApiError> {
         let Self { uplink, grants, workers } = self;
         let linger = &grants.linger;
         let (relay, name) = call.relay();
@@ -323,6 +323,9 @@ impl Agent {
         if matches!(relay, Relay::Step | Relay::Lock | Relay::Lease | Relay::Renew) {
             grants.requested.notify_one();
             grants.files.mark_as_used().await;
+        }
+        if relay == Relay::Lease {
+            call.name_process(caller.pid);
         }
         match relay {
             Relay::Alive => Ok(plain("ok\n")),

@@ -123,6 +123,7 @@ pub(super) async fn respond(
 
     let pid = &workers.named_by(caller, &Params::parse(call.param("pid"), &["pid"])?)?;
     call.set_param("pid", None);
+    call.name_process(pid.or_caller(caller));
     let key = call.headers.get(IDEMPOTENCY_KEY).filter(|_| token.is_none());
     let attempt = key.map(|key| (name.to_owned(), key.clone()));
     let (number, owed) = locks.begin(name, token, attempt);

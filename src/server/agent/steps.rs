@@ -151,6 +151,7 @@ pub(super) async fn respond(
     let step = requested_step(&params)?;
     let patience = params.timeout()?;
     let pid = workers.named_by(caller, &params)?;
+    call.name_process(pid.or_caller(caller));
     let is_settled = timeout(patience.as_duration(), candidates.until_not_leaving(&local)).await;
     is_settled.map_err(|_| file_error(NO_RESPONSE.to_owned()))?;
     let (mut request, need) = candidates.begin(local, &mut call, &pid, step)?;

@@ -47,6 +47,8 @@ pub const GIVEN_UP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-g
 pub const SURVEY_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-survey");
 /// Marks the response that a timed lock has ended, unlike the one that a user has removed a waiter.
 pub const GONE_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-gone");
+/// The caller's process in the agent's PID namespace, in a request that may create a lease.
+pub const PID_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-pid");
 /// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
 pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
 

@@ -65,6 +65,14 @@ impl NamedPid {
         }
     }
 
+    /// Returns the process that lists show: the named one, or else the caller.
+    pub fn or_caller(&self, caller: &Caller) -> Option<u32> {
+        match self {
+            Self::Absent | Self::Ignored(_) => caller.pid,
+            Self::Watched(watch) => Some(watch.process.pid()).filter(|pid| *pid > 0),
+        }
+    }
+
     /// Returns who relies on a grant to this request, without a number and a deadline.
     pub fn owner(&self) -> Owner {
         let process = match self {

@@ -107,7 +107,6 @@ impl<'a> Runner<'a> {
     fn masked_field(&self, key: &str, value: Value) -> Value {
         match (&value, value.as_u64()) {
             (_, Some(_)) if VOLATILE.contains(&key) => "#".into(),
-            (Value::Null, _) if key == "pid" && differs("callers") => "#".into(),
             (_, Some(0)) => value,
             (_, Some(number)) if REVISIONS.contains(&key) => self.revision(number).into(),
             (_, Some(_)) if TIMES.contains(&key) => "#".into(),

@@ -8,6 +8,7 @@ pub mod files_together;
 pub mod habits;
 pub mod key_log;
 pub mod least_rights;
+mod looking;
 pub mod odd_input;
 pub mod publish;
 pub mod reboot;

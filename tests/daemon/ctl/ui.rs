@@ -432,6 +432,7 @@ fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
     let mut first = request_lock(&cluster, watched, HOSTILE);
     until_line(&mut first, "held");
     browser.until_shown("#queues", HOSTILE);
+    browser.until_shown("#queues", &format!("process {}, user ", std::process::id()));
     let mut second = request_lock(&cluster, other, "the second holder");
     until_line(&mut second, "waiting");
     drop(first);

@@ -19,10 +19,14 @@ use quorumd_supervisor::unit::failed_start_warnings;
 use quorumd_support::terminal::print_note;
 
 use crate::commands::work::NotesOption;
+use crate::hints::hint_at_supervision;
 use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+This command makes this host a candidate, and may start the service here. To only see where the
+service runs, use `quorumctl services NAME`.
+
 The unit quorumd-service@NAME runs this command. Every setting in the file is optional:
 
   units: [srv-data.mount, postgresql@15-main]
@@ -79,6 +83,7 @@ pub(crate) async fn run_file(
     path: &Path,
     notes: Option<PathBuf>,
 ) -> Result<u8, Failure> {
+    hint_at_supervision(&id);
     let result =
         async { run_service(&session.client, &id, &read_file(id.kind, path)?, notes).await };
     let result = result.await;

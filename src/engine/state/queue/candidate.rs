@@ -22,7 +22,7 @@ pub struct Candidacy {
     pub identity: String,
     /// The time to live that the lease needs while the candidate leads.
     pub ttl: Span,
-    /// The process that sent the request, if it is the candidate.
+    /// The process that lists show.
     pub pid: Option<u32>,
     /// The user that sent the request.
     pub uid: u32,

@@ -1,17 +1,21 @@
 //! Turns keys, queue entries and members into the JSON that several resources show.
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, NodeId};
+use quorumd_base::{LeaseId, NodeId, Revision};
 use quorumd_client::messages::{
     EndReason as EndReasonView, HexId, Incarnation, MaybeTimed, MemberRole, MemberView,
-    Mode as ModeView, PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange, Timed,
+    Mode as ModeView, PastHolder, Place, Record as RecordView, Remark, Revoker, RoleAfterChange,
+    Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
     EndReason, Hold, HoldEnd, Lease, LeaseKind, Mode, QueueEntry, QueueKind, QueueName, Record,
+    queue_key,
 };
 
 use crate::node::NodeStatus;
+use crate::sidecar::http::params::Params;
+use crate::sidecar::http::problem::ApiError;
 
 /// Returns a record as the API shows it.
 pub fn record_view(record: &Record) -> RecordView {
@@ -45,7 +49,8 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
         uid: lease.map(|lease| lease.uid),
         info: match kind {
             QueueKind::Barrier | QueueKind::Election => {
-                lease.map(|lease| lease.info.clone()).unwrap_or_default()
+                let info = lease.map_or("", |lease| &lease.info);
+                Remark::of_no_command(info).unwrap_or(info).to_owned()
             }
             QueueKind::Lock => text(&entry.value),
         },
@@ -64,10 +69,56 @@ pub fn timed_view(lease: &Lease) -> Option<Timed> {
     matches!(lease.kind(), LeaseKind::Timed).then(|| end.unwrap_or_default())
 }
 
-/// Adds to a queue entry whether it is a timed lock.
-pub fn with_timed(view: &View, entry: Place) -> MaybeTimed<Place> {
-    let timed = view.machine.lease(LeaseId(entry.lease.0)).and_then(timed_view);
-    MaybeTimed::new(entry, timed)
+/// Returns true if `quorumctl` has this lease without a command.
+pub fn has_no_command(lease: &Lease) -> bool {
+    Remark::of_no_command(&lease.info).is_some()
+}
+
+/// Returns the description of a lease or a past holder, which have no field `no_command`.
+pub fn description(stored: &str) -> String {
+    match Remark::of_no_command(stored) {
+        Some("") => "no command".to_owned(),
+        own => own.unwrap_or(stored).to_owned(),
+    }
+}
+
+/// Adds to a queue entry what its lease says about it.
+pub fn full_entry(view: &View, entry: Place) -> MaybeTimed<Place> {
+    let lease = view.machine.lease(LeaseId(entry.lease.0));
+    let mut entry = MaybeTimed::new(entry, lease.and_then(timed_view));
+    entry.no_command = lease.is_some_and(has_no_command);
+    entry
+}
+
+/// Whether a response says when queue entries have joined. That takes a lookup for each waiter,
+/// and supervisors read their queue after every change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinTimes {
+    Omitted,
+    Shown,
+}
+
+impl JoinTimes {
+    pub fn of(params: &Params<'_>) -> Result<Self, ApiError> {
+        Ok(if params.flag("joined")? { Self::Shown } else { Self::Omitted })
+    }
+
+    /// Completes an entry of `queue` for a list.
+    pub fn describe(self, view: &View, queue: &QueueName, entry: Place) -> MaybeTimed<Place> {
+        let mut entry = full_entry(view, entry);
+        if self == Self::Shown && entry.view.since_ms.is_none() {
+            entry.joined_ms = joined_ms(view, queue, &entry.view);
+        }
+        entry
+    }
+}
+
+/// Returns the time of the first version of an entry's key, unless a compaction has removed it.
+fn joined_ms(view: &View, queue: &QueueName, entry: &Place) -> Option<u64> {
+    let mode = if entry.mode == Some(ModeView::Shared) { Mode::Shared } else { Mode::Exclusive };
+    let key = queue_key(queue, LeaseId(entry.lease.0), mode);
+    let first = view.machine.key_log(&key, Revision(entry.token)).next()?;
+    Some(first.author?.at.0)
 }
 
 /// Returns the past holders of a lock, or the past leaders of an election.
@@ -79,7 +130,7 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
             node: status.recorded_name(&view.machine, hold.node),
             pid: hold.pid,
             uid: hold.uid,
-            info: hold.info.clone(),
+            info: description(&hold.info),
             since_ms: hold.since.0,
             until_ms: at.0,
             end: match reason {

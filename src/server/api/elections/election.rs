@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Token, limits};
 use quorumd_client::messages::{
-    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, FullElectionView, MaybeTimed,
-    Place, ReleaseAnswer, Timed,
+    CampaignRequest, ElectionMessage, ElectionView, FullElectionView, FullElectionsAnswer,
+    MaybeTimed, Place, ReleaseAnswer, Timed,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -18,7 +18,7 @@ use quorumd_engine::watch::{Delivery, Filter, WatchEnd, WatchRequest};
 use tokio::time::Instant;
 
 use crate::api::context::scans::Extent;
-use crate::api::context::views::{entry_view, past_holders};
+use crate::api::context::views::{JoinTimes, entry_view, full_entry, past_holders};
 use crate::api::context::{Context, StreamSlot};
 use crate::api::keys::long_poll::{self, Awaited};
 use crate::api::queues::queue::{names, release_place, token};
@@ -33,7 +33,7 @@ use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::room::in_turn;
 use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 
-const READ_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch"];
+const READ_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "joined"];
 const POLL_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "wait_after", "epoch"];
 
 /// `POST /v1/elections/{name}`
@@ -98,6 +98,7 @@ pub(crate) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let is_poll = request.has_param("wait_after");
     let params = request.params(if is_poll { POLL_PARAMETERS } else { READ_PARAMETERS })?;
     let watch = params.flag("watch")?;
+    let times = JoinTimes::of(&params)?;
     if watch && is_poll {
         return Err(ApiError::invalid("\"watch\" and \"wait_after\" exclude each other"));
     }
@@ -119,7 +120,7 @@ pub(crate) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
         context.render(|view, status| {
             let mut election = election_view(view, status, &queue);
             election.history = Some(past_holders(view, status, &queue));
-            FullElectionView::new(election, |entry| mark_steps(view, entry))
+            FullElectionView::new(election, |it| mark_steps(view, times.describe(view, &queue, it)))
         })
     };
     Ok(in_turn(&account, encode).await)
@@ -128,21 +129,25 @@ pub(crate) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
 /// `GET /v1/elections`
 pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more, _turn) = names(context, request, QueueKind::Election).await?;
+    let (names, more, times, _turn) = names(context, request, QueueKind::Election).await?;
     let encode = || {
-        context.render(|view, status| ElectionsAnswer {
-            elections: names.iter().map(|name| election_view(view, status, name)).collect(),
-            more,
-            revision: view.machine.revision().get(),
+        context.render(|view, status| {
+            let election = |name| {
+                let election = election_view(view, status, name);
+                FullElectionView::new(election, |entry| times.describe(view, name, entry))
+            };
+            let elections = names.iter().map(election).collect();
+            FullElectionsAnswer::new(elections, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)
 }
 
-fn mark_steps(view: &View, entry: Place) -> MaybeTimed<Place> {
-    let lease = view.machine.lease(LeaseId(entry.lease.0));
+fn mark_steps(view: &View, mut entry: MaybeTimed<Place>) -> MaybeTimed<Place> {
+    let lease = view.machine.lease(LeaseId(entry.view.lease.0));
     let leads_in_steps = lease.is_some_and(|lease| lease.kind().is_claimed());
-    MaybeTimed::new(entry, leads_in_steps.then(Timed::default))
+    entry.timed = leads_in_steps.then(Timed::default);
+    entry
 }
 
 /// Leaves out the candidates, because each of them may be polling.
@@ -156,7 +161,7 @@ fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> FullEle
         history: None,
         revision: machine.revision().get(),
     };
-    let mut election = FullElectionView::new(election, |entry| mark_steps(view, entry));
+    let mut election = FullElectionView::new(election, |it| mark_steps(view, full_entry(view, it)));
     election.epoch = Some(machine.epoch().get());
     election
 }

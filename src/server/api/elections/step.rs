@@ -16,6 +16,7 @@ use super::candidate::{NamedCandidate, release_entry};
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
 use crate::api::queues::agent_grants::owner_of;
+use crate::api::queues::new_lease::listed_pid;
 use crate::api::queues::taken_names::name_service;
 use crate::api::rights::permit::{AccessPermit, use_queue};
 use crate::api::rights::split::check_not_split;
@@ -88,6 +89,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let mut step = step_request(&request.caller, &candidate, &params)?;
     let pid = context.workers.named_by(&request.caller, &params)?;
     step.worker = pid.worker();
+    step.candidacy.pid = listed_pid(context, &request, &pid);
     let owner = step.worker.map(|_| pid.owner()).or_else(|| owner_of(context, &request));
     step.candidacy.owner = owner.map(Box::new);
     context.check_value(&step.candidacy.value)?;
@@ -124,16 +126,13 @@ fn step_request(
     params: &Params<'_>,
 ) -> Result<StepRequest, ApiError> {
     let step = requested_step(params)?;
-    let (pid, info) = match &candidate.id {
-        Some(id) => (None, format!("id={id}")),
-        None => (caller.pid, String::new()),
-    };
+    let info = candidate.id.as_ref().map(|id| format!("id={id}")).unwrap_or_default();
     let value = params.bytes("value");
     let candidacy = Candidacy {
         name: candidate.queue.name.clone(),
         identity: candidate.identity.clone(),
         ttl: step.ttl(),
-        pid,
+        pid: None,
         uid: caller.uid,
         info,
         value: value.clone().unwrap_or_default(),
@@ -407,12 +406,14 @@ impl Campaign<'_> {
         }
 
         let node = &self.context.node;
-        let Some(Place { node: Some(host), uid, pid, .. }) = leader(node, &self.candidate.queue)
+        let Some(Place { node: Some(host), uid, pid, info, .. }) =
+            leader(node, &self.candidate.queue)
         else {
             return ApiError::step_refused("it is not this candidate's turn");
         };
         let mut detail = format!("another candidate is first in the queue, on {host}");
-        let are_processes = self.candidate.id.is_none() && pid.is_some();
+        let are_processes =
+            self.candidate.id.is_none() && pid.is_some() && !info.starts_with("id=");
         if are_processes && host == node.status().name && uid == Some(self.uid) {
             detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
         }

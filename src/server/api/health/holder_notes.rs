@@ -62,6 +62,8 @@ fn describe<'a>(
 fn subject(Holder { queue, token, lease }: Holder<'_>) -> String {
     let kind = if queue.kind == QueueKind::Lock { "lock" } else { "election" };
     let name = String::from_utf8_lossy(&queue.name);
-    let who = lease.pid.map_or_else(|| format!("{:?}", lease.info), |pid| format!("process {pid}"));
+    // Several processes may use the `id` in a candidate's description.
+    let pid = lease.pid.filter(|_| lease.candidate().is_none() || lease.info.is_empty());
+    let who = pid.map_or_else(|| format!("{:?}", lease.info), |pid| format!("process {pid}"));
     format!("{kind} {name:?} (token {token}, user {}, {who})", lease.uid)
 }

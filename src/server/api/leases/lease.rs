@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::api::context::Context;
 use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::changes::Changes;
-use crate::api::queues::new_lease::{bind, follow_process, new_lease, target};
+use crate::api::queues::new_lease::{bind, follow_process, listed_pid, new_lease, target};
 use crate::api::queues::queue::release_entries;
 use crate::api::queues::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
 use crate::api::rights::permit::{AccessPermit, Requester};
@@ -29,6 +29,7 @@ use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 use crate::sidecar::http::{body, params};
+use crate::sidecar::workers::NamedPid;
 
 /// `POST /v1/leases`
 pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -37,12 +38,16 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let framing = Framing::of(&request.parts.headers);
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
 
+    let pid = listed_pid(context, &request, &NamedPid::Absent);
     let payload: GrantLeaseRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let bind = bind(context, payload.bind.unwrap_or(BindView::None), payload.pid)?;
     let target = target(&request.caller, bind, payload.pid)?;
     let ttl = payload.ttl.map(params::span);
-    let lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
+    let mut lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
+    if target.is_none() {
+        lease.pid = pid;
+    }
     let ttl = lease.ttl;
 
     let operation = Operation::GrantLease(lease);

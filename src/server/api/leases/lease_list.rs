@@ -11,7 +11,7 @@ use quorumd_engine::state::{Bind, Lease, StateMachine};
 use crate::api::context::Context;
 use crate::api::context::page::limit;
 use crate::api::context::scans::Extent;
-use crate::api::context::views::timed_view;
+use crate::api::context::views::{description, timed_view};
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -99,7 +99,7 @@ fn lease_view(
         node: status.recorded_name(machine, lease.node),
         pid: lease.pid,
         uid: lease.uid,
-        info: lease.info.clone(),
+        info: description(&lease.info),
         keys: Vec::new(),
     };
     MaybeTimed::new(view, timed_view(lease))

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::limits;
-use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
+use quorumd_client::messages::{
+    BarrierLeaveAnswer, BarrierRequest, BarrierView, FullBarrierView, FullBarriersAnswer,
+};
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use crate::api::context::Context;
-use crate::api::context::views::entry_view;
+use crate::api::context::views::{JoinTimes, entry_view};
 use crate::api::queues::new_lease::check_info;
 use crate::api::queues::queue::{self, names, requested_queue};
 use crate::api::queues::waiter::{self, Head, QueueRequest};
@@ -61,37 +63,42 @@ fn count(wanted: u32) -> Result<u32, ApiError> {
 /// `GET /v1/barriers/{name}`
 pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (queue, _turn) = requested_queue(context, request, QueueKind::Barrier).await?;
-    let encode = || context.render(|view, status| barrier_view(view, status, &queue));
+    let (queue, times, _turn) = requested_queue(context, request, QueueKind::Barrier).await?;
+    let encode = || context.render(|view, status| barrier_view(view, status, &queue, times));
     Ok(in_turn(&account, encode).await)
 }
 
 /// `GET /v1/barriers`
 pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more, _turn) = names(context, request, QueueKind::Barrier).await?;
+    let (names, more, times, _turn) = names(context, request, QueueKind::Barrier).await?;
     let encode = || {
-        context.render(|view, status| BarriersAnswer {
-            barriers: names.iter().map(|name| barrier_view(view, status, name)).collect(),
-            more,
-            revision: view.machine.revision().get(),
+        context.render(|view, status| {
+            let all = names.iter().map(|name| barrier_view(view, status, name, times)).collect();
+            FullBarriersAnswer::new(all, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)
 }
 
-fn barrier_view(view: &View, status: &NodeStatus, name: &QueueName) -> BarrierView {
+fn barrier_view(
+    view: &View,
+    status: &NodeStatus,
+    name: &QueueName,
+    times: JoinTimes,
+) -> FullBarrierView {
     let queue = view.machine.queue(name);
     let places = |entries: &[QueueEntry]| {
         entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
     };
-    BarrierView {
+    let barrier = BarrierView {
         name: name.name.clone(),
         count: queue.as_ref().map(|queue| queue.slots),
         waiting: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.waiters)),
         ready: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.holders)),
         revision: view.machine.revision().get(),
-    }
+    };
+    FullBarrierView::new(barrier, |entry| times.describe(view, name, entry))
 }
 
 /// `DELETE /v1/barriers/{name}?place=N`

@@ -8,7 +8,7 @@ use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
 use crate::api::context::Context;
-use crate::api::context::views::{entry_view, past_holders, with_timed};
+use crate::api::context::views::{JoinTimes, entry_view, past_holders};
 use crate::api::queues::new_lease::check_info;
 use crate::api::queues::queue::{names, release_place, requested_queue};
 use crate::api::queues::waiter::{self, Head, QueueRequest};
@@ -65,10 +65,10 @@ pub(super) fn slots_and_mode(request: &AcquireRequest) -> Result<(u32, Mode), Ap
 /// `GET /v1/locks/{name}`
 pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (queue, _turn) = requested_queue(context, request, QueueKind::Lock).await?;
+    let (queue, times, _turn) = requested_queue(context, request, QueueKind::Lock).await?;
     let encode = || {
         context.render(|view, status| {
-            let mut lock = lock_view(view, status, &queue);
+            let mut lock = lock_view(view, status, &queue, times);
             lock.history = Some(past_holders(view, status, &queue));
             lock
         })
@@ -76,11 +76,12 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     Ok(in_turn(&account, encode).await)
 }
 
-fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> FullLockView {
+fn lock_view(view: &View, status: &NodeStatus, name: &QueueName, times: JoinTimes) -> FullLockView {
     let mut lock = FullLockView::free(name.name.clone(), view.machine.revision().get());
     // The state has no queue for a lock without holders or waiters.
     if let Some(queue) = view.machine.queue(name) {
-        let render = |it: &QueueEntry| with_timed(view, entry_view(view, status, name.kind, it));
+        let render =
+            |it: &QueueEntry| times.describe(view, name, entry_view(view, status, name.kind, it));
         lock.slots = queue.slots;
         lock.holders = queue.holders.iter().map(render).collect();
         lock.waiters = queue.waiters.iter().map(render).collect();
@@ -91,10 +92,10 @@ fn lock_view(view: &View, status: &NodeStatus, name: &QueueName) -> FullLockView
 /// `GET /v1/locks`
 pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let account = request.account();
-    let (names, more, _turn) = names(context, request, QueueKind::Lock).await?;
+    let (names, more, times, _turn) = names(context, request, QueueKind::Lock).await?;
     let encode = || {
         context.render(|view, status| {
-            let locks = names.iter().map(|name| lock_view(view, status, name)).collect();
+            let locks = names.iter().map(|name| lock_view(view, status, name, times)).collect();
             FullLocksAnswer::new(locks, more, view.machine.revision().get())
         })
     };

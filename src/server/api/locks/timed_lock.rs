@@ -10,7 +10,7 @@ use quorumd_base::{Feature, Span, Token, limits};
 use quorumd_client::messages::{AcquireRequest, TimedLockAnswer};
 use quorumd_engine::replica::TimedRequest;
 use quorumd_engine::state::{
-    Acquire, Bind, Claim, Holder, IdempotencyKey, QueueKind, QueueName, WaitPolicy,
+    Acquire, Bind, Claim, Holder, IdempotencyKey, NewLease, QueueKind, QueueName, WaitPolicy,
 };
 
 use super::lock::slots_and_mode;
@@ -19,7 +19,7 @@ use crate::api::context::Context;
 use crate::api::queues::agent_grants::{
     entry_gone, owner_of, refuse_pid, with_agent_headers, worker_of,
 };
-use crate::api::queues::new_lease::new_lease;
+use crate::api::queues::new_lease::{listed_pid, new_lease};
 use crate::api::queues::taken_names::name_service;
 use crate::api::rights::permit::{Requester, use_queue};
 use crate::api::rights::split::check_not_split;
@@ -50,11 +50,12 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let agents_worker = worker_of(context, &request);
     let agents_owner = owner_of(context, &request);
     let mut pid = context.workers.named_by(&request.caller, &params)?;
+    let listed_pid = listed_pid(context, &request, &pid);
 
     let account = request.account();
     let payload = body::json(request.body, context.options.request_bytes_max).await?;
     account.release_body();
-    let entry = queue_entry(&request.caller, queue.clone(), payload)?;
+    let entry = queue_entry(&request.caller, listed_pid, queue.clone(), payload)?;
     let mut timed = TimedRequest::new(entry, idempotency.clone(), length, wait, arrived);
     timed.worker = agents_worker;
     timed.owner = agents_owner;
@@ -88,6 +89,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
 
 fn queue_entry(
     caller: &Caller,
+    pid: Option<u32>,
     queue: QueueName,
     payload: AcquireRequest,
 ) -> Result<Acquire, ApiError> {
@@ -101,7 +103,7 @@ fn queue_entry(
         ));
     };
 
-    let lease = new_lease(caller, None, Bind::None, info, None)?;
+    let lease = NewLease { pid, ..new_lease(caller, None, Bind::None, info, None)? };
     let value = Bytes::from(lease.info.clone());
     let holder = Holder::New(lease);
     Ok(Acquire { queue, holder, slots, mode, value, wait_policy: WaitPolicy::Try })

@@ -11,6 +11,9 @@ use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, ProcessIdentity, TargetError};
 use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::protocol::{PID_HEADER, read_header};
+use crate::sidecar::workers::NamedPid;
 
 /// Returns the process to bind a lease to. `None` if the lease is not bound to a process.
 pub fn target(
@@ -95,6 +98,15 @@ pub fn new_lease(
     let identity = process.map(Process::identity).filter(|identity| identity.is_comparable());
     let process = identity.map(ProcessIdentity::to_string);
     Ok(NewLease { ttl, bind, pid, uid: caller.uid, info, process })
+}
+
+/// Returns the process that lists show for a request. Nothing else may rely on it, because an agent
+/// can name any number.
+pub fn listed_pid(context: &Context, request: &ApiRequest, named: &NamedPid) -> Option<u32> {
+    match context.agent {
+        Some(_) => read_header(&request.parts.headers, PID_HEADER),
+        None => named.or_caller(&request.caller),
+    }
 }
 
 /// Refuses a description that is too long.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::api::context::Context;
 use crate::api::context::page::limit;
 use crate::api::context::scans::{Extent, ScanTurn};
+use crate::api::context::views::JoinTimes;
 use crate::api::rights::permit::{Requester, read_queue, read_queues, use_queue};
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
@@ -24,13 +25,14 @@ pub async fn requested_queue(
     context: &Context,
     request: ApiRequest,
     kind: QueueKind,
-) -> Result<(QueueName, Option<ScanTurn>), ApiError> {
+) -> Result<(QueueName, JoinTimes, Option<ScanTurn>), ApiError> {
     let queue = request.queue(kind)?;
-    let params = request.params(&["consistency", "min_revision"])?;
+    let params = request.params(&["consistency", "min_revision", "joined"])?;
+    let times = JoinTimes::of(&params)?;
     context.permit(&request.subject, vec![read_queue(&queue)])?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
     let turn = context.scan_turn(Extent::Queue(&queue), params.timeout()?).await?;
-    Ok((queue, turn))
+    Ok((queue, times, turn))
 }
 
 /// Returns the names of a page of queues, and true if more follow. An agent gets those of its rule.
@@ -38,8 +40,10 @@ pub async fn names(
     context: &Context,
     request: ApiRequest,
     kind: QueueKind,
-) -> Result<(Vec<QueueName>, bool, Option<ScanTurn>), ApiError> {
-    let params = request.params(&["consistency", "min_revision", "limit", "start_after"])?;
+) -> Result<(Vec<QueueName>, bool, JoinTimes, Option<ScanTurn>), ApiError> {
+    let params =
+        request.params(&["consistency", "min_revision", "limit", "start_after", "joined"])?;
+    let times = JoinTimes::of(&params)?;
     let limit = limit(&params)?;
     let after = params.bytes("start_after");
     let all = KeyRange::Prefix(Bytes::new());
@@ -66,7 +70,7 @@ pub async fn names(
         names.extend(within.filter(|queue| Some(&queue.name) > after.as_ref()).take(limit + 1));
     }
     let more = names.len() > limit;
-    Ok((names.into_iter().take(limit).collect(), more, turn))
+    Ok((names.into_iter().take(limit).collect(), more, times, turn))
 }
 
 /// Releases the queue entry with the requested token, in a lock or an election.

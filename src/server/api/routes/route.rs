@@ -12,7 +12,7 @@ use super::trace::Trace;
 use super::{help, priority};
 use crate::api::admin::{ca, management, tokens};
 use crate::api::context::Context;
-use crate::api::context::views::with_timed;
+use crate::api::context::views::full_entry;
 use crate::api::elections::{self, election};
 use crate::api::health::{self, cluster, metrics, status};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
@@ -285,7 +285,7 @@ async fn serve_route(context: &Arc<Context>, request: ApiRequest, route: &Route)
                 if route.method == Method::GET { failure } else { failure.with_applied() };
             failure
                 .with_store_version(|| StoreVersion::of(&context.node.view()))
-                .into_response_with(|holder| with_timed(&context.node.view(), holder))
+                .into_response_with(|holder| full_entry(&context.node.view(), holder))
         }
     }
 }

@@ -1,0 +1,235 @@
+//! Tests that an operator who looks at a lock learns who has it and since when, and is told if the
+//! look acquires it.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::setup::join::messages::on_terminal;
+use crate::support::harness::{
+    Cluster, Node, Options, Process, ctl, expect_ctl, has, quorumctl, signal, wait_until,
+};
+use crate::support::http::{self, get, post};
+use crate::support::sidecar::{RULE, differs};
+
+fn one_node() -> Cluster {
+    Cluster::with(&Options { size: Some(1), ..Options::default() })
+}
+
+fn stdout(socket: &Path, line: &str) -> String {
+    ctl(socket, &Vec::from_iter(line.split(' '))).1
+}
+
+/// Starts `quorumctl VERB job OPTIONS`, and waits until the list names its process.
+fn join(node: &Node, verb: &str, options: &str) -> Process {
+    let mut command = quorumctl(&node.socket);
+    command.args([verb, "job", "--ttl", "1h"]).args(options.split_whitespace());
+    let process = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+    let pid = format!(" pid {} ", process.0.id());
+    wait_until(&pid, || stdout(&node.socket, &format!("{verb} job --list")).find(&pid));
+    process
+}
+
+fn service(node: &Node) -> Value {
+    node.admin_get("/v1/services").json()["services"][0].clone()
+}
+
+/// Waits until every view blames this process for the outage.
+fn until_blamed(node: &Node, look: &Process) {
+    let process = format!("process {} of ", look.0.id());
+    let is_blamed = |text: &str| text.contains(&process) && text.contains("no command");
+    wait_until("the service is down", || (service(node)["state"] == "down").then_some(()));
+
+    for view in ["services job", "doctor", "top"] {
+        wait_until(view, || is_blamed(&stdout(&node.admin_socket(), view)).then_some(()));
+    }
+    wait_until("the alert's metric is set", || {
+        node.admin_get("/metrics").text().find(r#"service="job",problem="down"} 1"#)
+    });
+}
+
+fn listed_time(at_ms: &Value) -> String {
+    let time = jiff::Timestamp::from_millisecond(at_ms.as_i64().unwrap()).unwrap();
+    time.strftime("%F %T%:z").to_string()
+}
+
+#[test]
+fn a_holder_without_a_command_is_a_problem_only_while_others_have_work() {
+    for verb in ["lock", "elect"] {
+        let cluster = one_node();
+        let node = &cluster.nodes[0];
+        let mut look = join(node, verb, "");
+        let mut second = join(node, verb, "--info mine");
+        assert!(service(node)["problem"].is_null(), "{}", service(node));
+        assert!(!node.admin_get("/metrics").text().contains("problem=\"down\""));
+
+        let list = stdout(&node.socket, &format!("{verb} job --list"));
+        assert_eq!(list.matches(", no command\n").count(), 2, "{list}");
+        assert!(list.contains(" (mine)\n"), "the description stays as it is: {list}");
+        for view in ["top", "lease list", &format!("{verb} job --history")] {
+            assert!(stdout(&node.admin_socket(), view).contains("no command"), "{view}");
+        }
+
+        let mut worker = join(node, verb, "--restart -- sleep 600");
+        for look in [&mut look, &mut second] {
+            until_blamed(node, look);
+            signal(look.0.id(), Signal::INT);
+            look.until_ended();
+        }
+        wait_until("the work runs", || (service(node)["state"] == "running").then_some(()));
+
+        // A look that only waits does no harm, nor does one that outlasts the service.
+        let _third = join(node, verb, "");
+        let view = service(node);
+        assert!(view["problem"].is_null() && view["note"].is_null(), "{view}");
+        signal(worker.0.id(), Signal::TERM);
+        worker.until_ended();
+        wait_until("nothing pages", || service(node)["problem"].is_null().then_some(()));
+    }
+}
+
+#[test]
+fn a_leader_without_a_command_keeps_an_application_from_working() {
+    let cluster = one_node();
+    let node = &cluster.nodes[0];
+    let look = join(node, "elect", "");
+    let refusal = post(&node.socket, "/v1/lead/job?for=1h&id=a", "").expect(409).json();
+    assert_eq!(refusal["holders"][0]["no_command"], true);
+    until_blamed(node, &look);
+}
+
+#[test]
+fn a_program_that_leads_has_work_whatever_its_description_says() {
+    let cluster = one_node();
+    let node = &cluster.nodes[0];
+    let lease = post(&node.socket, "/v1/leases", r#"{"ttl":"1h","info":"no command"}"#).json();
+    let body = format!(r#"{{"lease":{},"wait":"0s"}}"#, lease["lease"]);
+    post(&node.socket, "/v1/elections/job", &body).expect(200);
+    post(&node.socket, "/v1/lead/job?for=1h&id=a", "").expect(409);
+
+    assert_ne!(service(node)["state"], "down");
+    assert_eq!(get(&node.socket, "/v1/elections/job").json()["leader"].get("no_command"), None);
+}
+
+#[test]
+fn a_terminal_says_who_holds_the_name_and_how_to_only_look() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = one_node();
+    let node = &cluster.nodes[0];
+    for verb in ["lock", "elect"] {
+        let (_, shown) = on_terminal(node, &format!("quorumctl {verb} free"), ", token", "\x03");
+        assert!(shown.contains("--list") && shown.contains("held by this command"), "{shown}");
+
+        let holder = join(node, verb, "");
+        let pid = format!(" pid {} ", holder.0.id());
+        for (options, end, keys) in
+            [("", "waiting, position", "\x03"), (" --wait 0s", "is the holder", "")]
+        {
+            let line = format!("quorumctl {verb} job{options}");
+            let (_, shown) = on_terminal(node, &line, end, keys);
+            let note = shown.lines().find(|line| line.contains("is held by")).expect(&shown);
+            assert!(note.contains(&pid) && note.contains(" since 2"), "{shown}");
+            assert!(shown.contains("--list"), "{shown}");
+        }
+        let said = expect_ctl(&node.socket, 4, &format!("{verb} job --wait 0s"));
+        assert!(!said.contains("--list") && !said.contains("held by"), "a script gets {said}");
+    }
+
+    if differs("administration") {
+        return;
+    }
+    for verb in ["service", "address"] {
+        let line = format!("quorumctl {verb} db --config /nonexistent");
+        let (_, shown) = on_terminal(node, &line, "/nonexistent", "");
+        assert!(shown.contains(&format!("`quorumctl services {verb}/db` only shows")), "{shown}");
+    }
+}
+
+#[test]
+fn lists_name_the_process_of_a_step_or_a_timed_lock() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let cluster = one_node();
+    let socket = cluster.socket(0);
+    for (verb, path, query) in [("elect", "lead", "for=1h&id=x"), ("lock", "locks", "for=1h")] {
+        post(socket, &format!("/v1/{path}/caller?{query}"), "").expect(200);
+        let url = format!("http://q/v1/{path}/named?{query}&pid=$$");
+        let script = format!(r#"curl -s --unix-socket "$0" -X POST "{url}"; read line"#);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).arg(socket).stdin(Stdio::piped()).stdout(Stdio::null());
+        let shell = Process::spawn(&mut shell);
+        wait_until("curl is done", || {
+            stdout(socket, &format!("{verb} named --list")).find("since")
+        });
+
+        for (name, pid) in [("caller", std::process::id()), ("named", shell.0.id())] {
+            for view in ["--list", "--history"] {
+                let page = stdout(socket, &format!("{verb} {name} {view}"));
+                assert!(page.contains(&format!(" pid {pid} ")), "{verb} {name}: {page}");
+                assert_eq!(page.contains("timed"), verb == "lock", "{page}");
+            }
+        }
+    }
+
+    // A leader with a process in the list may still be a candidate by its `id`.
+    let refusal = post(socket, "/v1/lead/caller?for=1h", "").expect(409).text();
+    assert!(!refusal.contains("each process is a candidate"), "{refusal}");
+}
+
+#[test]
+fn lists_say_when_each_entry_was_granted_or_else_has_joined() {
+    let cluster = one_node();
+    let node = &cluster.nodes[0];
+    let socket = &node.socket;
+    let _entries = [("lock", "--shared"), ("lock", ""), ("elect", ""), ("elect", "")]
+        .map(|(verb, options)| join(node, verb, options));
+    let _participant = join(node, "barrier", "--count 2");
+    let revision = node.put("later", "").json()["revision"].to_string();
+    expect_ctl(&node.admin_socket(), 0, &format!("compact {revision}"));
+
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    for (verb, path, entry, word) in [
+        ("lock", "locks", "/holders/0", "joined"),
+        ("lock", "locks", "/waiters/0", "joined"),
+        ("elect", "elections", "/leader", "since"),
+        ("elect", "elections", "/candidates/0", "joined"),
+        ("barrier", "barriers", "/waiting/0", "joined"),
+    ] {
+        let view = get(socket, &format!("/v1/{path}/job?joined=true")).json();
+        let at_ms = &view.pointer(entry).unwrap()[format!("{word}_ms")];
+        assert!((now_ms - 3_600_000..=now_ms).contains(&at_ms.as_i64().unwrap()), "{view}");
+        for line in [format!("{verb} job --list"), format!("{verb} --list")] {
+            let list = stdout(socket, &line);
+            assert!(list.contains(&format!("\n    {word} {}", listed_time(at_ms))), "{list}");
+        }
+        assert!(!get(socket, &format!("/v1/{path}/job")).text().contains("joined_ms"));
+    }
+
+    let top: Value = serde_json::from_str(&stdout(&node.admin_socket(), "top -o json")).unwrap();
+    let shared = &top["queues"][0]["holders"][0];
+    assert_ne!(shared["held_for"], "");
+    let uid = rustix::process::getuid().as_raw().to_string();
+    assert_eq!(shared["user"], if differs("callers") { format!("@{RULE}") } else { uid });
+}
+
+#[test]
+fn the_history_names_a_process_that_lets_its_turns_run_out() {
+    let cluster = one_node();
+    let socket = cluster.socket(0);
+    let request = http::request("POST /v1/locks/job?for=1s&wait=5m", &[], b"");
+    let _requests = Vec::from_iter((0..30).map(|_| http::send(socket, &request).unwrap()));
+
+    let said = wait_until("the history has a note", || {
+        let said = expect_ctl(socket, 0, "lock job --history");
+        said.contains("that process hangs").then_some(said)
+    });
+    let note = said.lines().last().unwrap();
+    assert!(note.contains(&format!(" pid {} ", std::process::id())), "{said}");
+    assert!(said.contains("ended on time, but was never released"), "{said}");
+    assert_eq!(get(socket, "/v1/locks/job").text().find("never released"), None);
+}
