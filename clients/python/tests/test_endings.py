@@ -82,6 +82,26 @@ class Endings(Case):
         until(lambda: self.leases() == [explicit])
         self.assertIsNone(process.poll())
 
+    @members_only("bound leases")
+    def test_exec_ends_holds_without_setsid_in_posix_spawn_and_despite_a_group_signal(self) -> None:
+        process = self.program("""
+            import posix
+            spawn = posix.posix_spawn
+            posix.posix_spawn = lambda *args, file_actions: spawn(*args, file_actions=file_actions)
+            client.lock(name, ttl=3600, info=name)
+            os.setsid()
+            try:
+                os.execv("/no/such/program", ["-"])
+            except FileNotFoundError:
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
+                os.killpg(0, signal.SIGTERM)
+            print("holds")
+            os.execvp("cat", ["cat"])
+        """)
+        self.assertEqual(self.said(process), "holds")
+        until(lambda: not self.leases())
+        self.assertIsNone(process.poll())
+
     def test_retry_for_extends_a_release_and_not_a_limited_wait(self) -> None:
         patient = quorumd.Client(self.node.socket, retry_for=3600)
         hold = patient.lock(self.name, ttl=PATIENCE)

@@ -21,9 +21,11 @@ from ._http import Socket
 
 _log = logging.getLogger("quorumd")
 
-# The fork keeps the next program from inheriting a child that it does not know.
+# The revoker starts its session itself, because `posix_spawn` cannot if Python was built for an old
+# glibc, as conda's is. The fork keeps the next program from inheriting an unknown child.
 _REVOKER = """
 import os, sys
+os.setsid()
 sys.path.append(sys.argv[1])
 from quorumd._own_lease import revoke_after_exec
 os.fork() or revoke_after_exec()
@@ -63,9 +65,7 @@ class BoundLeases:
         # Signal handlers often call `exec`. There, the `subprocess` and `os` of gevent cannot wait.
         with contextlib.closing(far):
             stdin = (os.POSIX_SPAWN_DUP2, far.fileno(), 0)
-            pid = posix.posix_spawn(
-                command[0], command, os.environ, file_actions=[stdin], setsid=True
-            )
+            pid = posix.posix_spawn(command[0], command, os.environ, file_actions=[stdin])
         with contextlib.suppress(ChildProcessError):  # The program reaps all its children.
             if posix.waitpid(pid, 0)[1]:
                 raise OSError(f"{command[0]} has failed")
