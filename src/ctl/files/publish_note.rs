@@ -3,6 +3,9 @@
 //! Within one epoch, the revision of a key shows who wrote it. A new epoch can change revisions,
 //! and bring back keys and values from the past, which only their content identifies. A jump keeps
 //! the revisions, so it affects only the writes that fall into its gap.
+//!
+//! If keys win, the note also has the *corrections* by other clients: deletions, and values that
+//! the publisher once wrote itself, as after `undo`. In a backup, those would look like lost writes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use quorumd_client::HexId;
 use quorumd_client::messages::{Jump, JumpsAnswer};
 use serde::{Deserialize, Serialize};
 
-use super::publish_rule::{Hash, KeyNow, Written};
+use super::publish_rule::{Hash, KeyNow, Written, is_ours};
 
 /// Most earlier contents that are remembered of one file.
 const EARLIER_CONTENTS_MAX: usize = 16;
@@ -36,6 +39,29 @@ struct Earlier {
     hashes: Vec<Hash>,
     /// The revision that wrote the newest of them.
     revision: u64,
+    /// The contents that another client has written again, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    theirs: Vec<Hash>,
+    /// The content whose key another client has deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted: Option<Hash>,
+}
+
+/// A change by another client, which only the revisions of this epoch tell from a lost write.
+pub(super) enum Correction {
+    /// The key was deleted after this content was published.
+    Deleted(Hash),
+    /// The key was set to this content, which the file has had.
+    Rewritten(Hash),
+}
+
+/// Moves or adds `hash` to the end of a bounded list.
+fn push_newest(hashes: &mut Vec<Hash>, hash: Hash) {
+    hashes.retain(|known| *known != hash);
+    hashes.push(hash);
+    if hashes.len() > EARLIER_CONTENTS_MAX {
+        hashes.remove(0);
+    }
 }
 
 impl Note {
@@ -100,14 +126,62 @@ impl Note {
 
     /// Takes a key for an own one if it has an earlier content of its file.
     fn adopt(&mut self, name: &str, KeyNow { hash, revision }: &KeyNow) {
-        if self.earlier.get(name).is_some_and(|earlier| earlier.hashes.contains(hash)) {
+        let Some(earlier) = self.earlier.get(name) else { return };
+        if earlier.hashes.contains(hash) && !earlier.theirs.contains(hash) {
             let written = Written { hash: hash.clone(), revision: *revision, next: None };
             self.files.insert(name.to_owned(), written);
         }
     }
 
+    /// Returns the corrections that `keys` of the noted epoch show, unless they are noted.
+    pub(super) fn new_corrections(
+        &self,
+        keys: &BTreeMap<String, KeyNow>,
+    ) -> Vec<(String, Correction)> {
+        let mut corrections = Vec::new();
+        for (name, Written { hash, revision, .. }) in &self.files {
+            if *revision != 0 && !keys.contains_key(name) && !self.was_deleted(name, hash) {
+                corrections.push((name.clone(), Correction::Deleted(hash.clone())));
+            }
+        }
+
+        for (name, key) in keys {
+            let (written, earlier) = (self.files.get(name), self.earlier.get(name));
+            let was_published = written.is_some_and(|it| it.hash == key.hash)
+                || earlier.is_some_and(|it| it.hashes.contains(&key.hash));
+            let is_explained = written.is_some_and(|it| is_ours(it, key))
+                || earlier.is_some_and(|it| it.theirs.contains(&key.hash));
+            if was_published && !is_explained {
+                corrections.push((name.clone(), Correction::Rewritten(key.hash.clone())));
+            }
+        }
+        corrections
+    }
+
+    /// Notes a correction, so that it outlasts this epoch.
+    pub(super) fn add_correction(&mut self, name: String, correction: Correction) {
+        let revision = self.files.get(&name).map_or(0, |written| written.revision);
+        let earlier = self.earlier.entry(name).or_default();
+        earlier.revision = earlier.revision.max(revision);
+        match correction {
+            Correction::Deleted(hash) => earlier.deleted = Some(hash),
+            Correction::Rewritten(hash) => push_newest(&mut earlier.theirs, hash),
+        }
+    }
+
+    /// Returns true if another client has deleted the key of this content, in any epoch.
+    pub(super) fn was_deleted(&self, name: &str, hash: &Hash) -> bool {
+        self.earlier.get(name).is_some_and(|earlier| earlier.deleted.as_ref() == Some(hash))
+    }
+
     /// Notes the last write of a key.
     pub(super) fn set(&mut self, name: String, written: Written) {
+        let is_new_write = written.revision != 0 && self.files.get(&name) != Some(&written);
+        if let Some(earlier) = self.earlier.get_mut(&name).filter(|_| is_new_write) {
+            earlier.theirs.retain(|hash| *hash != written.hash);
+            earlier.deleted = None;
+        }
+
         if let Some(before) = self.files.remove(&name) {
             self.remember(&name, before, &written.hash);
         }
@@ -119,6 +193,9 @@ impl Note {
         if let Some(before) = self.files.remove(name) {
             self.remember(name, before, "");
         }
+        if let Some(earlier) = self.earlier.get_mut(name) {
+            earlier.deleted = None;
+        }
     }
 
     fn remember(&mut self, name: &str, before: Written, current: &str) {
@@ -126,11 +203,7 @@ impl Note {
         for hash in hashes.filter(|hash| !hash.is_empty() && hash != current) {
             let earlier = self.earlier.entry(name.to_owned()).or_default();
             earlier.revision = earlier.revision.max(before.revision);
-            earlier.hashes.retain(|known| *known != hash);
-            earlier.hashes.push(hash);
-            if earlier.hashes.len() > EARLIER_CONTENTS_MAX {
-                earlier.hashes.remove(0);
-            }
+            push_newest(&mut earlier.hashes, hash);
         }
     }
 

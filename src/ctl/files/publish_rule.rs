@@ -94,7 +94,8 @@ pub(super) fn has_unknown_writer(written: Option<&Written>, key: Option<&KeyNow>
     lacks_revision && key.is_some_and(|key| key.hash == UNREADABLE)
 }
 
-fn is_ours(written: &Written, key: &KeyNow) -> bool {
+/// Returns true if this publisher made the last change of the key.
+pub(super) fn is_ours(written: &Written, key: &KeyNow) -> bool {
     let last = written.revision != 0 && written.revision == key.revision;
     last || written.next.as_ref() == Some(&key.hash)
 }

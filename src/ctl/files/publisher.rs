@@ -143,6 +143,9 @@ impl Publisher {
         self.note_obstacles(&directory, &mut skipped);
         let noted = self.note.files.len();
         let (writes, disputed) = self.judge_all(&directory, &mut skipped);
+        if self.entry.on_conflict == OnConflict::KeyWins {
+            self.save_corrections().await?;
+        }
 
         // The new hashes are saved before the writes, so that the keys are still recognized as
         // ours after a crash.
@@ -194,6 +197,24 @@ impl Publisher {
 
         self.read_keys(directory, BTreeMap::new()).await?;
         self.note.enter(status.cluster_id, epoch, &self.keys);
+        self.save()
+    }
+
+    /// Remembers the changes of other clients that a restore would otherwise take back.
+    async fn save_corrections(&mut self) -> Result<(), String> {
+        let corrections = self.note.new_corrections(&self.keys);
+        if corrections.is_empty() {
+            return Ok(());
+        }
+
+        // A restore since the start of this turn looks like a client that has changed the keys.
+        let status = status(&self.client).await?;
+        if !self.note.is_of(status.cluster_id, status.epoch) {
+            return Ok(());
+        }
+        for (name, correction) in corrections {
+            self.note.add_correction(name, correction);
+        }
         self.save()
     }
 
@@ -374,7 +395,16 @@ impl Publisher {
             let file = put.as_ref().map(|(_, hash)| hash);
             let written = self.note.files.get(&name);
             let key = self.keys.get(&name);
-            match judge(self.entry.on_conflict, self.entry.on_vanish, file, written, key) {
+            let verdict =
+                match judge(self.entry.on_conflict, self.entry.on_vanish, file, written, key) {
+                    Verdict::Put(PutCondition::Absent)
+                        if file.is_some_and(|file| self.note.was_deleted(&name, file)) =>
+                    {
+                        Verdict::Conflict
+                    }
+                    verdict => verdict,
+                };
+            match verdict {
                 Verdict::Put(condition) => {
                     let files_win = self.entry.on_conflict == OnConflict::FileWins;
                     if files_win && file.is_some_and(|file| is_disputed(file, written, key)) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use crate::ctl::files::{Service, configure, once};
-use crate::support::harness::{Cluster, Node, Options, quorumd, wait_until};
+use crate::support::harness::{Cluster, Node, Options, expect_ctl, quorumd, wait_until};
 use crate::support::http::{ask, get};
 
 /// Starts a node whose directory `drop` is published under the prefix `in/`.
@@ -219,6 +219,49 @@ fn published_keys_are_known_again_in_a_new_cluster_with_an_older_backup() {
             until_key(new, &format!("in/{name}"), Some(value));
         }
     }
+}
+
+#[test]
+fn a_restore_keeps_the_corrections_of_keys_that_win() {
+    let cluster = start(", on_conflict: key_wins");
+    let node = &cluster.nodes[0];
+    let file = |name: &str| node.home.join("drop").join(name);
+    let publish = || {
+        assert_eq!(once(node).0, 0);
+        expect_ctl(&node.socket, 0, "list in/").replace(['\t', '\n'], " ")
+    };
+    let save = || node.get("/v1/backup").expect(200).body;
+    let restore = |backup: &[u8]| {
+        ask(&node.socket, "PUT /v1/backup", &[], backup).expect(200);
+        publish()
+    };
+
+    let empty = save();
+    for name in ["deleted", "follows", "removed", "undone"] {
+        fs::write(file(name), "1").unwrap();
+    }
+    publish();
+    fs::write(file("undone"), "2").unwrap();
+    fs::remove_file(file("removed")).unwrap();
+    let uncorrected = (publish(), save());
+    for line in ["del in/deleted", "undo in/removed", "undo in/undone"] {
+        expect_ctl(&node.socket, 0, line);
+    }
+    let corrected = (publish(), save());
+    assert_eq!(corrected.0.trim(), "in/follows 1 in/removed 1 in/undone 1");
+
+    for (keys, backup) in [&corrected, &corrected, &uncorrected, &corrected] {
+        assert_eq!(restore(backup), *keys);
+    }
+    assert_eq!(restore(&empty).trim(), "in/follows 1 in/undone 2");
+    assert_eq!(restore(&corrected.1), corrected.0);
+
+    // As before the restores, a new content ends a deletion, but not a conflict about the value.
+    for name in ["deleted", "follows", "undone"] {
+        fs::write(file(name), "3").unwrap();
+    }
+    assert_eq!(publish().trim(), "in/deleted 3 in/follows 3 in/removed 1 in/undone 1");
+    assert_eq!(restore(&empty).trim(), "in/deleted 3 in/follows 3 in/undone 3");
 }
 
 #[test]
