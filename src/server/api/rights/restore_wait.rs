@@ -29,7 +29,10 @@ pub(crate) fn is_certain(node: &Node) -> bool {
 pub(crate) fn note(node: &Node) -> Option<HealthNote> {
     is_certain(node).then(|| {
         HealthCode::AwaitsRestore.note(format!(
-            "{REASON}; if there is none, see \"Without a backup\" in docs/operations/recovery.md"
+            "{REASON}; first check that the voters' volumes are mounted: if the old data still \
+             exists, do not restore, but stop the daemons, mount the volumes, and set `bootstrap: \
+             never`; if there is neither data nor a backup, see \"Without a backup\" in \
+             docs/operations/recovery.md"
         ))
     })
 }

@@ -154,7 +154,9 @@ pub(super) fn describe_leader(
     if let (Some(Candidate { queue, token, .. }), None) = (inherited, obstacle) {
         report.detail += ": it led before the outage";
         if machine.may_renew_token(&queue, token) {
-            report.detail += ", and continues if it calls again";
+            // A candidate's identity includes its kernel's boot (`sidecar/candidate.rs`).
+            report.detail += ", and continues if it calls again, unless its host has rebooted or \
+                              it has another `id` or process: it then gets 409 until that time";
         }
     }
 }

@@ -64,7 +64,8 @@ async fn send(
             match there {
                 Ok(there) if members.iter().all(|member| member.node != there.node) => {
                     NoStatus::lost_data(format!(
-                        "the daemon there has lost its data: {NO_MAJORITY}; otherwise run \
+                        "the daemon there has lost its data: if its volume is not mounted, mount \
+                         it and restart that daemon; {NO_MAJORITY}; otherwise run \
                          `quorumctl members replace {name}` on a voter"
                     ))
                 }

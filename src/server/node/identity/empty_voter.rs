@@ -75,8 +75,9 @@ impl fmt::Display for Obstacle {
             Self::Member(name) => write!(
                 f,
                 "no new cluster is bootstrapped, because {name} has the data of one: start its \
-                 voters, and list them in `voters`; {NO_MAJORITY}; to begin without data, stop \
-                 all members that have any, and then restart the empty voters"
+                 voters with their volumes mounted, and list them in `voters`; {NO_MAJORITY}; to \
+                 begin without data, stop all members that have any, and then restart the empty \
+                 voters"
             ),
             Self::Stranger(ip) => write!(
                 f,
@@ -93,8 +94,9 @@ impl fmt::Display for Obstacle {
                 f,
                 "this node is empty, and waits for the leader to put it in place of the old \
                  {name}: that one must be stopped, this one reachable, and a majority of the \
-                 voters running with their data; {NO_MAJORITY}; if {name} was demoted, run \
-                 `quorumctl members replace {name}` on a voter"
+                 voters running with their data; if volumes are not mounted, mount them and \
+                 restart the daemons; {NO_MAJORITY}; if {name} was demoted, run `quorumctl members \
+                 replace {name}` on a voter"
             ),
             Self::Forbidden => write!(
                 f,

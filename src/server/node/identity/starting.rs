@@ -87,7 +87,8 @@ impl StartPhase {
             ),
             Self::DataLost { name, file } => format!(
                 "waiting to be added: the data directory is empty, but this host is not new, and \
-                 no member of its cluster answers; only if no host has its data any more, run \
+                 no member of its cluster answers; if its volume is not mounted, mount it and \
+                 restart this daemon; only if no host has its data any more, run \
                  `echo new > {}` and restart this daemon to begin an empty cluster; \
                  {NO_MAJORITY}; otherwise start the other members, and run on a voter: quorumctl \
                  members replace {name}",
@@ -103,8 +104,9 @@ impl StartPhase {
             Self::Loading => "loading".to_owned(),
             Self::WaitingToBeAdded { by, replaces: true, command } => format!(
                 "waiting to be added: this node lacks the data of its member, which {by} knows \
-                 with another data directory; {NO_MAJORITY}; otherwise, to let this node replace \
-                 that member, run on a voter: {command}"
+                 with another data directory; if its volume is not mounted, mount it and restart \
+                 this daemon; {NO_MAJORITY}; otherwise, to let this node replace that member, run \
+                 on a voter: {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
                 "waiting to be added: {by} does not know this node yet; after `quorumd join`, the \

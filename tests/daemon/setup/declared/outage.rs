@@ -234,6 +234,7 @@ fn others_wait_for_an_inherited_step_until_its_leader_calls() {
     for service in [&list["services"][0], &list["services"][1]] {
         assert_eq!(service["state"], "stopping");
         assert!(service["note"].to_string().contains("it led before the outage"), "{service}");
+        assert!(service["note"].to_string().contains("unless its host has rebooted"), "{service}");
     }
 
     let file = node.home.join("its-token");

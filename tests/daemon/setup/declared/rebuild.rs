@@ -233,7 +233,8 @@ fn without_a_backup_empty_voters_begin_again_with_auto() {
     let mut fleet = Fleet::prepare(1);
     fleet.run_to(0, "restore");
     expect_wait(&fleet.voters[0]);
-    until_doctor_says(&fleet.voters[0], "Without a backup");
+    let advice = until_doctor_says(&fleet.voters[0], "Without a backup");
+    assert!(advice.contains("first check that the voters' volumes are mounted"), "{advice}");
 
     lose_volume(&mut fleet.voters[0]);
     fleet.run_all();
