@@ -31,6 +31,15 @@ groups:
           summary: "Hosts have stopped serving because of the problem {{ $labels.code }}"
           runbook: docs/troubleshooting.md#quorumdsplitbrain
 
+      # Covers split_brain.
+      - alert: QuorumdTwoClusters
+        expr: group by (job) (quorumd_problems{code="split_brain"})
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Two clusters grant the same locks, so services and jobs can run twice"
+          runbook: docs/troubleshooting.md#quorumdtwoclusters
+
       # Covers no_leader, service_stopped.
       - alert: QuorumdNoLeader
         expr: >-
@@ -289,7 +298,7 @@ groups:
           code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
           code!~"agent_ca_outdated|agent_limit|agent_rules_differ",
           code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
-          code!~"history_lost|service_stopped|split_cluster",
+          code!~"history_lost|service_stopped|split_brain|split_cluster",
           code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",
           code!~"reports_nearly_full|service_down|service_flapping|service_no_standby",
           code!~"service_outdated|service_unmanaged|store_nearly_full|work_not_done"})

@@ -166,6 +166,8 @@ features! {
     HistoryProofs = 7,
     /// A member can request the list of another member's agents.
     AgentLists = 7,
+    /// A claim says whether its node serves, and a cluster at the dialer's addresses sends its own.
+    Rivals = 8,
 }
 
 impl Feature {

@@ -113,6 +113,7 @@ manual_recovery() {
     is red 'ctl get app/color'
     power_off web5
     follow_page operations/backup.md Restore
+    follow_page operations/recovery.md 'Raise the tokens'
 
     new_hosts web3
     follow_page operations/recovery.md 'Replace a voter of a declared cluster'

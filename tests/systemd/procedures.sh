@@ -15,7 +15,8 @@ section() {
     sed -n "/^###* $2\$/,/^##/p" "$here/../../docs/$1" |
         sed -E -e 's/^   //; s/\bq([1-5])\b/web\1/g; s/\bapp1\b/web4/g; s/\b(app2|ops1)\b/web5/g' \
             -e 's/\bd1\b/web6/g; s/\bd2\b/web7/g; s/\bd3\b/web8/g' \
-            -e "s/^voter#/web1,web2,web3#/; s/\b10\.0\.0\./$NET.1/g" | grep .
+            -e 's/^(voter|member)#/web1,web2,web3#/; s/^other#/web2,web3#/' \
+            -e "s/\b10\.0\.0\./$NET.1/g" | grep .
 }
 
 # recipe PAGE FIRST_LINE: prints the code block that begins with this comment.

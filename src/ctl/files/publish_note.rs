@@ -5,7 +5,7 @@
 //! the revisions, so it affects only the writes that fall into its gap.
 //!
 //! If keys win, the note also has the *corrections* by other clients: deletions, and values that
-//! the publisher once wrote itself, as after `undo`. In a backup, those would look like lost writes.
+//! the publisher once wrote itself, as after `undo`. In a backup, those look like lost writes.
 
 use std::collections::BTreeMap;
 

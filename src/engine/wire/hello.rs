@@ -3,6 +3,8 @@
 //! `replica/members/known_peers.rs` decides which nodes may connect. This file only defines the
 //! messages.
 
+use std::collections::BTreeSet;
+
 use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term, WallMillis, limits};
 
 use super::WireError;
@@ -58,6 +60,13 @@ pub struct Overlap {
     pub names: Vec<String>,
 }
 
+impl Overlap {
+    /// Returns true if the dialer has found most of these voters at its own addresses.
+    pub fn covers(&self, voters: &BTreeSet<String>) -> bool {
+        2 * voters.iter().filter(|name| self.names.contains(name)).count() > voters.len()
+    }
+}
+
 /// A statement of a node about its program and its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
@@ -77,6 +86,8 @@ pub struct Claim {
     pub has_voter_list: bool,
     /// True if the node is blank, and forms only a cluster that waits for a backup. Format 7.
     pub awaits_restore: bool,
+    /// True if the node serves applications: it has a leader, and is not blocked. Format 8.
+    pub serves: bool,
 }
 
 impl Claim {
@@ -91,6 +102,7 @@ impl Claim {
             absence: None,
             has_voter_list: false,
             awaits_restore: false,
+            serves: false,
         }
     }
 }
@@ -199,6 +211,12 @@ pub enum HelloAnswer {
     Genesis(Genesis),
     /// The connection is refused and will be closed.
     Refused(HelloRefusal),
+    /// Replaces the refusal `ClusterIdentity` if the hello's overlap names most voters of the
+    /// responding cluster. Only for a dialer that reads format 8.
+    Rival {
+        /// The claim of the responding node.
+        claim: Claim,
+    },
 }
 
 /// The reason why a connection is refused. The texts are fixed, so that one can search from a log
@@ -312,6 +330,7 @@ message! {
         7 absence,
         8 has_voter_list,
         9 awaits_restore,
+        10 serves,
     }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }
@@ -333,6 +352,7 @@ one_of! {
         2 Blank(claim),
         3 Genesis(0),
         4 Refused(0),
+        5 Rival(claim),
     }
 }
 

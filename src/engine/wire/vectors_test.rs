@@ -125,6 +125,7 @@ fn generated() -> String {
     jumps(&mut line);
     owners(&mut line);
     line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
+    rivals(&mut line);
     lines
 }
 
@@ -359,6 +360,13 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Audit { action: "a".to_owned() };
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+}
+
+/// Format 8.
+fn rivals(line: &mut impl FnMut(&str, &[u8])) {
+    let mut claim = samples::hello(&mut Rng::new(1)).claim;
+    claim.serves = true;
+    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { claim }));
 }
 
 /// Format 7.

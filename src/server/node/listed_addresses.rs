@@ -3,20 +3,21 @@
 //! Links stay with the hosts that they have reached, but names and IP addresses can move to new
 //! hosts. An empty node there bootstraps no second cluster while a member dials it
 //! (`identity/empty_voter.rs`). If it has done so already, both clusters learn of that
-//! (`enroll/members/split.rs`).
+//! (`enroll/members/split.rs`, `identity/rivals.rs`).
 //!
 //! Lookups and dials do not wait for each other, so a slow name server leaves no gap in the dials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumd_base::limits;
 use quorumd_engine::replica::Role;
 use quorumd_engine::wire::{HelloAnswer, HelloRefusal, Overlap};
 use tokio::task::JoinSet;
 
+use super::identity::rivals::Age;
 use super::{Node, sleep_at_most};
 use crate::peer::{Origin, identify, resolve};
 
@@ -79,7 +80,19 @@ impl Node {
                 identify(&tls, socket, Origin::Stated, &hello).await.map(|(response, _)| response)
             });
         }
-        dials.join_all().await.contains(&Ok(HelloAnswer::Refused(HelloRefusal::ClusterIdentity)))
+
+        let mut is_other = false;
+        for response in dials.join_all().await.into_iter().flatten() {
+            if let HelloAnswer::Rival { claim } = &response {
+                let rivals = &mut introducer.peer_auth.encounters().rivals;
+                rivals.record(name, claim, Age::MayBeNew, Instant::now());
+            }
+            is_other |= matches!(
+                response,
+                HelloAnswer::Rival { .. } | HelloAnswer::Refused(HelloRefusal::ClusterIdentity)
+            );
+        }
+        is_other
     }
 }
 

@@ -28,7 +28,7 @@ use super::process::options::Options;
 use super::threads::consensus_thread::ConsensusThread;
 use super::threads::diverged_file::refuse_diverged;
 use super::threads::{Stores, addresses, spawn};
-use super::{Clock, Node, Past, StartPhase, Starting, last_contact};
+use super::{Clock, Node, Past, StartPhase, Starting, last_contact, rival_revision};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
 
@@ -59,6 +59,7 @@ impl Node {
         // The peer port opens before the bootstrap, which needs the hellos of other nodes.
         let known_peers = first_known_peers(&options, &starting.past, &log);
         let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
+        peer_auth.encounters().rival_revision = rival_revision::read(&options.data_dir);
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
         let consensus = ConsensusThread::start().map_err(peer_port)?;
         let link_options = link_options(&options);
@@ -150,6 +151,8 @@ fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerRepo
     tokio::spawn(node.clone().end_if_copy());
     tokio::spawn(node.clone().search_for_originals());
     tokio::spawn(node.clone().record_addresses());
+    tokio::spawn(node.clone().record_rival_revision());
+    tokio::spawn(node.clone().observe_misled_voter());
     if past.has_voter_list() {
         tokio::spawn(node.clone().dial_listed_addresses());
     }

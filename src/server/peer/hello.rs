@@ -284,7 +284,10 @@ fn may_be_other_incarnation(response: &HelloAnswer, node: NodeId) -> bool {
         HelloAnswer::Refused(
             HelloRefusal::NotReady | HelloRefusal::RolledBack | HelloRefusal::NewerElsewhere,
         ) => false,
-        HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => true,
+        HelloAnswer::Blank { .. }
+        | HelloAnswer::Genesis(_)
+        | HelloAnswer::Refused(_)
+        | HelloAnswer::Rival { .. } => true,
     }
 }
 
@@ -450,6 +453,9 @@ async fn receive_hello(
         // The members dial this node's predecessor until they have replaced it.
         HelloAnswer::Refused(HelloRefusal::WrongNode) if names.is_ok() => Ok(None),
         HelloAnswer::Refused(refusal) => Err(PeerFault::HelloRefused(refusal).into()),
+        HelloAnswer::Rival { .. } => {
+            Err(PeerFault::HelloRefused(HelloRefusal::ClusterIdentity).into())
+        }
         _ => Ok(None),
     }
 }
@@ -481,7 +487,10 @@ pub(crate) fn is_probe(hello: &Hello) -> bool {
 fn may_be_member(response: &HelloAnswer) -> bool {
     use HelloRefusal::{ClusterIdentity, Format, RolledBack};
 
-    !matches!(response, HelloAnswer::Refused(ClusterIdentity | Format | RolledBack))
+    !matches!(
+        response,
+        HelloAnswer::Refused(ClusterIdentity | Format | RolledBack) | HelloAnswer::Rival { .. }
+    )
 }
 
 /// Compares the names, before the membership is looked at.

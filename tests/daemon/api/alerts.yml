@@ -262,6 +262,25 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: two clusters serve, and one leaves higher tokens behind
+    interval: 15s
+    input_series:
+      - series: 'quorumd_problems{job="quorumd",instance="q1",code="split_brain"}'
+        values: *only_meanwhile
+      - series: 'quorumd_problems{job="quorumd",instance="q1",code="tokens_behind"}'
+        values: 1+0x100
+    promql_expr_test:
+      - expr: *all_pages_so_far
+        eval_time: 5m45s
+        exp_samples: []
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdTwoClusters"}', value: 1}
+      - expr: *pages
+        eval_time: 20m
+        exp_samples: []
+
   - name: requests fail from 5m to 7m
     interval: 15s
     input_series:

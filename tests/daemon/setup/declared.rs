@@ -6,6 +6,7 @@ mod inputs;
 mod learners;
 mod outage;
 mod rebuild;
+mod rivals;
 mod strangers;
 mod volumes;
 mod voters;

@@ -175,6 +175,8 @@ codes! {
         "several programs lead at once";
     SnapshotRefused = "snapshot_refused", Warning, There, "journalctl -u quorumd -n 50",
         "a member cannot catch up with the others";
+    SplitBrain = "split_brain", Critical, There, "journalctl -u quorumd -n 50",
+        "both clusters grant the same locks, so services and jobs can run twice";
     SplitCluster = "split_cluster", Critical, There, "quorumctl status",
         "two clusters would run each service twice";
     Starting = "starting", Warning, There, "journalctl -u quorumd -n 50",
@@ -185,6 +187,9 @@ codes! {
     SupervisorStopped = "supervisor_stopped", Warning, There,
         "systemctl list-units --all 'quorumd-*'",
         "the host cannot run that work; start the unit, or disable it";
+    TokensBehind = "tokens_behind", Warning, Any,
+        "quorumctl backup save FILE && quorumctl backup restore FILE",
+        "a database that has seen a token of the other cluster rejects this cluster's lock holders";
     TwoVoters = "two_voters", Notice, Any, "quorumctl members",
         "two voters tolerate no failure";
     Unknown = "unknown", Warning, There, "quorumctl status",

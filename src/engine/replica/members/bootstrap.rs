@@ -192,6 +192,7 @@ impl Bootstrap {
                 self.unlisted(peer, false)
             }
             HelloAnswer::Refused(refusal) => self.refused(peer, *refusal),
+            HelloAnswer::Rival { .. } => self.refused(peer, HelloRefusal::ClusterIdentity),
         }
     }
 

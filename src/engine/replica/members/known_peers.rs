@@ -146,7 +146,10 @@ impl KnownPeers {
     /// Returns the response to a hello. The caller has compared it with the certificate, and
     /// checked the names in it.
     pub fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
-        if hello.claim.format < self.format {
+        // The format must not hide that two clusters have met, which no upgrade would change.
+        let is_stranger = matches!(hello.claim.state, ClaimedState::Member { cluster, .. }
+            if self.cluster().is_some_and(|own| own != cluster));
+        if hello.claim.format < self.format && !is_stranger {
             return HelloAnswer::Refused(HelloRefusal::Format);
         }
         let response = match (&hello.claim.state, &self.genesis) {
@@ -192,6 +195,7 @@ impl KnownPeers {
             }
             HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) => Err(HelloRefusal::NotReady),
             HelloAnswer::Refused(refusal) => Err(*refusal),
+            HelloAnswer::Rival { .. } => Err(HelloRefusal::ClusterIdentity),
         }
     }
 
@@ -358,6 +362,11 @@ impl KnownPeers {
     /// Begins or ends the absence that this node claims.
     pub(crate) fn set_absence(&mut self, absence: Option<Absence>) {
         self.claim.absence = absence;
+    }
+
+    /// Sets whether this node claims to serve applications.
+    pub fn set_serves(&mut self, serves: bool) {
+        self.claim.serves = serves && Feature::Rivals.is_in(self.claim.format);
     }
 
     /// Tells the time on the wall clock, which the next claim may need.

@@ -14,6 +14,7 @@ mod identity;
 pub(super) mod journal;
 pub(super) mod metrics;
 pub(super) mod relay;
+pub(super) mod rivals;
 pub(super) mod status;
 mod supervisors;
 mod symptoms;

@@ -10,7 +10,7 @@ use quorumd_engine::replica::Role;
 use super::agent_report::AgentReport;
 use super::headroom::{self, Reading};
 use super::status::links;
-use super::{identity, supervisors};
+use super::{identity, rivals, supervisors};
 use crate::api::context::services::Services;
 use crate::api::context::views::node_name;
 use crate::api::etcd::alarm_note;
@@ -56,6 +56,7 @@ pub(in crate::api) fn of_host(
 ) -> Vec<HealthNote> {
     let Services { host, enrolment, reload_refused, .. } = services;
     let mut notes = identity::notes(host.node(), status);
+    notes.extend(rivals::notes(host.node(), status));
     notes.extend(of_node(host.node(), status));
     notes.extend_from_slice(&observations.files);
     notes.extend(alarm_note(host.node()));

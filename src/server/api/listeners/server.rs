@@ -31,6 +31,7 @@ use crate::api::context::Context;
 use crate::api::context::services::Services;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
+use crate::api::health::rivals::claim_service;
 use crate::api::routes::{priority, route};
 use crate::api::services::behind;
 use crate::api::tables::admission::{
@@ -194,6 +195,7 @@ pub async fn serve(
             never = behind::attend(context.clone()) => match never {},
             never = log_problems(context.clone()) => match never {},
             never = relay_concerns(&context.node) => match never {},
+            never = claim_service(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
             never = context.grants.clone().end_inherited() => match never {},
             never = elections::hand_over(context.clone()) => match never {},

@@ -128,9 +128,7 @@ fn is_young(node: &Node, status: &NodeStatus, first_epoch: Epoch) -> bool {
 
 /// Returns true if an older cluster has found most of this cluster's voters at its own addresses.
 fn yields(status: &NodeStatus, first_epoch: Epoch, overlap: &Overlap) -> bool {
-    let voters = status.replica.membership.voter_names();
-    let found = voters.iter().filter(|name| overlap.names.contains(name));
-    overlap.first_epoch < first_epoch && 2 * found.count() > voters.len()
+    overlap.first_epoch < first_epoch && overlap.covers(&status.replica.membership.voter_names())
 }
 
 /// Drains this node, and records why the cluster is blocked. Returns false if that has failed.

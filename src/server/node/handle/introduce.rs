@@ -101,6 +101,11 @@ impl Node {
         self.shared.introducer.peer_auth.encounters().clone()
     }
 
+    /// Sets whether the hellos of this node say that it serves applications.
+    pub(crate) fn claim_to_serve(&self, serves: bool) {
+        self.shared.introducer.peer_auth.set_serves(serves);
+    }
+
     /// Waits until a node of another cluster has sent an overlap.
     pub(crate) async fn until_overlap(&self) {
         self.shared.introducer.peer_auth.overlap_reported.notified().await;
@@ -219,7 +224,7 @@ impl Node {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim } => {
                 Ok((claim, first_key))
             }
-            HelloAnswer::Genesis(_) => Err(IntroductionError::Odd),
+            HelloAnswer::Genesis(_) | HelloAnswer::Rival { .. } => Err(IntroductionError::Odd),
             HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),
         }
     }

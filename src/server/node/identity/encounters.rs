@@ -6,10 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use quorumd_base::Revision;
 use quorumd_engine::wire::Overlap;
 
+use super::rivals::Rivals;
+
 /// Nodes that meet do so again every few seconds, even if DNS is slow.
-const REMEMBERED_FOR: Duration = Duration::from_secs(15);
+pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(15);
 
 /// The last observation of each kind.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +21,10 @@ pub(crate) struct Encounters {
     pub(crate) stranger: Recent<String>,
     /// What such a node has said about the addresses of its `voters`.
     pub(crate) overlap: Recent<Overlap>,
+    /// The nodes of clusters that programs may take for this one.
+    pub(crate) rivals: Rivals,
+    /// The highest revision of such a cluster, even from before a restart (`rival_revision.rs`).
+    pub(crate) rival_revision: Option<Revision>,
     /// The name of a member that has dialed this node as a later incarnation of its name.
     pub(crate) expecting_successor: Recent<String>,
     /// The name of a voter that calls this node rolled back, although it cannot be.

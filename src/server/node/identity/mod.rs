@@ -7,4 +7,5 @@ mod continuity;
 pub(super) mod empty_voter;
 pub(super) mod encounters;
 pub(super) mod peer_auth;
+pub(super) mod rivals;
 pub(super) mod starting;

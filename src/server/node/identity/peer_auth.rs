@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
-use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
+use quorumd_base::{Boot, Epoch, Feature, JOIN_PREFIX, NodeId, limits, lock, read_lock};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
@@ -15,6 +15,7 @@ use super::bootstrap::Past;
 use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use super::encounters::Encounters;
+use super::rivals::Age;
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
 use crate::peer::{LinkChange, PeerAuth, is_probe};
@@ -132,13 +133,37 @@ impl NodePeerAuth {
         lock(&self.known_peers()).first_epoch()
     }
 
-    /// Notes the hello of a node of another cluster.
-    fn dialed_by_stranger(&self, hello: &Hello) {
+    pub(crate) fn set_serves(&self, serves: bool) {
+        lock(&self.known_peers()).set_serves(serves);
+    }
+
+    /// Notes the hello of a node of another cluster, and returns the refusal.
+    fn respond_to_stranger(&self, hello: &Hello, known_peers: &KnownPeers) -> HelloAnswer {
+        let Hello { name, claim, .. } = hello;
+        let own = known_peers.claim();
+        let refusal = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
+
         let mut encounters = self.encounters();
-        encounters.stranger.set(hello.name.clone());
-        if let Some(overlap) = &hello.overlap {
-            encounters.overlap.set(overlap.clone());
-            self.overlap_reported.notify_one();
+        encounters.stranger.set(name.clone());
+        if hello.to_node == Some(own.node) {
+            encounters.rivals.record(name, claim, Age::Established, Instant::now());
+        }
+        let Some(overlap) = &hello.overlap else { return refusal };
+        encounters.overlap.set(overlap.clone());
+        self.overlap_reported.notify_one();
+        if !overlap.covers(&known_peers.voters()) {
+            return refusal;
+        }
+
+        let age = match claim.position {
+            Some(position) if position.epoch != overlap.first_epoch => Age::Established,
+            _ => Age::MayBeNew,
+        };
+        encounters.rivals.record(name, claim, age, Instant::now());
+        if Feature::Rivals.is_in(own.format.min(claim.format)) {
+            HelloAnswer::Rival { claim: own }
+        } else {
+            refusal
         }
     }
 
@@ -309,9 +334,11 @@ impl PeerAuth for NodePeerAuth {
                     self.forget_refusal(&hello.name);
                 }
             }
-            HelloAnswer::Refused(HelloRefusal::ClusterIdentity) => self.dialed_by_stranger(hello),
+            HelloAnswer::Refused(HelloRefusal::ClusterIdentity) => {
+                return self.respond_to_stranger(hello, &known_peers);
+            }
             HelloAnswer::Accepted { .. } | HelloAnswer::Blank { .. } => {}
-            HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) => {}
+            HelloAnswer::Genesis(_) | HelloAnswer::Refused(_) | HelloAnswer::Rival { .. } => {}
         }
         response
     }

@@ -9,7 +9,7 @@ use crate::support::http::post;
 
 impl Fleet {
     /// Prepares other hosts with the same names and secret.
-    fn twin(&self, size: usize) -> Self {
+    pub(super) fn twin(&self, size: usize) -> Self {
         let twin = Self::prepare(size);
         fs::copy(self.file("secret"), twin.file("secret")).unwrap();
         twin
@@ -64,6 +64,10 @@ fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
     until_problem(&green.voters[0], "second_cluster", "another cluster with the same CA");
     until_doctor_says(&blue.voters[0], "another cluster with the same CA");
     lock(&blue.voters[0], "x", 200);
+    wait_until("a blocked cluster pages nobody as a split brain", || {
+        let mut all = blue.voters.iter().chain(&green.voters);
+        all.all(|it| problem(it, "split_brain").is_none()).then_some(())
+    });
 
     // Without a link, the last old voter reaches only strangers. It waits for its peers.
     blue.voters[..2].iter_mut().for_each(Node::kill);
@@ -150,6 +154,7 @@ fn a_cluster_goes_on_if_it_is_older_or_restored_or_only_one_address_is_shared() 
     wait_until("the dials end", || {
         problem(&restored.voters[0], "second_cluster").is_none().then_some(())
     });
+    assert_eq!(problem(&newer.voters[0], "split_brain"), None);
     for fleet in [&older, &dialer, &newer, &restored] {
         lock(&fleet.voters[0], "x", 200);
     }
@@ -173,5 +178,8 @@ fn a_learner_keeps_running_at_the_recycled_address_of_another_clusters_learner()
         until_problem(node, "second_cluster", "app has met another cluster");
     }
     host.until_ready();
+    for node in staging.voters.iter().chain(&production.voters).chain([&host]) {
+        assert_eq!([problem(node, "split_brain"), problem(node, "tokens_behind")], [None, None]);
+    }
     lock(&host, "x", 200);
 }

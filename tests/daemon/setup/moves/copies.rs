@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::Signal;
 
 use super::{BY_NAME, LEARNER, Lan, sh};
-use crate::setup::join::hosts::until_problem;
+use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, expect_ctl, wait_until};
 
 /// The hosts with the copies of q1 to q3, at 10.77.0.5 to 7.
@@ -98,6 +98,9 @@ fn copies_take_no_place_of_a_member_that_is_down() {
     (0..2).for_each(|voter| lan.run_voter(voter, BY_NAME));
     lan.assert_color(&[0, 1, 2, LEARNER], "blue");
     lan.assert_color(&COPIES[..2], "red");
+    for node in &lan.hosts[..=COPIES[1]] {
+        assert_eq!([problem(node, "split_brain"), problem(node, "tokens_behind")], [None, None]);
+    }
 }
 
 #[test]
@@ -183,5 +186,8 @@ fn a_voter_that_has_followed_copies_stops_no_original() {
         until_problem(voter, "second_cluster", "q3 at 10.77.0.3 refuses");
         until_link_fails(voter, "q3", "older than");
     }
+    wait_until("the leader finds that q3 serves", || {
+        lan.hosts[..2].iter().find_map(|voter| problem(voter, "split_brain"))
+    });
     lan.assert_color(&[0, 1], "blue");
 }
