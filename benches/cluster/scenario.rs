@@ -33,6 +33,8 @@ const KEYS: usize = 10_000;
 const WARM_UP: Duration = Duration::from_millis(500);
 /// Pause between two looks at a cluster that starts.
 const READY_PAUSE: Duration = Duration::from_millis(20);
+/// Longest time of one such look.
+const READY_ATTEMPT: Duration = Duration::from_secs(2);
 /// Duration of the scenarios without clients.
 pub const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Time to live of leases that are not kept alive. It is longer than any benchmark.
@@ -143,16 +145,22 @@ pub async fn wait_until_ready<C: Cluster>(cluster: &C, nodes: usize) -> Result<(
     }
 }
 
+/// Makes one attempt at a time. Overlapping ones would keep a slow cluster from ever recovering.
 async fn write_to_all<C: Cluster>(cluster: &C, nodes: usize) -> Result<()> {
-    for node in 0..nodes {
-        first_write(cluster, &[node]).await?;
-    }
     let begin = Instant::now();
-    while let Err(error) = cluster.pids() {
-        if begin.elapsed() > READY_MAX {
-            return Err(error);
+    for node in 0..nodes {
+        let attempt = async || {
+            cluster.session(node).await?.put("bench-first", &VALUE).await?;
+            cluster.pids()
+        };
+        while let Err(error) =
+            timeout(READY_ATTEMPT, attempt()).await.unwrap_or_else(|it| Err(it.into()))
+        {
+            if begin.elapsed() > READY_MAX {
+                return Err(error);
+            }
+            sleep(READY_PAUSE).await;
         }
-        sleep(READY_PAUSE).await;
     }
     Ok(())
 }
