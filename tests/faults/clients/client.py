@@ -67,14 +67,24 @@ def hold_locks(client: quorumd.Client, locks: list[str]) -> None:
             keep(lock, hold, is_bound=is_bound)
 
 
-def work_as_leader(leadership: quorumd.Leadership, grace: float) -> None:
+def work_as_leader(client: quorumd.Client, leadership: quorumd.Leadership, grace: float) -> None:
     """Work that begins before a loss may take its whole grace."""
     token, is_bound = leadership.token, leadership.watches_pid
     end = now() + random.randint(1_000_000, 6_000_000)
-    # The process can be paused at any point, so it reads the clock before it checks.
-    while (began := now()) < end and not leadership.lost(0):
+    while True:
+        # The process can be paused at any point, so it reads the clock before it checks.
+        began = now()
+        if leadership.lost(0):
+            return
+
         until = began + int(grace * 1e6)
         record("valid", lock=ELECTION, token=token, until=until, is_bound=is_bound)
+
+        # A turn does not end during an outage, in which the library must stop the work.
+        if began >= end:
+            with contextlib.suppress(quorumd.Error):
+                client.get(ELECTION, timeout=0.3, retry_for=0)
+                return
         time.sleep(0.04)
 
 
@@ -86,7 +96,7 @@ def lead_with_short_ttl(client: quorumd.Client) -> None:
         # `ttl` is refused until the end of an upgrade.
         with contextlib.suppress(quorumd.Error):
             with candidate.lead(grace=grace, ttl=ttl) as leadership:
-                work_as_leader(leadership, grace)
+                work_as_leader(client, leadership, grace)
             if random.random() < 0.5:
                 record("releasing", lock=ELECTION, token=leadership.token)
                 candidate.leave()

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quorumd::client::{self, Leadership};
+use tokio::time::{sleep, timeout};
 
 use super::{Client, runtime};
 use crate::history::{Event, MILLISECOND, now};
@@ -28,7 +29,7 @@ pub fn with_short_ttl(mut client: Client) {
         runtime.block_on(async {
             let [grace, ttl] = [grace, ttl].map(Duration::from_millis);
             let token = match candidate.lead_with_ttl(grace, ttl, Duration::MAX).await {
-                Ok(Some(leadership)) => client.work_as_leader(&leadership, grace).await,
+                Ok(Some(leadership)) => client.work_as_leader(&library, &leadership, grace).await,
                 // `ttl` is refused until the end of an upgrade.
                 _ => return,
             };
@@ -43,20 +44,31 @@ pub fn with_short_ttl(mut client: Client) {
 
 impl Client {
     /// Work that begins before a loss may take its whole grace. Returns the token.
-    async fn work_as_leader(&mut self, leadership: &Leadership<'_>, grace: Duration) -> u64 {
+    async fn work_as_leader(
+        &mut self,
+        library: &client::Client,
+        leadership: &Leadership<'_>,
+        grace: Duration,
+    ) -> u64 {
         let (token, is_bound) = (leadership.token(), leadership.watches_pid());
         let end = now() + self.rng.between(1_000, 6_000).cast_signed() * MILLISECOND;
         loop {
             // The process can be paused at any point, so it reads the clock before it checks.
             let began = now();
-            if began >= end || leadership.loss().is_some() {
+            if leadership.loss().is_some() {
                 return token;
             }
 
             let until = began + i64::try_from(grace.as_micros()).unwrap();
             let lock = ELECTION.to_owned();
             self.recorder.record(Event::Valid { lock, token, until, is_bound });
-            tokio::time::sleep(Duration::from_millis(40)).await;
+
+            // A turn does not end during an outage, in which the library must stop the work.
+            let probe = || timeout(Duration::from_millis(300), library.get(ELECTION));
+            if began >= end && matches!(probe().await, Ok(Ok(_))) {
+                return token;
+            }
+            sleep(Duration::from_millis(40)).await;
         }
     }
 }
