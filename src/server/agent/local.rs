@@ -153,7 +153,7 @@ pub(super) async fn serve(
             }
         }
     }
-    drop((stop, sockets));
+    drop(stop);
 
     let _ = timeout(REQUESTS_GRACE, shutdown.shutdown()).await;
     connections.shutdown().await;

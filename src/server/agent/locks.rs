@@ -229,6 +229,7 @@ impl OpenRequest<'_> {
             let (number, deadline) = (Some(self.number), Some(now.into()));
             write_header(headers, OWNER_HEADER, &Owner { number, deadline, ..self.pid.owner() });
             write_header(headers, GRANT_HEADER, &self.number);
+            write_header(headers, LEEWAY_HEADER, &true);
             self.update(|record| record.lock.sending());
         };
         let (mut reply, sent) = self.locks.uplink.forward_with(call, sending).await?;

@@ -34,7 +34,7 @@ pub const CA_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-ca");
 pub const GRANT_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-grant");
 /// The generation of a timed lock's lease, in the response with a grant.
 pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-generation");
-/// A `Leeway`, in the same response.
+/// A `Leeway`, in the same response, if the request has had this header.
 pub const LEEWAY_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-leeway");
 /// A `SignOfLife`, in a request for [`ALIVE_PATH`].
 pub const CLOCKS_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-clocks");

@@ -49,6 +49,7 @@ fn claims(site: &AgentCluster, grant: &Answer) -> Option<u64> {
     let target = format!("/v1/locks/x?token={}", grant.json()["token"]);
     let probe = site.connect(0, "shop").ask(&format!("POST {target}&for=1s"), &[], "");
     ask(site.cluster.socket(0), &format!("DELETE {target}"), &[], b"");
+    assert_eq!(probe.header("quorumd-agent-leeway"), None, "as for a released agent");
 
     // Each claim raises the generation, and the probe is one too.
     (probe.status == 200).then(|| probe.number("quorumd-agent-generation") - Claim::FIRST)
@@ -72,7 +73,7 @@ fn a_short_lock_is_handed_over_with_one_write_after_a_long_wait() {
     let (site, agent) = distant();
     wait_until("a hand-over costs one write", || {
         // Without the agent's clocks, the margin for this wait would be more than a member spares.
-        post(site.cluster.socket(0), "/v1/locks/x?for=3s&wait=5m", "").expect(200);
+        post(site.cluster.socket(0), "/v1/locks/x?for=4s&wait=5m", "").expect(200);
         let grant = post(&agent.socket, "/v1/locks/x?for=5s&wait=5m", "").expect(200);
         let has_waited = grant.json()["until_ms"].as_u64() > Some(8_500);
         (claims(&site, &grant)? == 1 && has_waited).then_some(())

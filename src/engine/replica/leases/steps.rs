@@ -98,7 +98,9 @@ impl StepRequest {
 
         // Nobody leads, and those ahead may not call again for minutes.
         if machine.may_skip_waiters(queue, token) {
-            return claim(candidacy.ttl);
+            // Before format 8, the state machine would shorten the time of a further lock too.
+            let is_shared = lease.keys.len() > 1;
+            return claim(if is_shared { candidacy.ttl.max(lease.ttl) } else { candidacy.ttl });
         }
 
         // An earlier renewal might cover the step, but would hide a forced takeover.

@@ -110,9 +110,12 @@ impl StateMachine {
         owner: Option<&Owner>,
         effects: &mut Effects,
     ) {
+        let protects_other_keys = Feature::CandidateTtls.is_in(self.format);
         self.change_lease(lease, |lease| {
+            // The holder of a further lock under a candidate's lease relies on all of its time.
+            let is_shared = lease.candidate().is_some() && lease.keys.len() > 1;
+            lease.ttl = if protects_other_keys && is_shared { ttl.max(lease.ttl) } else { ttl };
             lease.add_owner(host, owner);
-            lease.ttl = ttl;
             lease.generation += 1;
         });
         if !effects.leases.contains(&LeaseChange::Began(lease)) {

@@ -29,6 +29,7 @@ use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::protocol::LEEWAY_HEADER;
 use crate::sidecar::workers::NamedPid;
 
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -49,6 +50,8 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     refuse_pid(context, &request)?;
     let agents_worker = worker_of(context, &request);
     let agents_owner = owner_of(context, &request);
+    // A released agent would pass that header on to its caller.
+    let wants_leeway = request.parts.headers.contains_key(LEEWAY_HEADER);
     let mut pid = context.workers.named_by(&request.caller, &params)?;
     let listed_pid = listed_pid(context, &request, &pid);
 
@@ -84,7 +87,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         TimedLockAnswer::new(name, token.get(), until.as_millis(), version.revision.get());
     (answer.watches_pid, answer.pid_ignored) = pid.fields();
     let response = json(StatusCode::OK, &answer, version);
-    Ok(with_agent_headers(response, context, &queue, token, leeway))
+    Ok(with_agent_headers(response, context, &queue, token, wants_leeway.then_some(leeway)))
 }
 
 fn queue_entry(

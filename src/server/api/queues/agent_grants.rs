@@ -56,13 +56,15 @@ pub(in crate::api) fn with_agent_headers(
     context: &Context,
     queue: &QueueName,
     token: Token,
-    leeway: Leeway,
+    leeway: Option<Leeway>,
 ) -> Response<Body> {
     if context.agent.is_some()
         && let Some(lease) = context.node.view().machine.entry_lease(queue, token)
     {
         write_header(response.headers_mut(), GENERATION_HEADER, &lease.generation);
-        write_header(response.headers_mut(), LEEWAY_HEADER, &leeway);
+        if let Some(leeway) = leeway {
+            write_header(response.headers_mut(), LEEWAY_HEADER, &leeway);
+        }
     }
     response
 }

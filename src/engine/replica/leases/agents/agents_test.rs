@@ -133,6 +133,16 @@ fn a_lease_gets_a_chosen_ttl_however_little_that_saves() {
 }
 
 #[test]
+fn a_silent_candidate_is_forgotten_when_its_shortened_lease_is_over() {
+    let mut agent = Agent::new();
+    agent.step(0, SHORT.with_ttl(Span::from_secs(3_600)).unwrap(), None);
+    agent.cluster.advance(Span::from_secs(10));
+    agent.step(0, SHORT, None);
+    assert_eq!(agent.candidate.lease_lasts(), SHORT.ttl());
+    assert_eq!(agent.duty(), AgentDuty::Stay(Some(agent.cluster.now + SHORT.ttl())));
+}
+
+#[test]
 fn a_late_request_shortens_no_later_step() {
     let mut agent = Agent::new();
     agent.step(0, LONG, None);

@@ -13,8 +13,10 @@ use crate::replica::{Step, Worker};
 #[derive(Debug, Default)]
 pub struct AgentCandidate {
     kept: Kept,
-    /// Unlike `kept.ttl`, this is not lowered by a shortening, which may never happen.
+    /// Unlike `kept.ttl`, this is lowered only when a member has confirmed the shortening.
     longest_ttl: Span,
+    /// When the lease expires, unless a further step is granted.
+    expires: Instant,
     ends: GrantEnds<StepEnd>,
     /// Until then, a step from before the agent's restart may last.
     inherited_until: Instant,
@@ -140,6 +142,10 @@ impl AgentCandidate {
         let end =
             StepEnd { work: now + on_own_clock(step.length()), stays_until: now + step.ttl() };
         self.ends.grant(worker, end);
+        if let Some(lease) = lease.filter(|_| self.open_requests == 1) {
+            self.longest_ttl = lease.ttl;
+        }
+        self.expires = now + self.longest_ttl;
         self.is_resumed = false;
         self.kept.shortening = None;
         self.has_ordered = false;
@@ -186,6 +192,8 @@ impl AgentCandidate {
 
     fn end(&self) -> StepEnd {
         let inherited = StepEnd { work: self.inherited_until, stays_until: self.inherited_until };
-        self.ends.end().map_or(inherited, |end| inherited.or_later(end))
+        let Some(StepEnd { work, stays_until }) = self.ends.end() else { return inherited };
+        // A shortening has taken the spare time of earlier steps.
+        inherited.or_later(StepEnd { work, stays_until: stays_until.min(self.expires).max(work) })
     }
 }

@@ -32,8 +32,6 @@ pub struct SignOfLife {
 pub struct Leeway {
     /// The agent may add up to this much to the granted time.
     pub spare_ms: u64,
-    /// How long the write has taken, if it was slow enough to shorten a grant on a member too.
-    pub slow_write_ms: u64,
 }
 
 /// What an agent makes of a member's grant.
@@ -52,9 +50,6 @@ impl AgentGrant {
         let wanted = elapsed + length;
         let most = granted + Span::from_millis(leeway.spare_ms);
         let until = wanted.clamp(granted, most);
-
-        // After a slow write, an extension would take longer than the time that it can add.
-        let tolerance = SHORTFALL_MAX + Span::from_millis(leeway.slow_write_ms);
-        Self { until, is_short: until <= elapsed || until + tolerance < wanted }
+        Self { until, is_short: until <= elapsed || until + SHORTFALL_MAX < wanted }
     }
 }

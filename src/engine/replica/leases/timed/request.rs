@@ -364,7 +364,6 @@ impl TimedRequest {
             most = most.min(end.since(start));
         }
 
-        let slow_write = if write > WRITE_ALLOWANCE { write } else { Span::ZERO };
-        Leeway { spare_ms: most.less(until).as_millis(), slow_write_ms: slow_write.as_millis() }
+        Leeway { spare_ms: most.less(until).as_millis() }
     }
 }

@@ -711,7 +711,7 @@ fn a_slow_write_is_repeated_for_an_agent_only_if_it_has_left_no_time() {
         let mut caller = Distant::new(Scene::new(), 10, Span::from_millis(millis));
         let (response, writes) = caller.serve(Span::from_millis(1_500));
         let grant = caller.receive(response, Span::from_millis(100));
-        assert_eq!((writes, grant.is_short), (expected_writes, false), "{millis} ms");
+        assert_eq!((writes, grant.is_short), (expected_writes, true), "{millis} ms");
         assert!(grant.until > caller.elapsed().max(caller.length));
         caller.check_outlasts(response);
     }
