@@ -73,9 +73,15 @@ fn a_holder_without_a_command_is_a_problem_only_while_others_have_work() {
         }
 
         let mut worker = join(node, verb, "--restart -- sleep 600");
+        wait_until("the worker is a standby", || service(node)["standbys"].get(0).cloned());
         for look in [&mut look, &mut second] {
             until_blamed(node, look);
-            signal(look.0.id(), Signal::INT);
+            let advice = stdout(&node.admin_socket(), "doctor");
+            assert!(advice.contains("end that process with Ctrl-C"), "{advice}");
+            assert!(!advice.contains("services remove"), "{advice}");
+
+            // Tests that a shell runs in the background inherit an ignored SIGINT.
+            signal(look.0.id(), Signal::TERM);
             look.until_ended();
         }
         wait_until("the work runs", || (service(node)["state"] == "running").then_some(()));

@@ -20,6 +20,10 @@ use super::{
 const SLOW_WRITE_MS: u64 = 200;
 /// One failure on each of three hosts within an hour is below this.
 const FLAPPING_FAILOVERS: usize = 4;
+/// Replaces the advice for a retired service, which has no standby.
+const STANDBY_IS_READY: &str = "this is an outage, although a standby is ready; if a holder has no \
+                                command, end that process with Ctrl-C or `kill`, and the next \
+                                candidate takes over";
 
 /// One cause that an operator should attend to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -92,7 +96,11 @@ fn of_service(view: &ServiceView) -> Option<HealthProblem> {
         ServiceProblemCode::Failed if view.kind.fails_over() => HealthCode::ServiceOutdated,
         _ => HealthCode::WorkNotDone,
     };
-    Some(HealthProblem::of_service(code, &view.id(), &problem.detail))
+    let mut problem = HealthProblem::of_service(code, &view.id(), &problem.detail);
+    if view.state == ServiceState::Down && !view.standbys.is_empty() {
+        problem.reason = STANDBY_IS_READY;
+    }
+    Some(problem)
 }
 
 fn flapping(view: &ServiceView, now_ms: u64) -> Option<HealthProblem> {
