@@ -123,8 +123,8 @@ impl Page {
         self.add_list(&head, members, Overflow::Cut, "no members");
 
         let queues = overview.queues.iter().flat_map(|it| queue_cells(it, values)).collect();
-        let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "INFO", "USER"];
-        self.add_list(&head, queues, Overflow::Cut, "no locks or elections to show");
+        let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "USER", "INFO"];
+        self.add_list(&head, queues, Overflow::Wrap, "no locks or elections to show");
 
         let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
         let head = ["LEASE AT RISK", "OWNER", "LEFT", "INFO"];
@@ -252,7 +252,7 @@ fn queue_cells(queue: &QueueRow, values: Values) -> Vec<Row> {
     let name = format!("{} {}", queue.kind, queue.name);
     let waiting = queue.waiting.to_string();
     if queue.holders.is_empty() {
-        let cells = [&name, "nobody", "", "", &waiting].map(str::to_owned).to_vec();
+        let cells = [&name, "nobody", "", "", &waiting, "", ""].map(str::to_owned).to_vec();
         return vec![(Style::Plain, cells)];
     }
     let row = |(at, holder): (usize, &HolderRow)| {
@@ -262,7 +262,7 @@ fn queue_cells(queue: &QueueRow, values: Values) -> Vec<Row> {
             Values::Hidden => &holder.info_without_value,
             Values::Shown => &holder.info,
         };
-        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, info, &holder.user];
+        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, &holder.user, info];
         (Style::Plain, cells.map(str::to_owned).to_vec())
     };
     queue.holders.iter().enumerate().map(row).collect()
@@ -404,9 +404,9 @@ MEMBER  ROLE    CONNECTION  LAG  ADDRESS
 n1      leader  this node   0    h:1
 n2      voter   lost             h:1
 
-LOCK OR ELECTION  HELD BY        FOR  TOKEN  WAITING  INFO  USER
-lock l            n1, process 4  3s   4      1              0
-                  n1, process 5  3s   5                     0
+LOCK OR ELECTION  HELD BY        FOR  TOKEN  WAITING  USER  INFO
+lock l            n1, process 4  3s   4      1        0
+                  n1, process 5  3s   5               0
 
 no lease is at risk
 

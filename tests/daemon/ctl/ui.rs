@@ -202,6 +202,25 @@ fn top_shows_a_whole_problem_at_80_columns() {
     assert!(screen.contains(detail), "{screen}");
 }
 
+#[test]
+fn top_says_who_holds_a_lock_and_since_when_at_80_columns() {
+    if !has(&["script"]) {
+        return;
+    }
+    let cluster = one_node();
+    let target = format!("/v1/locks/{}?for=1h", "n".repeat(80));
+    let body = json!({"info": "long ".repeat(16)}).to_string();
+    let token = post(cluster.socket(0), &target, &body).expect(200).json()["token"].clone();
+
+    let screen = Top::start(&cluster).until_shown("LOCK OR ELECTION");
+    let owner = format!("n1, process {} ", std::process::id());
+    let (_, cells) = screen.split_once(&owner).expect(&screen);
+    let (held_for, cells) = cells.split_once(' ').unwrap();
+    assert!(held_for.ends_with(['s', 'm']), "{screen}");
+    let user = rustix::process::getuid().as_raw();
+    assert!(cells.starts_with(&format!("{token} 0 {user} timed")), "{screen}");
+}
+
 /// Publishes a secret as the value of a key and as the value of an election's leader.
 fn write_secrets(cluster: &Cluster, secret: &str) {
     let secret_in_query = percent_encode(secret.as_bytes(), NON_ALPHANUMERIC);
