@@ -87,7 +87,13 @@ class Endings(Case):
         process = self.program("""
             import posix
             spawn = posix.posix_spawn
-            posix.posix_spawn = lambda *args, file_actions: spawn(*args, file_actions=file_actions)
+            def spawn_and_hang_up(*args, **options):
+                assert "setsid" not in options
+                pid = spawn(*args, **options)
+                os.killpg(0, signal.SIGHUP)
+                return pid
+            posix.posix_spawn = spawn_and_hang_up
+            signal.signal(signal.SIGHUP, lambda *_: None)
             client.lock(name, ttl=3600, info=name)
             os.setsid()
             try:

@@ -15,6 +15,7 @@ import json
 import logging
 import os
 import posix
+import signal
 import sys
 
 from ._http import Socket
@@ -22,13 +23,16 @@ from ._http import Socket
 _log = logging.getLogger("quorumd")
 
 # The revoker starts its session itself, because `posix_spawn` cannot if Python was built for an old
-# glibc, as conda's is. The fork keeps the next program from inheriting an unknown child.
+# glibc, as conda's is. Until then, it blocks the signals to the caller's process group. The fork
+# drops those, and keeps the next program from inheriting an unknown child.
 _REVOKER = """
-import os, sys
+import os, signal, sys
 os.setsid()
 sys.path.append(sys.argv[1])
 from quorumd._own_lease import revoke_after_exec
-os.fork() or revoke_after_exec()
+if not os.fork():
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    revoke_after_exec()
 os._exit(0)
 """
 
@@ -65,7 +69,10 @@ class BoundLeases:
         # Signal handlers often call `exec`. There, the `subprocess` and `os` of gevent cannot wait.
         with contextlib.closing(far):
             stdin = (os.POSIX_SPAWN_DUP2, far.fileno(), 0)
-            pid = posix.posix_spawn(command[0], command, os.environ, file_actions=[stdin])
+            blocked = signal.valid_signals()
+            pid = posix.posix_spawn(
+                command[0], command, os.environ, file_actions=[stdin], setsigmask=blocked
+            )
         with contextlib.suppress(ChildProcessError):  # The program reaps all its children.
             if posix.waitpid(pid, 0)[1]:
                 raise OSError(f"{command[0]} has failed")
