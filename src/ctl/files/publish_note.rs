@@ -149,7 +149,9 @@ impl Note {
             let (written, earlier) = (self.files.get(name), self.earlier.get(name));
             let was_published = written.is_some_and(|it| it.hash == key.hash)
                 || earlier.is_some_and(|it| it.hashes.contains(&key.hash));
-            let is_explained = written.is_some_and(|it| is_ours(it, key))
+            // A key from before the last own write is back because the volumes were rolled back.
+            let is_explained = written
+                .is_some_and(|it| is_ours(it, key) || key.revision < it.revision)
                 || earlier.is_some_and(|it| it.theirs.contains(&key.hash));
             if was_published && !is_explained {
                 corrections.push((name.clone(), Correction::Rewritten(key.hash.clone())));

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 
 use crate::ctl::files::{Service, configure, once};
 use crate::support::harness::{Cluster, Node, Options, expect_ctl, quorumd, wait_until};
@@ -262,6 +263,36 @@ fn a_restore_keeps_the_corrections_of_keys_that_win() {
     }
     assert_eq!(publish().trim(), "in/deleted 3 in/follows 3 in/removed 1 in/undone 1");
     assert_eq!(restore(&empty).trim(), "in/deleted 3 in/follows 3 in/undone 3");
+}
+
+#[test]
+fn a_rollback_of_the_volume_is_no_correction_of_a_key_that_wins() {
+    let mut cluster = start(", on_conflict: key_wins");
+    let node = &mut cluster.nodes[0];
+    let (file, snapshot) = (node.home.join("drop/a"), node.home.join("snapshot"));
+    fs::write(&file, "1").unwrap();
+    assert_eq!(once(node).0, 0);
+    node.stop();
+    assert!(Command::new("cp").arg("-a").args([&node.data, &snapshot]).status().unwrap().success());
+
+    cluster.restart_node(0);
+    let node = &mut cluster.nodes[0];
+    node.until_ready();
+    fs::write(&file, "2").unwrap();
+    assert_eq!(once(node).0, 0);
+    node.stop();
+    fs::remove_dir_all(&node.data).unwrap();
+    fs::rename(&snapshot, &node.data).unwrap();
+
+    // Without `voters`, the epoch stays until the operator restores a backup.
+    cluster.restart_node(0);
+    let node = &mut cluster.nodes[0];
+    node.until_ready();
+    assert_eq!(once(node).0, 0);
+    let backup = node.get("/v1/backup").expect(200).body;
+    ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200);
+    assert_eq!(once(node).0, 0);
+    assert_eq!(expect_ctl(&node.socket, 0, "get in/a").trim(), "2");
 }
 
 #[test]
