@@ -44,7 +44,8 @@ pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     if let Some(name) = encounters.rivals.serving(status.revision, Instant::now()) {
         notes.push(HealthCode::SplitBrain.note(format!(
             "two clusters serve: this one, and that of a node {name} whose address is in the \
-             journal; decide which one to keep, and stop the daemons of the other; {GUIDE}"
+             journal or in `voters`; decide which one to keep, and stop the daemons of the other; \
+             {GUIDE}"
         )));
     }
     if encounters.rival_revision.is_some_and(|revision| revision > status.revision) {
