@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use quorumd::base::Rng;
+use quorumd::server::pki::AgentToken;
 
 use crate::cluster::Cluster;
 use crate::history::{SECOND, now};
@@ -25,10 +26,15 @@ struct Agent {
 }
 
 impl Agent {
-    fn start(host: &Host, version: &Version, home: &Path, name: &str) -> Self {
-        let members = Vec::from_iter((0..FIRST_VOTERS).map(address)).join(",");
+    /// Starts an agent whose token names these voters. It learns of the others from its member.
+    fn start(host: &Host, version: &Version, home: &Path, name: &str, voters: &[usize]) -> Self {
+        let mut token = AgentToken::load(&host.home.join(AGENT_TOKEN)).unwrap();
+        token.addresses = voters.iter().map(|voter| format!("{}:7403", address(*voter))).collect();
+        let token_file = home.join(format!("{name}.token"));
+        token.save(&token_file).unwrap();
+
         let mut command = host.command(&[version.path("quorumd")]);
-        command.args(["agent", "--name", name, "--token-file", AGENT_TOKEN, "--members", &members]);
+        command.args(["agent", "--name", name, "--token-file"]).arg(token_file);
         command.arg("--socket").arg(home.join(name));
         let log = home.join(format!("{name}.log"));
         Self { _process: Process::spawn(command.stderr(File::create(&log).unwrap())), log }
@@ -38,7 +44,10 @@ impl Agent {
     fn members(&self) -> Vec<usize> {
         let log = fs::read_to_string(&self.log).unwrap();
         let lines = log.lines().filter(|line| line.contains("connected to a member"));
-        let voter = |line: &str| (0..FIRST_VOTERS).find(|voter| line.contains(&address(*voter)));
+        let names = |voter| [address(voter), format!("member=h{}:", voter + 1)];
+        let voter = |line: &str| {
+            (0..FIRST_VOTERS).find(|voter| names(*voter).iter().any(|name| line.contains(name)))
+        };
         lines.filter_map(voter).collect()
     }
 
@@ -59,20 +68,37 @@ pub fn run(version: &Version) {
     let from_agents = |to: &[usize], effect| {
         cluster.network.add_rule(Rule { from: vec![AGENT_HOST], to: to.to_vec(), effect })
     };
-    let start =
-        |name: &str| Agent::start(&cluster.hosts[AGENT_HOST], version, results.path(), name);
+    let start = |name: &str, voters: &[usize]| {
+        Agent::start(&cluster.hosts[AGENT_HOST], version, results.path(), name, voters)
+    };
+    let all = Vec::from_iter(0..FIRST_VOTERS);
 
     // After 200 ms, an agent would dial the next member anyway.
     from_agents(&[DISTANT], Effect::Latency { milliseconds: 150 });
     let mut agents = [0; FIRST_VOTERS];
     for number in 0..AGENTS {
-        agents[start(&format!("a{number}")).first_member()] += 1;
+        agents[start(&format!("a{number}"), &all).first_member()] += 1;
     }
     // If a busy machine holds up the switch for as long, no voter is nearer.
     assert!(agents[DISTANT] <= AGENTS / 10, "agents by voter: {agents:?}");
     assert!(NEAR.iter().all(|voter| agents[*voter] > 0), "agents by voter: {agents:?}");
 
-    let agent = start("moving");
+    // A hung voter still accepts connections, and does so before the others.
+    let [hung, other] = NEAR;
+    let latency = from_agents(&[other], Effect::Latency { milliseconds: 150 });
+    let loyal = ["b0", "b1", "b2"].map(|name| start(name, &[hung]));
+    for agent in &loyal {
+        // A member's first beat, which makes the agent ready, has the hints.
+        assert_eq!(agent.first_member(), hung);
+    }
+    cluster.hosts[hung].freeze();
+    wait_until("the agents have left the hung voter", || {
+        loyal.iter().all(|agent| agent.members().last() != Some(&hung)).then_some(())
+    });
+    cluster.hosts[hung].thaw();
+    cluster.network.remove_rule(latency);
+
+    let agent = start("moving", &all);
     agent.first_member();
     from_agents(&NEAR, Effect::Loss { percent: 100 });
     wait_until("the agent uses the distant voter", || {

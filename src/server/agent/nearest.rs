@@ -64,6 +64,20 @@ impl Connector {
         lock(&self.tried).insert(ip);
     }
 
+    /// Returns true if this member has had a handshake in this search.
+    pub(super) fn has_tried(&self, ip: SocketAddr) -> bool {
+        lock(&self.tried).contains(&ip)
+    }
+
+    /// Returns true if this member has had a handshake, or should leave the first one to another.
+    fn is_suspect(&self, ip: SocketAddr) -> bool {
+        // If no other member has responded at once, the fault was probably in the network.
+        let has_failed = self.failed.is_some_and(|(failed, at)| {
+            failed == ip && (at.elapsed() < SYN_REPEATED_AFTER || !lock(&self.tried).is_empty())
+        });
+        has_failed || self.has_tried(ip)
+    }
+
     /// Connects to one IP address of a name, because a name may stand for several members. The
     /// other IP addresses of `all` are its rivals.
     pub(super) async fn connect(
@@ -73,7 +87,8 @@ impl Connector {
         all: Vec<String>,
     ) -> Result<Connected, Fault> {
         let ips = self.names.resolve(&address).await.ok_or(Fault::Unresolved)?;
-        let ip = ips[pass % ips.len()];
+        let mut in_turn = ips.iter().cycle().skip(pass % ips.len()).take(ips.len());
+        let ip = *in_turn.find(|ip| !self.is_suspect(**ip)).unwrap_or(&ips[pass % ips.len()]);
 
         let mut race = None;
         let racing = async {
@@ -107,14 +122,7 @@ impl Connector {
             members.extend(self.names.known(address).into_iter().map(|ip| (ip, address.clone())));
         }
         members.remove(&chosen);
-        members.retain(|ip, _| !lock(&self.tried).contains(ip));
-
-        // If no other member has responded at once, the fault was probably in the network.
-        if let Some((ip, at)) = self.failed
-            && at.elapsed() < SYN_REPEATED_AFTER
-        {
-            members.remove(&ip);
-        }
+        members.retain(|ip, _| !self.is_suspect(*ip));
 
         let mut rivals = Vec::from_iter(members);
         rivals.sort_by_cached_key(|_| random_u64());

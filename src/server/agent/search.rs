@@ -142,6 +142,7 @@ impl Dialer {
         let mut is_patient = self.last.is_none() && !self.grants.has_predecessor;
         let began_at = Instant::now();
         let mut accepted_at = began_at;
+        let mut was_first_try = false;
         loop {
             let next = schedules.iter_mut().min_by_key(|it| it.next_at()).expect("there are two");
             let mut restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
@@ -167,17 +168,27 @@ impl Dialer {
                 Some(Ok((mut attempt, connected))) = connecting.join_next() => {
                     let (schedule, now) = (&mut schedules[attempt.source as usize], Instant::now());
                     schedule.quiet_until = None;
+
+                    // After a partition, all open attempts connect, and one handshake is enough.
+                    // But a hung member that is near would always connect first, so an untried one
+                    // yields only to another untried one, and never at the cost of a holder.
+                    let is_first_try =
+                        matches!(&connected, Some(Ok(it)) if !connector.has_tried(it.ip));
+                    let may_yield = self.urgency() == Urgency::Ordinary;
+                    let must_wait = now < accepted_at + restraint
+                        && (!is_first_try || was_first_try && may_yield);
                     match connected {
-                        Some(Ok(connected)) if now >= accepted_at + restraint => {
-                            accepted_at = now;
-                            handshake_began.notify_waiters();
+                        Some(Ok(connected)) if !must_wait => {
+                            (accepted_at, was_first_try) = (now, is_first_try);
+                            if is_first_try && may_yield {
+                                handshake_began.notify_waiters();
+                            }
                             connector.set_tried(connected.ip);
                             schedule.redirect(&mut attempt, &connected.address);
                             let session = Session::open(connected, self.introduction());
                             opening.spawn(async { (attempt, session.await) });
                             continue;
                         }
-                        // After a partition, all open attempts connect. One handshake is enough.
                         Some(Ok(_)) | None => {
                             schedule.postpone(attempt, now);
                             continue;

@@ -5,7 +5,7 @@
 //!
 //! When a partition ends, hundreds of links are dialed together, and each should cost only one
 //! handshake. So addresses that lead to the same IP address and port wait for each other, and one
-//! node lets the other go first ([`Turn`]).
+//! node lets the other go first ([`Turn`]), unless both are voters.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind::ConnectionRefused;

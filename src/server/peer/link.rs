@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorumd_base::{Rng, log};
+use quorumd_base::{Rng, lock, log};
 use quorumd_engine::wire::{HelloRefusal, LinkClass};
 use quorumd_support::when_woken::when_woken;
 use tokio::sync::{mpsc, oneshot};
@@ -70,7 +70,8 @@ pub(super) async fn run(
         let Err(Lost { error, dialed_by }) = ended else { return };
         // A process that exits closes its connections, so these errors come from the network.
         let may_be_partition = matches!(error, PeerError::TimedOut | PeerError::Unreachable(_));
-        turn = if may_be_partition && dialed_by == End::Peer { Turn::Second } else { Turn::First };
+        let can_wait = dialed_by == End::Peer && !lock(&shared.fellow_voters).contains(&peer.node);
+        turn = if may_be_partition && can_wait { Turn::Second } else { Turn::First };
         lost = true;
         record_failure(&shared, &peer, error);
     }

@@ -2,7 +2,7 @@
 //!
 //! The tasks themselves are in `link.rs` and `listener.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -155,6 +155,8 @@ pub(super) struct LinkContext {
     pub(super) foreign_dialer: Mutex<Option<(IpAddr, std::time::Instant)>>,
     /// True if a cluster with another CA has looked for a member at this node's IP address.
     pub(super) has_foreign_ip: Mutex<bool>,
+    /// The voters, if this node is one of them.
+    pub(super) fellow_voters: Mutex<BTreeSet<NodeId>>,
     pub(super) join_queue: JoinSender,
     /// Limits how many requests for certificates are handled at once.
     pub(super) joins: Semaphore,
@@ -230,6 +232,7 @@ impl Links {
             refusals: RefusalLog::default(),
             foreign_dialer: Mutex::default(),
             has_foreign_ip: Mutex::default(),
+            fellow_voters: Mutex::default(),
             join_queue,
             joins: Semaphore::new(join::AT_ONCE_MAX),
             peers: Mutex::default(),
@@ -289,6 +292,12 @@ impl Links {
                 delay += DIAL_GAP;
             }
         }
+    }
+
+    /// Names the peers with which this node forms the quorum. Their links are few and urgent, so
+    /// both ends dial at once after a partition.
+    pub(crate) fn set_fellow_voters(&self, voters: BTreeSet<NodeId>) {
+        *lock(&self.shared.fellow_voters) = voters;
     }
 
     /// Queues a message for `to`. Never blocks; may be called from any thread.

@@ -384,6 +384,10 @@ impl Runner {
     }
 
     fn update_contacts(&mut self) {
+        let voters = self.replica.raft().membership().voters();
+        let votes = voters.contains(&self.replica.node());
+        self.links.set_fellow_voters(if votes { voters.clone() } else { Default::default() });
+
         let contacts = self.replica.contacts();
         if contacts == self.contacts {
             return;
