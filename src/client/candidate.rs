@@ -21,9 +21,6 @@ use super::timing::{RENEW_WITHIN, Timing, whole_millis};
 
 /// Longest wait in one request, which is also how long a hung daemon goes unnoticed.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
-/// From a second on, a member renews a waiter by itself, even if the host of its agent has died.
-/// That waiter would then outlast a dead leader of the same host, and delay the successor.
-const REQUEST_WAIT_MAX_WITH_TTL: Duration = Duration::from_millis(900);
 /// Shortest time from one request to its repetition, because a request can fail at once.
 const REPEAT_AFTER: Duration = Duration::from_millis(200);
 /// What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this library.
@@ -100,13 +97,12 @@ impl Candidate {
         wait: Duration,
     ) -> Result<Option<Step>, Error> {
         let request = self.step_request(length, ttl);
-        let wait_max = if ttl.is_some() { REQUEST_WAIT_MAX_WITH_TTL } else { REQUEST_WAIT_MAX };
 
         let give_up = BootInstant::now() + wait;
         let mut sent_before = None;
         loop {
             let sent = BootInstant::now();
-            let attempt = request.clone().waiting(give_up.since(sent).min(wait_max));
+            let attempt = request.clone().waiting(give_up.since(sent).min(REQUEST_WAIT_MAX));
             let paced_from = match self.client.grant::<LeadAnswer>(&attempt).await {
                 Ok(LeadAnswer { token, watches_pid, .. }) => {
                     let watches_pid = watches_pid == Some(true);

@@ -133,7 +133,7 @@ class WithScript(unittest.TestCase):
         with self.assertRaises(quorumd.HoldLost), leadership:
             self.assertEqual(leadership.tolerated_outage, 99)
             leadership.lost(PATIENCE)
-        self.assertRegex(self.requests.get(), rb"for=1500000ms&ttl=1800000ms&.*&wait=900ms&")
+        self.assertRegex(self.requests.get(), rb"for=1500000ms&ttl=1800000ms&.*&wait=2000ms&")
         self.assertRegex(self.requests.get(), rb"for=1500000ms&ttl=1800000ms&id=\w+&value=v&pid")
 
     def test_the_ttl_decides_when_the_work_stops(self) -> None:

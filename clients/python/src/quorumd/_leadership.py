@@ -32,9 +32,6 @@ if TYPE_CHECKING:
 
 # A paused standby notices a `leave` only when its request ends.
 _WAIT_MAX = 2.0
-# From a second on, a member renews a waiter by itself, even if the host of its agent has died. That
-# waiter would then outlast a dead leader of the same host, and delay the successor.
-_WAIT_MAX_WITH_TTL = 0.9
 
 LEFT = Loss(kind="reported", reason="its candidate is leaving")
 
@@ -193,9 +190,8 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
 
     async def _first_step(self) -> Step:
         give_up, timing = deadline_after(self._wait), self._timing
-        wait_max = _WAIT_MAX if timing.ttl is None else _WAIT_MAX_WITH_TTL
         while True:
-            step = await self._candidate._step(timing.length, timing.ttl, give_up, wait_max)
+            step = await self._candidate._step(timing.length, timing.ttl, give_up, _WAIT_MAX)
             if isinstance(step, Error):
                 raise step
             if step is None:

@@ -37,6 +37,8 @@ use crate::sidecar::workers::NamedPid;
 
 /// A third of the shortest lease that a waiter can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
+/// For how long a waiter with `ttl` leaves the turn to those ahead. It only makes the queue fair.
+const TIME_FOR_TURN: Duration = Duration::from_millis(100);
 /// A pause or a drain is refused even without a quorum, and that must not take long.
 const MARK_WITHIN: Span = Span::from_secs(2);
 const LEFT: &str = "the candidate has left the queue meanwhile";
@@ -55,6 +57,8 @@ struct Campaign<'a> {
     permit: AccessPermit,
     timeout: Span,
     wait: Span,
+    /// True if the candidate has chosen its TTL, and so cares about the time of a failover.
+    has_chosen_ttl: bool,
 }
 
 /// Where the candidate runs.
@@ -108,6 +112,7 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         permit,
         timeout: params.timeout()?,
         wait: params.duration("wait")?.unwrap_or_default(),
+        has_chosen_ttl: params.bytes("ttl").is_some(),
     };
 
     // An `id` in a body must not be ignored, because two threads would then be one candidate.
@@ -334,6 +339,7 @@ impl Campaign<'_> {
         match reason {
             Reason::Queued(lease, token) => tokio::select! {
                 () = self.until_turn(token) => {}
+                () = self.until_turn_is_missed(token), if self.has_chosen_ttl => {}
                 result = self.keep_entry(lease, token) => result?,
             },
             Reason::Outdated(end) => sleep(end.since(Clock.instant()).as_duration()).await,
@@ -358,6 +364,24 @@ impl Campaign<'_> {
         let mut turn = node.follow(Topic::Turn(queue.clone(), token));
         while node.view().machine.is_waiting(queue, token) {
             turn.changed().await;
+        }
+    }
+
+    /// Returns when nobody leads, although the first waiter has had time to respond. Its host may
+    /// have died with the leader's, and its member renews the lease of a waiter behind an agent.
+    async fn until_turn_is_missed(&self, token: Token) {
+        let node = &self.context.node;
+        let queue = &self.candidate.queue;
+        let nobody_leads = || node.view().machine.may_skip_waiters(queue, token);
+        let mut changes = node.follow(Topic::Queue(queue.clone()));
+        loop {
+            if nobody_leads() {
+                sleep(TIME_FOR_TURN).await;
+                if nobody_leads() {
+                    return;
+                }
+            }
+            changes.changed().await;
         }
     }
 
