@@ -90,6 +90,41 @@ struct Schedule {
     quiet_until: Option<Instant>,
 }
 
+/// Decides which connections get a handshake.
+struct Pace {
+    /// When the last handshake has begun.
+    last_at: Instant,
+    /// True if that was the first one with its member.
+    was_first_try: bool,
+    /// Ends the attempts that are still connecting.
+    supersede: Arc<Notify>,
+}
+
+impl Pace {
+    /// Returns true if a handshake begins now. After a partition, all open attempts connect, and
+    /// one handshake is enough. But a hung member that is near would always connect first. So an
+    /// untried member yields only to another untried one, and never at the cost of a holder.
+    fn admits(
+        &mut self,
+        is_first_try: bool,
+        urgency: Urgency,
+        restraint: Duration,
+        now: Instant,
+    ) -> bool {
+        let may_yield = urgency == Urgency::Ordinary;
+        let yields = !is_first_try || (self.was_first_try && may_yield);
+        if yields && now < self.last_at + restraint {
+            return false;
+        }
+
+        (self.last_at, self.was_first_try) = (now, is_first_try);
+        if is_first_try && may_yield {
+            self.supersede.notify_waiters();
+        }
+        true
+    }
+}
+
 /// One address in one pass.
 struct Attempt {
     source: Source,
@@ -130,7 +165,6 @@ impl Dialer {
     /// Dials until a member is ready. An attempt that hangs only delays the next one.
     pub(super) async fn search(&mut self, report: impl Fn(&str, &Fault)) -> Session {
         let connector = self.connector().await;
-        let handshake_began = Arc::new(Notify::new());
 
         // Each attempt passes through these three stages.
         let mut connecting = JoinSet::<(Attempt, Option<Result<Connected, Fault>>)>::new();
@@ -141,8 +175,7 @@ impl Dialer {
         let (patience, stagger) = (jittered(PATIENCE), jittered(STAGGER));
         let mut is_patient = self.last.is_none() && !self.grants.has_predecessor;
         let began_at = Instant::now();
-        let mut accepted_at = began_at;
-        let mut was_first_try = false;
+        let mut pace = Pace { last_at: began_at, was_first_try: false, supersede: Arc::default() };
         loop {
             let next = schedules.iter_mut().min_by_key(|it| it.next_at()).expect("there are two");
             let mut restraint = patience * opening.len() as u32 + stagger * unready.len() as u32;
@@ -151,12 +184,11 @@ impl Dialer {
             }
 
             let (attempt, result) = tokio::select! {
-                () = sleep_until(next.next_at().max(accepted_at + restraint)) => {
+                () = sleep_until(next.next_at().max(pace.last_at + restraint)) => {
                     self.read_token();
                     if let Some(attempt) = next.begin_attempt(self, Instant::now()) {
-                        let (address, all) = (attempt.address.clone(), self.addresses(next.source));
-                        let tcp = connector.clone().connect(address, attempt.pass, all);
-                        let tcp = unless_superseded(tcp, handshake_began.clone());
+                        let tcp = self.connect(&connector, &attempt);
+                        let tcp = unless_superseded(tcp, pace.supersede.clone());
                         connecting.spawn(async { (attempt, tcp.await) });
                     }
                     continue;
@@ -168,21 +200,11 @@ impl Dialer {
                 Some(Ok((mut attempt, connected))) = connecting.join_next() => {
                     let (schedule, now) = (&mut schedules[attempt.source as usize], Instant::now());
                     schedule.quiet_until = None;
-
-                    // After a partition, all open attempts connect, and one handshake is enough.
-                    // But a hung member that is near would always connect first, so an untried one
-                    // yields only to another untried one, and never at the cost of a holder.
-                    let is_first_try =
-                        matches!(&connected, Some(Ok(it)) if !connector.has_tried(it.ip));
-                    let may_yield = self.urgency() == Urgency::Ordinary;
-                    let must_wait = now < accepted_at + restraint
-                        && (!is_first_try || was_first_try && may_yield);
+                    let mut may_begin = |ip| {
+                        pace.admits(!connector.has_tried(ip), self.urgency(), restraint, now)
+                    };
                     match connected {
-                        Some(Ok(connected)) if !must_wait => {
-                            (accepted_at, was_first_try) = (now, is_first_try);
-                            if is_first_try && may_yield {
-                                handshake_began.notify_waiters();
-                            }
+                        Some(Ok(connected)) if may_begin(connected.ip) => {
                             connector.set_tried(connected.ip);
                             schedule.redirect(&mut attempt, &connected.address);
                             let session = Session::open(connected, self.introduction());
@@ -213,10 +235,7 @@ impl Dialer {
             };
             report(&attempt.address, &fault);
 
-            // A proxy without a backend ends the handshake. Neither fault keeps a member busy.
-            let may_hurry = matches!(fault, Fault::Connect(_) | Fault::Handshake(_))
-                && began_at.elapsed() < HURRY_FOR;
-            let urgency = if may_hurry { self.urgency() } else { Urgency::Ordinary };
+            let urgency = self.urgency_after(&fault, began_at);
             schedules[attempt.source as usize].attempt_failed(Instant::now(), urgency);
         }
     }
@@ -231,6 +250,15 @@ impl Dialer {
         Connector::new(self.names.clone(), failed.map(|last| last.ip))
     }
 
+    fn connect(
+        &self,
+        connector: &Connector,
+        attempt: &Attempt,
+    ) -> impl Future<Output = Result<Connected, Fault>> + use<> {
+        let all = self.addresses(attempt.source);
+        connector.clone().connect(attempt.address.clone(), attempt.pass, all)
+    }
+
     fn is_last(&self, address: &str) -> bool {
         self.last.as_ref().is_some_and(|last| last.address == address)
     }
@@ -239,6 +267,13 @@ impl Dialer {
         // After a restart, the holder of a lease shows itself only with its next renewal.
         let may_have_holders = self.last.is_none() && self.grants.has_predecessor;
         if may_have_holders { Urgency::Holder } else { self.grants.urgency() }
+    }
+
+    fn urgency_after(&self, fault: &Fault, search_began_at: Instant) -> Urgency {
+        // A proxy without a backend ends the handshake. Neither fault keeps a member busy.
+        let may_hurry = matches!(fault, Fault::Connect(_) | Fault::Handshake(_))
+            && search_began_at.elapsed() < HURRY_FOR;
+        if may_hurry { self.urgency() } else { Urgency::Ordinary }
     }
 
     fn introduction(&self) -> Introduction {
