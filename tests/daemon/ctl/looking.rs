@@ -68,9 +68,13 @@ fn a_holder_without_a_command_is_a_problem_only_while_others_have_work() {
         let list = stdout(&node.socket, &format!("{verb} job --list"));
         assert_eq!(list.matches(", no command\n").count(), 2, "{list}");
         assert!(list.contains(" (mine)\n"), "the description stays as it is: {list}");
-        for view in ["top", "lease list", &format!("{verb} job --history")] {
+        for view in ["top", &format!("{verb} job --history")] {
             assert!(stdout(&node.admin_socket(), view).contains("no command"), "{view}");
         }
+        assert!(
+            !node.admin_get("/v1/leases").text().contains("no command"),
+            "`info` is the user's"
+        );
 
         let mut worker = join(node, verb, "--restart -- sleep 600");
         wait_until("the worker is a standby", || service(node)["standbys"].get(0).cloned());

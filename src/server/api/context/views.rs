@@ -49,8 +49,7 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
         uid: lease.map(|lease| lease.uid),
         info: match kind {
             QueueKind::Barrier | QueueKind::Election => {
-                let info = lease.map_or("", |lease| &lease.info);
-                Remark::of_no_command(info).unwrap_or(info).to_owned()
+                description(lease.map_or("", |lease| &lease.info))
             }
             QueueKind::Lock => text(&entry.value),
         },
@@ -74,12 +73,9 @@ pub fn has_no_command(lease: &Lease) -> bool {
     Remark::of_no_command(&lease.info).is_some()
 }
 
-/// Returns the description of a lease or a past holder, which have no field `no_command`.
+/// Returns the description of a lease or a past holder, as its user has given it.
 pub fn description(stored: &str) -> String {
-    match Remark::of_no_command(stored) {
-        Some("") => "no command".to_owned(),
-        own => own.unwrap_or(stored).to_owned(),
-    }
+    Remark::of_no_command(stored).unwrap_or(stored).to_owned()
 }
 
 /// Adds to a queue entry what its lease says about it.
