@@ -264,7 +264,7 @@ fn a_pause_after_a_restart_waits_for_a_step_that_fills_its_lease() {
     cluster.nodes[0].stop();
     cluster.restart_node(0);
 
-    ctl(&cluster, 0, "pause election/billing");
+    expect_ctl(&cluster.nodes[0].admin_socket(), 0, "pause election/billing");
     wait_until("nobody leads", || election(&cluster, 0)["leader"].is_null().then_some(()));
     assert!(Instant::now() >= end);
 }
