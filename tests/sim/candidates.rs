@@ -27,8 +27,6 @@ pub struct Candidates {
     pub submitted: BTreeMap<Ticket, Submitted>,
     /// The hosts that a pause, a drain or a move keeps from leading.
     pub barred: BTreeSet<usize>,
-    /// The true time at which the steps on members end, and the host of the last one.
-    last_step_end: (u64, usize),
     /// Makes obstacles, exits, silence and `DELETE` rarer by this factor. Only a leader that stays
     /// for longer than its time to live depends on renewals.
     pub steadiness: u64,
@@ -221,16 +219,18 @@ impl Cluster {
         step.with_ttl(step.least_ttl() + spare).expect("it covers the step")
     }
 
-    /// Often drains the host that is in a step, and returns it for a restart. Its next boot must
-    /// then hand over without knowing that step.
-    pub(crate) fn drain_leading_host(&mut self) -> Option<usize> {
-        let (until, host) = self.candidates.last_step_end;
-        if until <= self.now || self.rng.chance(1, 3) {
-            return None;
+    /// Drains the host of a leader and restarts its daemon, which must then hand over without
+    /// knowing the step.
+    pub(crate) fn restart_and_drain(&mut self, host: usize) {
+        if !self.faults.may_crash() || self.nodes[host].process.is_none() {
+            return;
         }
         self.log(|| format!("n{} may not lead", self.nodes[host].id));
         self.candidates.barred.insert(host);
-        Some(host)
+        self.candidates.count("leaders drained after a restart");
+        self.crash(host);
+        let downtime = self.rng.between(1_000, 20_000);
+        self.plan(downtime, SimEvent::Start(host));
     }
 
     /// Starts a process, which names itself in `pid` or does not.
@@ -277,8 +277,6 @@ impl Cluster {
         // The program counts on the clock that NTP slews.
         let end = host.clock.boottime(request.sent) + request.step.step.length().as_duration();
         let until = host.clock.truth_of_boottime(end);
-        let step_end = (until, self.candidates.programs[request.program].host);
-        self.candidates.last_step_end = self.candidates.last_step_end.max(step_end);
         let identity = &request.step.candidacy.identity;
         self.log(|| format!("{identity} leads with {token} until {until} us"));
         if !self.oracle.holders.is_disabled {
@@ -291,6 +289,10 @@ impl Cluster {
         self.candidates.grants.granted(lease, Grant { worker, until, gone_by });
 
         let rest_of_step = until.saturating_sub(self.now);
+        if rest_of_step > SECOND && self.faults.may_crash() && self.rng.chance(1, 6) {
+            let host = self.candidates.programs[request.program].host;
+            self.plan(0, SimEvent::RestartAndDrain(host));
+        }
         let pause = match self.rng.below(24 * self.candidates.steadiness) {
             0 => {
                 self.candidates.count("leaders exited");

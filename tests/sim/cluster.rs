@@ -57,6 +57,8 @@ pub enum SimEvent {
     LinkLost { node: usize, peer: usize, boot: u64, link: u64, redial_failed: bool },
     /// Links that were cut or slow work normally again.
     RestoreLinks(Vec<(usize, usize)>),
+    /// The daemon of a leader restarts during a step, and its host is drained.
+    RestartAndDrain(usize),
     /// A blank host asks a node for the members of the cluster.
     Join(usize),
     /// A message arrives.
@@ -329,6 +331,7 @@ impl Cluster {
             SimEvent::TimedReleases => self.release_timed_locks(),
             SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),
+            SimEvent::RestartAndDrain(host) => self.restart_and_drain(host),
             SimEvent::HelloArrives { from, to, link, hello } => {
                 self.hello_arrives(from, to, link, hello);
             }

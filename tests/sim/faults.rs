@@ -105,6 +105,11 @@ impl Faults {
         self.kinds.contains(&Kind::DiskFull) || self.kinds.contains(&Kind::DiskLow)
     }
 
+    /// Returns true if processes may still crash in this run. A calm run begins no fault.
+    pub fn may_crash(&self) -> bool {
+        self.drawn > 0 && !self.is_stopped && self.kinds.contains(&Kind::Crash)
+    }
+
     /// Draws the kinds of faults and the time between them.
     pub fn draw(lean: Lean, rng: &mut Rng) -> Self {
         let often = rng.between(2, 4);
@@ -207,10 +212,7 @@ impl Cluster {
                 self.crash_and_restart(node);
                 self.nodes[node].rot = Some(which);
             }
-            Kind::Crash => {
-                let node = self.drain_leading_host().unwrap_or(node);
-                self.crash_and_restart(node);
-            }
+            Kind::Crash => self.crash_and_restart(node),
             Kind::CrashAll => {
                 for node in 0..self.nodes.len() {
                     self.crash_and_restart(node);
@@ -235,10 +237,7 @@ impl Cluster {
             }
             Kind::Pause => self.pause(node),
             Kind::PauseLeader => self.pause(self.leader().unwrap_or(node)),
-            Kind::Shutdown => {
-                let node = self.drain_leading_host().unwrap_or(node);
-                self.shut_down(node);
-            }
+            Kind::Shutdown => self.shut_down(node),
             Kind::WallClock => self.nodes[node].clock.step_wall(&mut self.rng),
             Kind::Isolate
             | Kind::IsolateLeader
