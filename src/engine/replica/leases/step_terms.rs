@@ -37,6 +37,11 @@ impl Step {
         self.length
     }
 
+    /// Returns true if the candidate has chosen its time to live.
+    pub fn has_chosen_ttl(self) -> bool {
+        self.chosen_ttl.is_some()
+    }
+
     /// Returns the time to live of a leader's lease.
     pub fn ttl(self) -> Span {
         self.chosen_ttl.unwrap_or(self.default_ttl())
@@ -61,7 +66,7 @@ impl Step {
     /// Returns the time to live that a lease needs for the `rest` of earlier steps on this node's
     /// clock, and for the time that this request leaves between steps.
     pub(super) fn ttl_for_earlier(self, rest: Span) -> Span {
-        let spare = if self.chosen_ttl.is_some() { Span::ZERO } else { TIME_BETWEEN_STEPS };
+        let spare = if self.has_chosen_ttl() { Span::ZERO } else { TIME_BETWEEN_STEPS };
         ttl_covering(on_slowest_clock(rest)) + spare
     }
 

@@ -7,7 +7,9 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
 use quorumd_base::{Feature, Instant, LeaseId, Span, Token};
 use quorumd_client::messages::{LeadAnswer, Place};
-use quorumd_engine::replica::{AgentStep, CandidateLease, RequestError, StepAction, StepRequest};
+use quorumd_engine::replica::{
+    AgentStep, CandidateLease, RequestError, Step, StepAction, StepRequest,
+};
 use quorumd_engine::state::{Candidacy, Lease, Outcome, QueueName, Refusal};
 use tokio::time::sleep;
 
@@ -51,14 +53,10 @@ struct Campaign<'a> {
     uid: u32,
     process: Option<Arc<Process>>,
     pid: NamedPid,
-    /// For how long a refused request makes its host a standby. A short `ttl` must not hide a
-    /// host between two requests, and a long one must not list a dead host.
-    standby_for: Span,
+    step: Step,
     permit: AccessPermit,
     timeout: Span,
     wait: Span,
-    /// True if the candidate has chosen its TTL, and so cares about the time of a failover.
-    has_chosen_ttl: bool,
 }
 
 /// Where the candidate runs.
@@ -108,11 +106,10 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         uid: request.caller.uid,
         process: request.caller.process.clone(),
         pid,
-        standby_for: step.step.default_ttl(),
+        step: step.step,
         permit,
         timeout: params.timeout()?,
         wait: params.duration("wait")?.unwrap_or_default(),
-        has_chosen_ttl: params.bytes("ttl").is_some(),
     };
 
     // An `id` in a body must not be ignored, because two threads would then be one candidate.
@@ -339,7 +336,7 @@ impl Campaign<'_> {
         match reason {
             Reason::Queued(lease, token) => tokio::select! {
                 () = self.until_turn(token) => {}
-                () = self.until_turn_is_missed(token), if self.has_chosen_ttl => {}
+                () = self.until_turn_is_missed(token), if self.step.has_chosen_ttl() => {}
                 result = self.keep_entry(lease, token) => result?,
             },
             Reason::Outdated(end) => sleep(end.since(Clock.instant()).as_duration()).await,
@@ -403,8 +400,10 @@ impl Campaign<'_> {
     async fn mark_as_standby(&self) {
         if let Origin::Local(_) = self.origin {
             let timeout = self.timeout.min(MARK_WITHIN);
-            standby::mark(&self.context.node, &self.candidate.service, self.standby_for, timeout)
-                .await;
+            // A short `ttl` must not hide a host between two requests, and a long one must not
+            // list a dead host.
+            let lasts = self.step.default_ttl();
+            standby::mark(&self.context.node, &self.candidate.service, lasts, timeout).await;
         }
     }
 
