@@ -10,6 +10,7 @@ pub(super) mod election;
 mod handover;
 mod probe;
 mod step;
+pub(super) mod turn;
 
 pub(super) use agent::is_queued;
 pub(super) use candidate::leave;

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::agent;
 use super::candidate::{NamedCandidate, release_entry};
+use super::turn::{until_turn, until_turn_is_missed};
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
 use crate::api::queues::agent_grants::owner_of;
@@ -26,7 +27,7 @@ use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::{applications, standby};
 use crate::api::tables::open_steps::OpenStep;
 use crate::host::{Caller, Process};
-use crate::node::{Clock, Consistency, Node, Topic};
+use crate::node::{Clock, Consistency, Node};
 use crate::sidecar::candidate::{PARAMETERS, requested_step};
 use crate::sidecar::http::body;
 use crate::sidecar::http::params::Params;
@@ -39,8 +40,6 @@ use crate::sidecar::workers::NamedPid;
 
 /// A third of the shortest lease that a waiter can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
-/// For how long a waiter with `ttl` leaves the turn to those ahead. It only makes the queue fair.
-const TIME_FOR_TURN: Duration = Duration::from_millis(100);
 /// A pause or a drain is refused even without a quorum, and that must not take long.
 const MARK_WITHIN: Span = Span::from_secs(2);
 const LEFT: &str = "the candidate has left the queue meanwhile";
@@ -333,10 +332,12 @@ impl Campaign<'_> {
     }
 
     async fn until_worth_repeating(&self, reason: Reason) -> Result<(), ApiError> {
+        let node = &self.context.node;
+        let queue = &self.candidate.queue;
         match reason {
             Reason::Queued(lease, token) => tokio::select! {
-                () = self.until_turn(token) => {}
-                () = self.until_turn_is_missed(token), if self.step.has_chosen_ttl() => {}
+                () = until_turn(node, queue, token) => {}
+                () = until_turn_is_missed(node, queue, token), if self.step.has_chosen_ttl() => {}
                 result = self.keep_entry(lease, token) => result?,
             },
             Reason::Outdated(end) => sleep(end.since(Clock.instant()).as_duration()).await,
@@ -352,34 +353,6 @@ impl Campaign<'_> {
             sleep(applications::CHECK_OBSTACLE_EVERY.as_duration()).await;
         }
         Ok(())
-    }
-
-    /// Returns when the entry is first, or has left the queue.
-    async fn until_turn(&self, token: Token) {
-        let node = &self.context.node;
-        let queue = &self.candidate.queue;
-        let mut turn = node.follow(Topic::Turn(queue.clone(), token));
-        while node.view().machine.is_waiting(queue, token) {
-            turn.changed().await;
-        }
-    }
-
-    /// Returns when nobody leads, although the first waiter has had time to respond. Its host may
-    /// have died with the leader's, and its member renews the lease of a waiter behind an agent.
-    async fn until_turn_is_missed(&self, token: Token) {
-        let node = &self.context.node;
-        let queue = &self.candidate.queue;
-        let nobody_leads = || node.view().machine.may_skip_waiters(queue, token);
-        let mut changes = node.follow(Topic::Queue(queue.clone()));
-        loop {
-            if nobody_leads() {
-                sleep(TIME_FOR_TURN).await;
-                if nobody_leads() {
-                    return;
-                }
-            }
-            changes.changed().await;
-        }
     }
 
     /// Renews the lease of a waiter until it has ended, or until nobody leads. The first waiter is

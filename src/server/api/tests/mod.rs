@@ -8,4 +8,5 @@ mod openapi_test;
 mod permit_test;
 mod quota_test;
 mod socket_test;
+mod turn_test;
 mod waiter_test;
