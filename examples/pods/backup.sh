@@ -1,5 +1,8 @@
 #!/bin/sh
 # Saves a backup in the current directory, points `latest` at it, and keeps $KEEP backups.
+#
+# Only a missing backup fails the job. Kubernetes repeats a failed job, and the backups of those
+# attempts would displace older ones.
 set -eu
 umask 077
 
@@ -18,23 +21,40 @@ save() {
     exit 1
 }
 
-# A job that was killed has left its partial file, but another job may still be writing one.
-find . -maxdepth 1 -name '*.partial' -mmin +30 -exec rm {} +
+# The latest backup always stays, even if a wrong clock has given the others later dates.
+prune() {
+    [ -e latest ] || return 0
+    printf '%s\n' quorumd-*.backup | grep -vxF "$(readlink latest)" | sort -r | tail -n "+$KEEP" |
+        xargs rm -f || echo "cannot delete the old backups" >&2
+}
+
+# Makes the voters raise QuorumdJobOverdue unless the next report comes within $INTERVAL. With a
+# record of earlier runs, `once` would count from another time than now, or report nothing.
+report() {
+    if [ -n "${SCHEDULE:-}" ]; then
+        set -- --calendar "$SCHEDULE" # The manifests of 0.6.0 set this instead of INTERVAL.
+    else
+        set -- --every "${INTERVAL:-}"
+    fi
+    quorumctl delete quorumd-once/quorumd-backup </dev/null >/dev/null &&
+        quorumctl once quorumd-backup "$@" --time-zone UTC --skip </dev/null
+}
+
+# Makes room first, because the volume may be full. A job that was killed has left its partial file,
+# but another job may still be writing one.
+find . -maxdepth 1 -name '*.partial' -mmin +30 -exec rm {} + ||
+    echo "cannot delete the partial files of earlier jobs" >&2
+prune
+
 partial=$(uname -n).partial
 trap 'rm -f "$partial"' EXIT
-
 file=quorumd-$(date -u +%Y-%m-%dT%H-%M-%SZ).backup
 save "$partial"
 sync "$partial"
 mv "$partial" "$file"
 ln -sf "$file" latest
 sync .
-
-# Reports this run, so that the voters raise QuorumdJobOverdue if the next report is missing. `once`
-# would report nothing if it had a record of this due time, such as one from a restored backup.
-quorumctl delete quorumd-once/quorumd-backup </dev/null >/dev/null
-quorumctl once quorumd-backup --calendar "$SCHEDULE" --time-zone UTC --skip </dev/null
-
-# Old backups are deleted last, so that a failed job costs none of them.
-printf '%s\n' quorumd-*.backup | grep -vxF "$file" | sort -r | tail -n "+$KEEP" | xargs rm -f
 echo "saved $file"
+
+prune
+report || echo "cannot report the backup, so QuorumdJobOverdue may fire or be missing" >&2

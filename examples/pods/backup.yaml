@@ -30,7 +30,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata: {name: backup, namespace: quorumd-backup}
 spec:
-  schedule: &schedule "0 * * * *"
+  schedule: "0 * * * *"
   timeZone: UTC
   concurrencyPolicy: Forbid
   jobTemplate:
@@ -54,7 +54,7 @@ spec:
               workingDir: /backups
               env:
                 - {name: KEEP, value: "72"}
-                - {name: SCHEDULE, value: *schedule}
+                - {name: INTERVAL, value: 1h} # The longest time between two runs of the schedule.
               resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 256Mi}}
               securityContext:
                 allowPrivilegeEscalation: false
