@@ -3,6 +3,10 @@
 #
 # On the page, `...` stands for any text, and a word with a digit for any word. A command without
 # output only has to succeed. A command runs again only if its step tells the reader to repeat it.
+# A YAML block is an edit of the file that its first line names, and comes before the step's commands.
+
+# The keys of agent tokens in this run, by those that the page shows.
+declare -A real_keys=()
 
 # step_text PAGE HEADING NUMBER
 step_text() {
@@ -34,9 +38,47 @@ prints() {
     [ $status = "$expected" ] && matches "$2" "$(<~/printed)"
 }
 
+# learn_keys SHOWN PRINTED: remembers the real keys, if a command shows nothing but keys.
+learn_keys() {
+    local shown printed index
+    [[ $1 =~ ^([-_[:alnum:]]{43}[[:space:]])+$ ]] || return 0
+    read -ra shown <<<"$1"
+    read -ra printed <<<"$2"
+    for index in "${!shown[@]}"; do
+        real_keys[${shown[index]}]=${printed[index]}
+    done
+}
+
+# edit: enters the input's settings into the files that its comments name, as a reader would. An
+# entry of a list replaces the entry with the same `name` or `target`. Other lists are replaced.
+edit() {
+    local text key file files
+    text=$(cat)
+    for key in "${!real_keys[@]}"; do
+        text=${text//"$key"/${real_keys[$key]}}
+    done
+
+    mapfile -t files < <(sed -n 's/^# //p' <<<"$text")
+    for file in "${files[@]}"; do
+        awk -v file="$file" '/^# / { inside = $2 == file } inside' <<<"$text" >~/settings.yaml
+        [ -e "$file" ] || echo '{}' >"$file"
+        # shellcheck disable=SC2016 # The variables are jq's.
+        yq --yaml-output --slurp '
+            def id: .name // .target;
+            def enter($new):
+                if type == "object" then
+                    reduce ($new | keys_unsorted[]) as $key (.; .[$key] |= enter($new[$key]))
+                elif type == "array" and ($new[0] | type) == "object" then
+                    map(select(id | IN($new[] | id) | not)) + $new
+                else $new end;
+            .[1] as $new | .[0] | enter($new)' "$file" ~/settings.yaml >~/edited.yaml
+        mv ~/edited.yaml "$file"
+    done
+}
+
 # follow_step PAGE HEADING NUMBER
 follow_step() {
-    local text line index commands=() shown=()
+    local text settings line index commands=() shown=()
     text=$(step_text "$@")
     while IFS= read -r line; do
         if [[ $line == '$ '* ]]; then
@@ -47,7 +89,11 @@ follow_step() {
             shown[-1]+=$line$'\n'
         fi
     done < <(blocks console <<<"$text")
-    ((${#commands[@]})) || fail "step $3 of \"$2\" has no command"
+    settings=$(blocks yaml <<<"$text")
+    [[ ${#commands[@]} -gt 0 || $settings ]] || fail "step $3 of \"$2\" has no command or edit"
+
+    tee --append ~/followed <<<"$settings"
+    edit <<<"$settings"
 
     for index in "${!commands[@]}"; do
         echo "\$ ${commands[index]}" | tee --append ~/followed
@@ -58,10 +104,12 @@ follow_step() {
             prints "${commands[index]}" "${shown[index]}" ||
                 fail "step $3 of \"$2\" should succeed, and print: ${shown[index]}"
         fi
+        learn_keys "${shown[index]}" "$(<~/printed)"
     done
 }
 
 # check_all_followed PAGE
 check_all_followed() {
     ! grep -oP '^ *\K\$ .*' "$1" | grep -vxFf ~/followed || fail "these commands have never run"
+    ! sed 's/^   //' "$1" | blocks yaml | grep -vxFf ~/followed || fail "these edits were never made"
 }

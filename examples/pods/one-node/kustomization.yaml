@@ -1,4 +1,4 @@
-# An overlay for trials: all voters may share one small node.
+# A component for trials: all voters may share one small node.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
