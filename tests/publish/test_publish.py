@@ -46,7 +46,8 @@ class Publish(unittest.TestCase):
         }
         for path in ["packaging", "clients/python"]:
             shutil.copytree(REPOSITORY / path, self.folder / path)
-        shutil.copy(REPOSITORY / "Cargo.toml", self.folder)
+        for path in ["Cargo.toml", "LICENSE"]:
+            shutil.copy(REPOSITORY / path, self.folder)
         self.shell(f"""
             gh config set http_unix_socket "$PWD/github.sock"
             echo '## {VERSION}' >CHANGELOG.md
