@@ -32,10 +32,10 @@ jobs:
       QUORUMD_REQUIRE_ADVISORIES: "1"
       QUORUMD_SKIP_PORTABLE: ${{ matrix.arch == 'arm64' && '1' || '' }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
@@ -43,7 +43,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
       - if: matrix.arch == 'x86-64'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: manual
           path: target/site

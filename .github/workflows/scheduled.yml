@@ -24,7 +24,7 @@ jobs:
       options: --privileged --init
     steps:
       # The released tests are built from the git history.
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -48,7 +48,7 @@ jobs:
       QUORUMD_FAULTS_SECONDS: "3600"
       QUORUMD_FAULTS_SEED: ${{ github.run_number }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3
@@ -60,7 +60,7 @@ jobs:
           --ignored --nocapture
       # A run that passes with an inconclusive round leaves its files too.
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: availability-${{ matrix.arch }}
           path: target/tmp/availability-*
@@ -75,18 +75,18 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3 valgrind
       - run: python3 -B benches/work --check
 
-  # The files of a release. The job `systemd` tests the Debian package.
+  # The files of a release. The jobs `systemd` and `kernel` install them.
   packages:
     uses: ./.github/workflows/packages.yml
 
-  # Builds once what all groups install.
-  programs:
+  # Builds the last release once, for all groups that upgrade from it.
+  previous:
     strategy:
       fail-fast: false
       matrix:
@@ -97,7 +97,7 @@ jobs:
     outputs:
       groups: ${{ steps.list.outputs.groups }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -106,24 +106,15 @@ jobs:
         run: |
           groups=$(.ci/systemd --list | sed 's/ .*//; s/.*/"&"/' | paste -sd ,)
           echo "groups=[$groups]" >>"$GITHUB_OUTPUT"
-      # In a tar archive, because an artifact loses the modes of its files.
-      - run: |
-          QUORUMD_VERSION=$(packaging/version)
-          mkdir -p target/programs
-          cp "$(tests/systemd/released-package)" target/programs/released.deb
-          export QUORUMD_VERSION
-          cargo build --locked --release --package quorumd --bins
-          cp target/release/{quorumd,quorumctl} target/programs
-          packaging/build-static target/programs/static release
-          tar --create --file programs.tar target/programs
-      - uses: actions/upload-artifact@v4
+      - run: cp "$(tests/systemd/released-package)" released.deb
+      - uses: actions/upload-artifact@v7
         with:
-          name: programs-${{ matrix.arch }}
-          path: programs.tar
+          name: previous-${{ matrix.arch }}
+          path: released.deb
           retention-days: 3
 
   systemd:
-    needs: programs
+    needs: [packages, previous]
     runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 30
     strategy:
@@ -131,7 +122,7 @@ jobs:
       matrix:
         arch: [x86-64, arm64]
         suite: [bookworm, trixie]
-        group: ${{ fromJSON(needs.programs.outputs.groups) }}
+        group: ${{ fromJSON(needs.previous.outputs.groups) }}
     # The machines are overlays in /var/tmp, which cannot be on the container's own overlay.
     container:
       image: rust:1.95-bookworm
@@ -139,21 +130,24 @@ jobs:
     env:
       SUITE: ${{ matrix.suite }}
       GROUP: ${{ matrix.group }}
-      QUORUMD_STATIC: target/programs/static
-      QUORUMD_RELEASED_DEB: target/programs/released.deb
+      QUORUMD_RELEASED_DEB: target/previous/released.deb
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
-          name: programs-${{ matrix.arch }}
-      - run: tar --extract --file programs.tar
-      - run: .ci/systemd --programs target/programs "$GROUP"
+          name: packages-${{ matrix.arch }}
+          path: target/packages
+      - uses: actions/download-artifact@v8
+        with:
+          name: previous-${{ matrix.arch }}
+          path: target/previous
+      - run: .ci/systemd --files target/packages "$GROUP"
 
   kernel:
-    needs: programs
+    needs: packages
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # QEMU runs from an overlay in /var/tmp, which cannot be on the container's own overlay.
@@ -161,17 +155,17 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /var/tmp
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
-          name: programs-x86-64
-      - run: tar --extract --file programs.tar
-      - run: .ci/kernel --programs target/programs
+          name: packages-x86-64
+          path: target/packages
+      - run: .ci/kernel --package target/packages/*.deb
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: kernel-journals
           path: target/kernel

@@ -82,7 +82,6 @@ member_skips_agent() {
 
 team_with_archive() {
     blank_machine web5
-    STATIC=$(on_disk web4 /usr/bin) pack_archive
     install_archive web5
     follow_page guides/agents.md 'Add a team'
 

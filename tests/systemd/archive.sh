@@ -9,24 +9,26 @@ asks_etcd() {
     inside web4 systemd-run --quiet --pipe --property="$1" curl -fsS http://127.0.0.1:2379/version
 }
 
-pack_archive() {
-    local folder=quorumd-0-linux-any
-    mkdir "$RUN/$folder"
-    cp -r "$STATIC"/{quorumd,quorumctl} "$here/../../systemd" "$RUN/$folder"
-    tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$RUN" $folder
+# as_root_in_tmp MACHINE: runs the commands of the input in a directory that belongs to all users.
+as_root_in_tmp() {
+    inside "$1" env --chdir=/tmp bash -e
+    is '1777 root' "inside $1 stat --format='%a %U' /tmp"
 }
-install_archive() { manual_says 'tar --extract' daemon-reload | inside "$1" env --chdir=/shared bash -e; }
+
+install_archive() {
+    inside "$1" tee "/tmp/${QUORUMD_ARCHIVE##*/}" <"${QUORUMD_ARCHIVE:?is needed for this part}" >/dev/null
+    manual_says version= daemon-reload | as_root_in_tmp "$1"
+}
 
 archive() {
     local MACHINES=web4 pid
-    pack_archive
     boot web4 "$(number web4)"
     cp --parents /usr/lib/*/libnss_systemd.so.2 "$RUN/web4/root"
     put_file /etc/nsswitch.conf 'passwd: files systemd' 'group: files systemd' 'hosts: files'
     is guest "inside web4 systemd-run --quiet --pipe --unit=guest --property=DynamicUser=yes id -un"
 
-    cp "$STATIC/quorumd" "$RUN/shared/static"
-    inside web4 /shared/static init --name early --listen 127.0.0.1:7400 --config-dir /tmp/early \
+    tar --extract --file "$QUORUMD_ARCHIVE" --strip-components=1 --directory "$RUN/shared"
+    inside web4 /shared/quorumd init --name early --listen 127.0.0.1:7400 --config-dir /tmp/early \
         --data-dir /tmp/early/data >/dev/null
     shown "with 'passwd: files systemd', the static quorumd init needs no user quorumd"
 
@@ -45,6 +47,50 @@ archive() {
     lacks '[.]so' inside web4 cat "/proc/$pid/maps"
     shown "a user whom only systemd knows is refused at the port for etcd, and no library is loaded"
     power_off web4
+}
+
+# pack_released_archive VERSION: packs the programs and units of the last release's package, as the
+# archive of that release has them.
+pack_released_archive() {
+    local from=$RUN/released folder
+    folder=quorumd-$1-linux-$(uname -m)
+    dpkg-deb --extract "$QUORUMD_RELEASED_DEB" "$from"
+    install -D -t "$from/$folder" "$from"/usr/bin/*
+    install -D -t "$from/$folder/systemd" "$from"/lib/systemd/system{,-generators}/*
+    cp "$from/usr/lib/sysusers.d/quorumd.conf" "$from/$folder/systemd/quorumd.sysusers"
+    cp "$from/usr/lib/tmpfiles.d/quorumd.conf" "$from/$folder/systemd/quorumd.tmpfiles"
+    tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$from" "$folder"
+}
+
+runs_version() { prints "^version: $2" inside "$1" quorumctl status -o yaml; }
+
+archive_upgrade() {
+    local name released current
+    released=$(dpkg-deb --field "$QUORUMD_RELEASED_DEB" Version | cut -d + -f 1)
+    current=$(dpkg-deb --field "$PACKAGE" Version)
+    pack_released_archive "$released"
+    for name in $MACHINES; do
+        blank_machine "$name"
+        inside "$name" sh -c 'cp /shared/*.tar.gz /tmp'
+        manual_says version= daemon-reload | sed "s/^version=[^ ]*/version=$released/" | as_root_in_tmp "$name"
+    done
+    inside web1 quorumd secret /shared/cluster.secret >/dev/null
+    on_all install --owner=quorumd --mode=600 /shared/cluster.secret /etc/quorumd
+    put_file /etc/quorumd/quorumd.yaml 'voters: [web1, web2, web3]' 'secret_file: cluster.secret'
+    on_all systemctl enable --quiet --now quorumd
+    for name in $MACHINES; do until_so 30 "$name is ready" ready "$name"; done
+    on_all sed -i '$a bootstrap: never' /etc/quorumd/quorumd.yaml
+    ctl put app/color blue >/dev/null
+
+    for name in $MACHINES; do
+        runs_version "$name" "$released"
+        install_archive "$name"
+        manual_says 'quorumd check &&' try-restart | as_root_in_tmp "$name"
+        runs_version "$name" "${current/+/[+]}"
+        is blue "inside $name quorumctl get app/color"
+    done
+    until_so 30 "the cluster is healthy" prints 'no problems found' ctl doctor
+    shown "the commands of the manual upgrade from $released, whose archive lies beside the new one"
 }
 
 # contained UNIT OPTION...: runs a second daemon on web1, in the namespaces that these options of

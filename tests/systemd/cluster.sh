@@ -89,7 +89,7 @@ set_up() {
     # The parts about Ansible and the manual boot and install their own machines.
     case $* in
         ansible_*) prepare_ansible ;;
-        manual_*) ;;
+        manual_* | archive_upgrade) ;;
         *) install_cluster ;;
     esac
 }
