@@ -20,15 +20,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut candidate = Client::from_env().with_pid().candidate("orders");
 
     let mut is_stopping = false;
+    let mut is_standby = false;
     while !is_stopping {
         let turn = tokio::select! {
             turn = candidate.lead(GRACE, Duration::from_secs(5)) => turn?,
             _ = terminate.recv() => break,
         };
         let Some(leadership) = turn else {
-            println!("standing by");
+            if !is_standby {
+                println!("standing by");
+            }
+            is_standby = true;
             continue;
         };
+        is_standby = false;
 
         tokio::select! {
             biased; // A process that was paused must see its loss before it works again.

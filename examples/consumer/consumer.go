@@ -42,7 +42,7 @@ func request(method, path string) (token uint64, err error) {
 	}
 	response, err := client.Do(message)
 	if err != nil {
-		return 0, err
+		return 0, errors.Unwrap(err) // Leaves out the long URL.
 	}
 	defer response.Body.Close()
 
@@ -52,10 +52,10 @@ func request(method, path string) (token uint64, err error) {
 	}
 	err = json.NewDecoder(response.Body).Decode(&body)
 	if response.StatusCode == http.StatusConflict {
-		return 0, fmt.Errorf("%w: %s", errRefused, body.Detail)
+		return 0, errRefused
 	}
 	if response.StatusCode != http.StatusOK {
-		return 0, fmt.Errorf("%s: %s", response.Status, body.Detail)
+		return 0, errors.New(body.Detail)
 	}
 	return body.Token, err
 }
@@ -112,6 +112,18 @@ func lead(shutdown context.Context, path string, token uint64, stopAt time.Time)
 	}
 }
 
+// standBy prints the state unless it was the last one reported, and returns it.
+func standBy(err error, reported string) string {
+	state := "standing by"
+	if !errors.Is(err, errRefused) {
+		state += ": " + err.Error()
+	}
+	if state != reported {
+		fmt.Println(state)
+	}
+	return state
+}
+
 func main() {
 	shutdown, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
@@ -123,14 +135,16 @@ func main() {
 	step := (renewWithin + grace).Milliseconds()
 	// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 	path := fmt.Sprintf("/v1/lead/orders?for=%dms&id=%x&pid=%d", step, id, os.Getpid())
+	reported := ""
 	for shutdown.Err() == nil {
 		stopAt := time.Now().Add(renewWithin) // Read the clock before the request.
 		if token, err := request("POST", path+"&wait=1s"); err != nil {
-			fmt.Println("standing by:", err)
+			reported = standBy(err, reported)
 			if !errors.Is(err, errRefused) { // After a 409, the daemon has already waited.
 				time.Sleep(time.Second)
 			}
 		} else if time.Now().Before(stopAt) {
+			reported = ""
 			lead(shutdown, path, token, stopAt)
 		}
 	}

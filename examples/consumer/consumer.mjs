@@ -79,13 +79,17 @@ for (const name of ['SIGTERM', 'SIGINT']) process.on(name, () => shutdown.abort(
 const id = randomUUID(); // Two copies with the same id would both lead.
 // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 const path = `/v1/lead/orders?for=${RENEW_WITHIN + GRACE}ms&id=${id}&pid=${process.pid}`;
+let reported = '';
 while (!shutdown.signal.aborted) {
   const stopAt = performance.now() + RENEW_WITHIN; // Read the clock before the request.
   const result = await request('POST', `${path}&wait=1s`).catch((error) => error);
   if (result instanceof Error) {
-    console.log(`standing by: ${result.message}`);
+    const state = result.cause === 409 ? 'standing by' : `standing by: ${result.message}`;
+    if (state !== reported) console.log(state);
+    reported = state;
     if (result.cause !== 409) await sleep(1000); // After a 409, the daemon has already waited.
   } else if (performance.now() < stopAt && !shutdown.signal.aborted) {
+    reported = '';
     await lead(shutdown.signal, path, result.token, stopAt);
   }
 }

@@ -31,10 +31,11 @@ def request(method: str, path: str) -> Any:
         connection.sock.connect(os.environ.get("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock"))
         connection.request(method, path)
         response = connection.getresponse()
+        body = json.load(response)
         if response.status != 200:
             kind = Refused if response.status == 409 else HTTPException
-            raise kind(response.read().decode().strip())
-        return json.load(response)
+            raise kind(body["detail"])
+        return body
 
 
 def work(may_continue: Callable[[], bool], token: int) -> None:
@@ -84,15 +85,20 @@ for number in signal.SIGTERM, signal.SIGINT:
 me = uuid.uuid4()  # Two copies with the same id would both lead.
 # pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 path = f"/v1/lead/orders?for={RENEW_WITHIN + GRACE}s&id={me}&pid={os.getpid()}"
+reported = ""
 while not stopping.is_set():
     stop_at = time.monotonic() + RENEW_WITHIN  # Read the clock before the request.
     try:
         step = request("POST", path + "&wait=1s")
     except (OSError, HTTPException) as error:
-        print("standing by:", error, flush=True)
+        state = "standing by" if isinstance(error, Refused) else f"standing by: {error}"
+        if state != reported:
+            print(state, flush=True)
+            reported = state
         if not isinstance(error, Refused):  # After a 409, the daemon has already waited.
             time.sleep(1)
     else:
+        reported = ""
         if time.monotonic() < stop_at:
             lead(path, step["token"], stop_at)
 

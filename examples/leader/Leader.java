@@ -10,6 +10,7 @@ import java.net.StandardProtocolFamily;
 import java.net.UnixDomainSocketAddress;
 import java.nio.channels.Channels;
 import java.nio.channels.SocketChannel;
+import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -19,6 +20,7 @@ class Leader {
     static final String SOCKET =
             System.getenv().getOrDefault("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock");
     static final Pattern TOKEN = Pattern.compile("\"token\":(\\d+)[,}]");
+    static final Pattern DETAIL = Pattern.compile("\"detail\":\"(.*?)\"[,}]");
     static final ScheduledExecutorService TIMERS = Executors.newScheduledThreadPool(1, task -> {
         var thread = new Thread(task);
         thread.setDaemon(true);
@@ -30,8 +32,8 @@ class Leader {
     // Status 409: it is not this copy's turn.
     @SuppressWarnings("serial")
     static class Refused extends IOException {
-        Refused(String body) {
-            super(body);
+        Refused(String detail) {
+            super(detail);
         }
     }
 
@@ -52,7 +54,9 @@ class Leader {
             if (response.startsWith("HTTP/1.1 200")) {
                 return body;
             }
-            throw response.startsWith("HTTP/1.1 409") ? new Refused(body) : new IOException(body);
+            var detail = DETAIL.matcher(body);
+            var text = detail.find() ? detail.group(1) : "the response is incomplete";
+            throw response.startsWith("HTTP/1.1 409") ? new Refused(text) : new IOException(text);
         }
     }
 
@@ -93,12 +97,20 @@ class Leader {
         // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this JVM.
         long pid = ProcessHandle.current().pid();
         var path = "/v1/lead/billing?for=5s&wait=1s&id=" + id + "&pid=" + pid;
+        var reported = "";
         while (!stopping) {
             long deadline = monotonicMillis() + 5000; // Read the clock before the request.
             try {
                 work(deadline, requestStep(path));
+                reported = "";
             } catch (IOException error) {
-                System.out.println("standing by: " + error);
+                // A timeout has no message.
+                var cause = Objects.requireNonNullElse(error.getMessage(), "no response");
+                var state = error instanceof Refused ? "standing by" : "standing by: " + cause;
+                if (!state.equals(reported)) {
+                    System.out.println(state);
+                    reported = state;
+                }
                 if (error instanceof Refused) {
                     continue; // The daemon has already waited.
                 }

@@ -36,7 +36,7 @@ func request(method, path string) (token uint64, err error) {
 	}
 	response, err := client.Do(message)
 	if err != nil {
-		return 0, err
+		return 0, errors.Unwrap(err) // Leaves out the long URL.
 	}
 	defer response.Body.Close()
 
@@ -46,10 +46,10 @@ func request(method, path string) (token uint64, err error) {
 	}
 	err = json.NewDecoder(response.Body).Decode(&body)
 	if response.StatusCode == http.StatusConflict {
-		return 0, fmt.Errorf("%w: %s", errRefused, body.Detail)
+		return 0, errRefused
 	}
 	if response.StatusCode != http.StatusOK {
-		return 0, fmt.Errorf("%s: %s", response.Status, body.Detail)
+		return 0, errors.New(body.Detail)
 	}
 	return body.Token, err
 }
@@ -59,6 +59,18 @@ func work(deadline time.Time, token uint64) {
 	now := time.Now().UnixMilli()
 	left := time.Until(deadline).Milliseconds()
 	fmt.Printf("%d leading with token %d for %d ms\n", now, token, left)
+}
+
+// standBy prints the state unless it was the last one reported, and returns it.
+func standBy(err error, reported string) string {
+	state := "standing by"
+	if !errors.Is(err, errRefused) {
+		state += ": " + err.Error()
+	}
+	if state != reported {
+		fmt.Println(state)
+	}
+	return state
 }
 
 func main() {
@@ -71,12 +83,14 @@ func main() {
 	}
 	// pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 	path := fmt.Sprintf("/v1/lead/billing?for=5s&wait=1s&id=%x&pid=%d", id, os.Getpid())
+	reported := ""
 	for shutdown.Err() == nil {
 		deadline := time.Now().Add(5 * time.Second) // Read the clock before the request.
 		if token, err := request("POST", path); err == nil {
+			reported = ""
 			work(deadline, token)
 		} else {
-			fmt.Println("standing by:", err)
+			reported = standBy(err, reported)
 			if errors.Is(err, errRefused) {
 				continue // The daemon has already waited.
 			}

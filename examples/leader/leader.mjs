@@ -33,13 +33,17 @@ for (const name of ['SIGTERM', 'SIGINT']) process.on(name, () => (stopping = tru
 const id = randomUUID(); // Two copies with the same id would both lead.
 // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 const path = `/v1/lead/billing?for=5s&wait=1s&id=${id}&pid=${process.pid}`;
+let reported = '';
 while (!stopping) {
   const deadline = performance.now() + 5000; // Read the clock before the request.
   const result = await request('POST', path).catch((error) => error);
   if (result instanceof Error) {
-    console.log(`standing by: ${result.message}`);
+    const state = result.cause === 409 ? 'standing by' : `standing by: ${result.message}`;
+    if (state !== reported) console.log(state);
+    reported = state;
     if (result.cause === 409) continue; // The daemon has already waited.
   } else {
+    reported = '';
     await work(deadline, result.token);
   }
   await sleep(1000);

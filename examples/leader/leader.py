@@ -27,10 +27,11 @@ def request(method: str, path: str) -> Any:
         connection.sock.connect(os.environ.get("QUORUMD_SOCKET", "/run/quorumd/quorumd.sock"))
         connection.request(method, path)
         response = connection.getresponse()
+        body = json.load(response)
         if response.status != 200:
             kind = Refused if response.status == 409 else HTTPException
-            raise kind(response.read().decode().strip())
-        return json.load(response)
+            raise kind(body["detail"])
+        return body
 
 
 def work(deadline: float, token: int) -> None:
@@ -47,15 +48,20 @@ for number in signal.SIGTERM, signal.SIGINT:
 me = uuid.uuid4()  # Two copies with the same id would both lead.
 # pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 path = f"/v1/lead/billing?for=5s&wait=1s&id={me}&pid={os.getpid()}"
+reported = ""
 while not stopping.is_set():
     deadline = time.monotonic() + 5  # Read the clock before the request.
     try:
         step = request("POST", path)  # Raises unless the status is 200.
     except (OSError, HTTPException) as error:
-        print("standing by:", error, flush=True)
+        state = "standing by" if isinstance(error, Refused) else f"standing by: {error}"
+        if state != reported:
+            print(state, flush=True)
+            reported = state
         if isinstance(error, Refused):
             continue  # The daemon has already waited.
     else:
+        reported = ""
         work(deadline, step["token"])  # Nobody else leads until the deadline.
     time.sleep(1)
 

@@ -9,8 +9,13 @@ socket=${QUORUMD_SOCKET:-/run/quorumd/quorumd.sock}
 id=$(</proc/sys/kernel/random/uuid)
 
 request() { # METHOD PATH
-    curl -sS --fail-with-body --max-time 5 --noproxy '*' --unix-socket "$socket" \
+    curl -s --fail-with-body --max-time 5 --noproxy '*' --unix-socket "$socket" \
         -X "$1" "http://q$2"
+}
+
+reason() { # BODY
+    local detail='"detail":"(([^"\\]|\\.)*)"'
+    if [[ $1 =~ $detail ]]; then echo "${BASH_REMATCH[1]}"; else echo "no response from $socket"; fi
 }
 
 # $SECONDS would jump when the system time is set.
@@ -29,15 +34,20 @@ trap stopping=true TERM INT
 
 # Never send pid from a shell: its commands keep running after it is killed.
 path="/v1/lead/billing?for=5s&id=$id"
+reported=
 until $stopping; do
     deadline=$(($(monotonic_ms) + 5000)) # Read the clock before the request.
     if body=$(request POST "$path") && [[ $body =~ \"token\":([0-9]+) ]]; then
+        reported=
         work "$deadline" "${BASH_REMATCH[1]}"
     else
-        echo "standing by: $body"
+        state="standing by: $(reason "$body")"
+        [[ $body != *'"status":409'* ]] || state="standing by"
+        [[ $state = "$reported" ]] || echo "$state"
+        reported=$state
     fi
     sleep 1
 done
 
 # Without this request, the exit would count as a crash.
-body=$(request DELETE "$path") || echo "cannot resign: $body"
+body=$(request DELETE "$path") || echo "cannot resign: $(reason "$body")"

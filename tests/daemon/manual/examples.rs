@@ -8,6 +8,7 @@ mod languages;
 mod leaders;
 mod lock_and_config;
 mod proxies;
+mod standbys;
 
 use std::path::PathBuf;
 use std::process::Command;
