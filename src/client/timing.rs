@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorumd_base::limits::CANDIDATE_TTL_MIN;
+use quorumd_base::limits::{CANDIDATE_TTL_MIN, STEP_MAX};
 
 use super::error::Error;
 use super::messages::DurationText;
@@ -36,6 +36,14 @@ impl Timing {
     /// Uses the longest step that the TTL covers, which is five sixths of it.
     pub(super) fn with_ttl(grace: Duration, ttl: Duration) -> Result<Self, Error> {
         let (grace, ttl) = (grace.as_nanos().div_ceil(1_000_000), ttl.as_millis());
+
+        // A sidecar's refusal would name `for`, which the caller does not know.
+        let largest = u128::from(STEP_MAX.as_millis()) * 6 / 5;
+        if ttl > largest {
+            let [ttl, largest] = [ttl, largest].map(|it| DurationText(millis(it)));
+            let detail = format!("a ttl of {ttl} is too long: use a ttl of at most {largest}");
+            return Err(Error::Invalid { detail });
+        }
 
         // The outage is three quarters of a short `renew_within`.
         let shortest_step = grace + ELECTION_MILLIS * 4 / 3;
@@ -113,6 +121,11 @@ mod tests {
                 assert!(timing.unwrap_err().to_string().ends_with(&advice), "{row}");
                 continue;
             }
+            if let ["allows", largest] = cells[2..] {
+                let advice = format!("at most {}", DurationText(duration(largest)));
+                assert!(timing.unwrap_err().to_string().ends_with(&advice), "{row}");
+                continue;
+            }
 
             let timing = timing.unwrap();
             let derived = [
@@ -141,6 +154,7 @@ mod tests {
     #[test]
     fn the_longest_durations_overflow_nothing() {
         assert!(Timing::with_ttl(Duration::MAX, Duration::MAX).is_err());
-        assert!(Timing::with_ttl(Duration::ZERO, Duration::MAX).is_ok());
+        assert!(Timing::with_ttl(Duration::ZERO, Duration::MAX).is_err());
+        assert!(Timing::with_ttl(Duration::MAX, Duration::ZERO).is_err());
     }
 }

@@ -50,13 +50,19 @@ class Times(unittest.TestCase):
                     Timing.with_ttl(grace, float(ttl_ms) / 1000)
                 continue
 
+            if expected[0] == "allows":
+                advice = f"at most ttl={int(expected[1]) // 1000}$"
+                with self.assertRaisesRegex(quorumd.Invalid, advice):
+                    Timing.with_ttl(grace, float(ttl_ms) / 1000)
+                continue
+
             if ttl_ms == "-":
                 timing = Timing.without_ttl(grace)
             else:
                 timing = Timing.with_ttl(grace, float(ttl_ms) / 1000)
             derived = [timing.length, timing.renew_within, timing.renew_every, timing.retry_every]
             derived += [timing.tolerated_outage, timing.first_step_age_max]
-            self.assertEqual([f"{time * 1000:g}" for time in derived], expected)
+            self.assertEqual([f"{time * 1000:.10g}" for time in derived], expected)
 
     def test_the_guide_shows_them(self) -> None:
         guide = (REPOSITORY / "docs/guides/applications.md").read_text(encoding="utf-8")
@@ -340,6 +346,16 @@ class WithDaemon(Case):
         with self.client.candidate(self.name) as candidate, candidate.lead(grace=2, ttl=600):
             lease = some(self.other.election(self.name).leader).lease
             self.assertEqual(self.other.lease(lease).ttl_ms, 600_000)
+
+    def test_a_ttl_or_grace_that_is_too_long_names_the_largest_one(self) -> None:
+        with self.client.candidate(self.name) as candidate:
+            with self.assertRaisesRegex(quorumd.Invalid, "^ttl=90000 .* at most ttl=51840$"):
+                candidate.lead(grace=2, ttl=90000)
+            for ttl in None, 51840:
+                with self.assertRaisesRegex(quorumd.Invalid, "^grace=60000 .* grace=43196$"):
+                    candidate.lead(grace=60000, ttl=ttl)
+                with candidate.lead(grace=43196, ttl=ttl) as leadership:
+                    self.assertEqual(self.leader(), leadership.token)
 
     def test_a_ttl_is_an_error_until_the_upgrade(self) -> None:
         with mock.patch.dict(os.environ, QUORUMD_FORMAT="7"):

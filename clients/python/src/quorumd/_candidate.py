@@ -129,7 +129,7 @@ class AsyncCandidate:
 
         `ttl` is the time after which this leader is replaced if its host dies, by default 7.8 s
         plus 1.2 times `grace`. A shorter one also shortens `tolerated_outage`. One that could not
-        outlast a Raft election raises `Invalid`.
+        outlast a Raft election, or is above 14.4 hours, raises `Invalid`.
         """
         if ttl is None:
             return AsyncLeadership(self, Timing.without_ttl(seconds(grace)), wait)

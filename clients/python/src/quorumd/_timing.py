@@ -10,7 +10,6 @@ import math
 from dataclasses import dataclass
 
 from ._errors import Invalid
-from ._wait import NEVER
 
 # The first part of a step without a TTL.
 _RENEW_WITHIN_MS = 4000
@@ -21,6 +20,14 @@ _RENEW_EVERY_MAX_MS = 500
 _ELECTION_MS = 1200
 # Sidecars refuse a shorter TTL.
 _TTL_MIN_MS = 2000
+# Sidecars refuse a longer step. Their error names `for`, which the caller of `lead` does not know.
+_STEP_MAX_MS = 12 * 60 * 60 * 1000
+
+
+def _check_grace(grace: float) -> None:
+    largest = (_STEP_MAX_MS - _RENEW_WITHIN_MS) // 1000
+    if grace > largest:
+        raise Invalid(f"grace={grace} seconds is too long: use at most grace={largest}")
 
 
 @dataclass(frozen=True)
@@ -34,13 +41,17 @@ class Timing:
 
     @staticmethod
     def without_ttl(grace: float) -> Timing:
+        _check_grace(grace)
         return Timing(None, grace, _RENEW_WITHIN_MS)
 
     @staticmethod
     def with_ttl(grace: float, ttl: float) -> Timing:
         """Uses the longest step that the TTL covers, which is five sixths of it."""
-        if NEVER in (grace * 1000, ttl * 1000):
-            raise Invalid("grace and ttl must be finite")
+        _check_grace(grace)
+        largest = _STEP_MAX_MS * 6 // 5 // 1000
+        if ttl > largest:
+            raise Invalid(f"ttl={ttl} seconds is too long: use at most ttl={largest}")
+
         grace_ms, ttl_ms = math.ceil(round(grace * 1000, 3)), math.floor(round(ttl * 1000, 3))
 
         # The outage is three quarters of a short `renew_within`.
