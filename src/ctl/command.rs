@@ -63,7 +63,7 @@ barrier not complete in time or problems found; 5 daemon unreachable, no leader 
 Otherwise, with -- CMD: the exit status of CMD, 128 plus the signal number if a signal killed \
 CMD, 126 if CMD cannot be run, or 127 if CMD is not found.";
 
-/// Use a quorumd cluster's keys, watches, leases, locks and elections through the local daemon
+/// Use leader election, distributed locks and live configuration through the local quorumd
 #[derive(Debug, Parser)]
 #[command(name = "quorumctl", version = VERSION, propagate_version = true)]
 #[command(after_help = EXIT_STATUS)]
@@ -87,10 +87,14 @@ pub(super) struct CommandLine {
 
 /// The sections of `quorumctl --help`. `command_test.rs` checks that each command is in one.
 pub(super) const SECTIONS: &[(&str, &[&str])] = &[
+    ("Elect a leader", &["elect"]),
+    ("Take a lock, or wait for others", &["lock", "barrier"]),
     (
-        "Run something on exactly one host",
-        &["service", "once", "lock", "elect", "address", "barrier"],
+        "Store and watch configuration",
+        &["get", "put", "delete", "list", "watch", "txn", "files", "export", "import"],
     ),
+    ("See and undo changes", &["log", "undo", "forget"]),
+    ("Run a service or job on exactly one host", &["service", "once", "address"]),
     (
         "See and change where it runs",
         &[
@@ -98,11 +102,6 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
             "reboot",
         ],
     ),
-    (
-        "Store and watch configuration",
-        &["get", "put", "delete", "list", "watch", "txn", "files", "export", "import"],
-    ),
-    ("See and undo changes", &["log", "undo", "forget"]),
     (
         "Manage the cluster",
         &[

@@ -84,8 +84,21 @@ fn help_lists_every_command_once() {
     visible.sort_unstable();
     listed.sort_unstable();
     assert_eq!(visible, listed);
+}
+
+#[test]
+fn help_begins_with_elections_locks_and_configuration() {
     let help = definition().render_help().to_string();
-    assert!(help.contains("Run something on exactly one host:\n  service "), "{help}");
+    assert!(help.starts_with("Use leader election, distributed locks and live configuration"));
+    let starts = [
+        "Elect a leader:\n  elect ",
+        "Take a lock, or wait for others:\n  lock ",
+        "Store and watch config",
+    ];
+    let sections: Vec<&str> = help.split("\n\n").skip(2).collect();
+    for (index, start) in starts.iter().enumerate() {
+        assert!(sections[index].starts_with(start), "{help}");
+    }
 }
 
 #[test]
