@@ -1,6 +1,6 @@
 //! Follows docs/guides/tutorial.md as a reader would: types its commands into one shell beside a
-//! real cluster, and waits for the output that the page shows. `readme.rs` does the same with
-//! README.md.
+//! real cluster, and waits for the output that the page shows. The same happens with the guide to
+//! virtual IPs, and in `readme.rs` with README.md.
 //!
 //! A block that is marked `sh tour` is typed as a whole, and its lines that begin with `# => ` are
 //! its output. In a `console` block, a line that begins with `$ ` is a command, and the lines below
@@ -82,7 +82,7 @@ struct Shell {
 }
 
 impl Shell {
-    /// Starts the shell in `directory`, where `target/debug` leads to the programs under test.
+    /// Starts the shell in `directory`, with the programs under test in `target/debug` and `PATH`.
     fn start(directory: &Path) -> Self {
         let programs = directory.join("target/debug");
         fs::create_dir_all(&programs).expect("a new directory");
@@ -99,6 +99,8 @@ impl Shell {
         // Without a terminal, curl would put its progress meter among the responses.
         fs::write(directory.join(".curlrc"), "silent\nshow-error\n").expect("a new file");
         bash.env("CURL_HOME", directory);
+        let path = std::env::var("PATH").expect("PATH is text");
+        bash.env("PATH", format!("{}:{path}", programs.display()));
         bash.stdin(Stdio::piped()).stdout(file).stderr(both);
         Self { process: Started::of(bash.spawn().expect("bash is installed"), &output), done }
     }
@@ -181,6 +183,11 @@ fn dev_and_help_show_three_requests_that_can_be_repeated() {
 #[test]
 fn tutorial_commands_print_what_it_shows() {
     follow("docs/guides/tutorial.md");
+}
+
+#[test]
+fn service_file_of_the_guide_to_virtual_ips_is_valid() {
+    follow("docs/guides/virtual-ip.md");
 }
 
 #[test]
