@@ -91,6 +91,26 @@ for line in sys.argv[1].splitlines():
 }
 
 #[test]
+fn fetch_of_node_reaches_the_socket() {
+    if !has(&["node"]) {
+        return;
+    }
+    let Some(modules) = std::env::var_os("QUORUMD_NODE_MODULES") else {
+        return report_missing("QUORUMD_NODE_MODULES names no folder with npm's package undici");
+    };
+    let cluster = start_host();
+    let directory = cluster.directory.path();
+    let [script] = blocks(PAGE, "js").try_into().unwrap();
+    fs::write(directory.join("lock.mjs"), script).unwrap();
+    std::os::unix::fs::symlink(modules, directory.join("node_modules")).unwrap();
+
+    let said = run(on_host(&cluster, "node").arg("lock.mjs"));
+    let lock = cluster.nodes[0].get("/v1/locks/order-17").json();
+    let holder = lock["holders"].get(0).unwrap_or(&lock["history"][0]);
+    assert_eq!(said, format!("200 {}\n", holder["token"]));
+}
+
+#[test]
 fn leader_leaves_the_election_on_sigterm() {
     with_recipes(|cluster| {
         let billing = Group::start(on_host(cluster, "python3").arg("billing.py"));
