@@ -56,7 +56,7 @@ USED_CLONE = """
     git ls-files -z | xargs -0 chmod go=
     git ls-files -z | xargs -0 touch
     mkdir examples/leader/__pycache__ examples/cluster/secrets
-    touch NOTES.md docs/guides/draft.md systemd/mine.service packaging/deb/postinst~
+    touch NOTES.md docs/guides/locks.md~ systemd/mine.service packaging/deb/postinst~
     touch examples/leader/__pycache__/leader.pyc examples/cluster/secrets/cluster.secret
     touch clients/python/src/quorumd/scratch.py
 """
