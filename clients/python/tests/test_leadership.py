@@ -347,15 +347,12 @@ class WithDaemon(Case):
             lease = some(self.other.election(self.name).leader).lease
             self.assertEqual(self.other.lease(lease).ttl_ms, 600_000)
 
-    def test_a_ttl_or_grace_that_is_too_long_names_the_largest_one(self) -> None:
+    def test_a_ttl_that_is_too_long_names_the_largest_one(self) -> None:
         with self.client.candidate(self.name) as candidate:
             with self.assertRaisesRegex(quorumd.Invalid, "^ttl=90000 .* at most ttl=51840$"):
                 candidate.lead(grace=2, ttl=90000)
-            for ttl in None, 51840:
-                with self.assertRaisesRegex(quorumd.Invalid, "^grace=60000 .* grace=43196$"):
-                    candidate.lead(grace=60000, ttl=ttl)
-                with candidate.lead(grace=43196, ttl=ttl) as leadership:
-                    self.assertEqual(self.leader(), leadership.token)
+            with candidate.lead(grace=2, ttl=51840) as leadership:
+                self.assertEqual(self.leader(), leadership.token)
 
     def test_a_ttl_is_an_error_until_the_upgrade(self) -> None:
         with mock.patch.dict(os.environ, QUORUMD_FORMAT="7"):

@@ -10,6 +10,7 @@ import math
 from dataclasses import dataclass
 
 from ._errors import Invalid
+from ._wait import NEVER
 
 # The first part of a step without a TTL.
 _RENEW_WITHIN_MS = 4000
@@ -24,12 +25,6 @@ _TTL_MIN_MS = 2000
 _STEP_MAX_MS = 12 * 60 * 60 * 1000
 
 
-def _check_grace(grace: float) -> None:
-    largest = (_STEP_MAX_MS - _RENEW_WITHIN_MS) // 1000
-    if grace > largest:
-        raise Invalid(f"grace={grace} seconds is too long: use at most grace={largest}")
-
-
 @dataclass(frozen=True)
 class Timing:
     """The times of the steps that one call of `lead` requests, in seconds."""
@@ -41,13 +36,13 @@ class Timing:
 
     @staticmethod
     def without_ttl(grace: float) -> Timing:
-        _check_grace(grace)
         return Timing(None, grace, _RENEW_WITHIN_MS)
 
     @staticmethod
     def with_ttl(grace: float, ttl: float) -> Timing:
         """Uses the longest step that the TTL covers, which is five sixths of it."""
-        _check_grace(grace)
+        if grace * 1000 == NEVER:
+            raise Invalid("grace must be finite")
         largest = _STEP_MAX_MS * 6 // 5 // 1000
         if ttl > largest:
             raise Invalid(f"ttl={ttl} seconds is too long: use at most ttl={largest}")
