@@ -62,8 +62,6 @@ pack_released_archive() {
     tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$from" "$folder"
 }
 
-runs_version() { prints "^version: $2" inside "$1" quorumctl status -o yaml; }
-
 archive_upgrade() {
     local name released current
     released=$(dpkg-deb --field "$QUORUMD_RELEASED_DEB" Version | cut -d + -f 1)
@@ -83,10 +81,10 @@ archive_upgrade() {
     ctl put app/color blue >/dev/null
 
     for name in $MACHINES; do
-        runs_version "$name" "$released"
+        is "$released" "running_version $name"
         install_archive "$name"
         manual_says 'quorumd check &&' try-restart | as_root_in_tmp "$name"
-        runs_version "$name" "${current/+/[+]}"
+        is "$current" "running_version $name"
         is blue "inside $name quorumctl get app/color"
     done
     until_so 30 "the cluster is healthy" prints 'no problems found' ctl doctor
