@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
@@ -214,10 +214,12 @@ impl Scenario {
         sleep(WARM_UP).await;
 
         let next = async || sample(measure(cluster, directory, &times, time)).await;
-        tokio::select! {
-            measured = least_disturbed(window.attempts, next) => measured,
+        let measured = tokio::select! {
+            measured = least_disturbed(window.attempts, next) => measured?,
             Some(ended) = clients.join_next() => bail!("a client has failed: {ended:?}"),
-        }
+        };
+        ensure!(clients.is_empty() || !measured.value.times.is_empty(), "no operation has ended");
+        Ok(measured)
     }
 
     /// Starts the clients. They run until the returned set is dropped.
@@ -243,10 +245,13 @@ impl Scenario {
                 }
             }
             Self::OneLock(waiters, place) => {
+                // The last holder of an earlier scenario never releases its lock.
+                let name = format!("bench-one-{waiters}-{place:?}");
                 let released = Rc::new(Cell::new(Instant::now()));
                 for waiter in 0..waiters {
                     let session = cluster.session(place.node(leader, waiter)).await?;
-                    clients.spawn_local(pass_on(session, released.clone(), times.clone()));
+                    let turns = pass_on(session, name.clone(), released.clone(), times.clone());
+                    clients.spawn_local(turns);
                 }
             }
             Self::Watch(watchers, place) => {
@@ -418,15 +423,16 @@ async fn repeat<S: Session>(
 /// that it holds.
 async fn pass_on<S: Session>(
     mut session: S,
+    name: String,
     released: Rc<Cell<Instant>>,
     times: Times,
 ) -> Result<()> {
     let lease = session.grant(LEASE_TTL).await?;
     loop {
-        let held = session.lock("bench-one", &lease).await?;
+        let held = session.lock(&name, &lease).await?;
         times.borrow_mut().push(released.get().elapsed());
         released.set(Instant::now());
-        session.unlock("bench-one", &held).await?;
+        session.unlock(&name, &held).await?;
     }
 }
 
