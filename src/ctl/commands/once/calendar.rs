@@ -118,7 +118,7 @@ impl Calendar {
             years: Part::Year.range().collect(),
             months: cron::values(months, Part::Month.range(), &cron::MONTHS)?,
             days: cron::values(days, Part::Day.range(), &[])?,
-            has_either_day: !days.starts_with('*') && !weekdays.starts_with('*'),
+            has_either_day: !days.starts_with(['*', '?']) && !weekdays.starts_with(['*', '?']),
             hours: cron::values(hours, Part::Hour.range(), &[])?,
             minutes: cron::values(minutes, Part::Minute.range(), &[])?,
             seconds: [0].into(),

@@ -86,6 +86,8 @@ fn five_fields_mean_what_they_mean_to_cron() {
         ("*/20 8-17/3 * jan,6-8 * Asia/Tokyo", "01,06..08-* 8..17/3:0/20 Asia/Tokyo"),
         ("30 2 1,15 * 5", "*-1,15 02:30|Fri 02:30"),
         ("0 0 */2 * 1", "Mon *-1/2"),
+        ("30 2 ? * 5", "Fri 02:30"),
+        ("0 ? 15 * ? Asia/Tokyo", "*-15 *:00 Asia/Tokyo"),
         ("@weekly", "Sun"),
     ] {
         assert!(last_dues(cron) == last_dues(systemd), "{cron}");

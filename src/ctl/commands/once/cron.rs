@@ -23,7 +23,8 @@ pub(super) fn values(
     let parse = |item: &str| {
         let (range, step) = item.split_once('/').map_or((item, None), |(a, b)| (a, Some(b)));
         let (first, last) = match range.split_once('-') {
-            _ if range == "*" => (least, most),
+            // Kubernetes also has `?` for every value.
+            _ if range == "*" || range == "?" => (least, most),
             // Sunday is both 0 and 7.
             Some((first, last)) if last.eq_ignore_ascii_case("sun") && names == WEEKDAYS => {
                 value(first).map(|first| (first, if first == 0 { 0 } else { 7 }))?
