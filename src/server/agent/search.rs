@@ -259,8 +259,10 @@ impl Dialer {
         connector.clone().connect(attempt.address.clone(), attempt.pass, all)
     }
 
+    /// A member may have a name in the token, and an IP address in the hints.
     fn is_last(&self, address: &str) -> bool {
-        self.last.as_ref().is_some_and(|last| last.address == address)
+        let Some(last) = &self.last else { return false };
+        last.address == address || self.names.known(address) == [last.ip]
     }
 
     fn urgency(&self) -> Urgency {

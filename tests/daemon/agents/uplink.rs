@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorumd::server::pki::{AgentToken, Authority, Credentials, TlsConfigs, Validity};
@@ -184,6 +184,28 @@ fn a_starting_agent_gives_a_busy_member_time_before_it_dials_again() {
     mocked.agent.spawn();
     let _open = [(); 2].map(|()| wait_until("the agent dials", || busy.accept().ok()));
     assert!(started.elapsed() >= Duration::from_secs(3));
+}
+
+/// A hung member still accepts connections, and its handshake would delay those of the others.
+#[test]
+fn an_agent_dials_the_member_that_it_leaves_last_under_each_of_its_names() {
+    let mut mocked = Mocked::start(&[]);
+    let other = mocked.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let alias = format!("127.1:{}", mocked.address.port());
+    let members = format!("--members={},{alias},{}", mocked.address, other.local_addr().unwrap());
+    let (dial, dials) = mpsc::channel();
+    mocked
+        .runtime
+        .spawn(async move { while other.accept().await.is_ok_and(|_| dial.send(()).is_ok()) {} });
+    mocked.agent.arguments.push(members);
+    mocked.agent.restart();
+
+    // The order of the other addresses is random.
+    for _ in 0..10 {
+        dials.try_iter().for_each(drop);
+        mocked.assert_reconnects_after("/close");
+        dials.recv_timeout(WAIT_TIMEOUT).expect("the agent has dialed the other member first");
+    }
 }
 
 #[test]
