@@ -10,6 +10,7 @@ use hyper::Method;
 use quorumd_base::Feature;
 use quorumd_support::os::random_bytes;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::call::{Call, Client};
 use super::clock::BootInstant;
@@ -23,6 +24,8 @@ use super::timing::{RENEW_WITHIN, Timing, whole_millis};
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Shortest time from one request to its repetition, because a request can fail at once.
 const REPEAT_AFTER: Duration = Duration::from_millis(200);
+/// An agent without a member holds a request for the status, which must not use up the `wait`.
+const STATUS_WITHIN: Duration = Duration::from_secs(1);
 /// What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this library.
 const RELEASED_REFUSAL: &str = "a step needs no \"ttl\"";
 const TOO_OLD: &str =
@@ -140,7 +143,7 @@ impl Candidate {
         if error.code() != Some(Code::Unavailable) {
             return false;
         }
-        let status = self.client.status().await;
+        let Ok(status) = timeout(STATUS_WITHIN, self.client.status()).await else { return false };
         status.is_ok_and(|status| status.ready && !Feature::CandidateTtls.is_in(status.format))
     }
 

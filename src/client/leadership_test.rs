@@ -161,6 +161,16 @@ async fn the_refusal_of_a_released_sidecar_names_the_upgrade() {
 }
 
 #[tokio::test]
+async fn with_a_ttl_a_standby_does_not_wait_for_a_status_that_is_held() {
+    let replies = vec![Reply::problem(503, "unavailable", "no"), Reply::Silence, granted(7)];
+    let (_daemon, mut candidate) = start(replies);
+    // This is less than the time limit of a request.
+    let wait = Duration::from_secs(5);
+    let leadership = candidate.lead_with_ttl(GRACE, 2 * PATIENCE, wait).await.unwrap();
+    assert_eq!(leadership.unwrap().token(), 7);
+}
+
+#[tokio::test]
 async fn with_a_ttl_a_standby_still_waits_through_an_outage() {
     let unavailable = || Reply::problem(503, "unavailable", "no");
     let (_daemon, mut candidate) = start(vec![unavailable(), unavailable(), granted(7)]);

@@ -152,8 +152,8 @@ class Call:
             self.headers["idempotency-key"] = idempotency_key or random_key()
         return self
 
-    async def answer(self, kind: type[T]) -> T:
-        return decode(kind, parse(await self.fetch()))
+    async def answer(self, kind: type[T], deadline: float = NEVER) -> T:
+        return decode(kind, parse(await self.fetch(deadline)))
 
     async def nearest(self, kind: type[T]) -> T:
         """Reads the state of this node, or that of the cluster if the daemon is an agent."""

@@ -32,6 +32,8 @@ _log = logging.getLogger("quorumd")
 _REQUEST_WAIT_MAX = 30.0
 # The shortest time from one request to its repetition, because a request can fail at once.
 _REPEAT_AFTER = 0.2
+# An agent without a member holds a request for the status, which must not use up the `wait`.
+_STATUS_WITHIN = 1.0
 _FORMAT_WITH_TTL = 8
 # What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this package.
 _RELEASED_REFUSAL = 'a step needs no "ttl"'
@@ -227,12 +229,9 @@ class AsyncCandidate:
             return
 
         # A cluster in an older format responds with the same code as in an outage.
+        call = self._daemon.call("GET", "/v1/status").within(retry_for=0)
         try:
-            status = (
-                await self._daemon.call("GET", "/v1/status")
-                .within(retry_for=0)
-                .answer(StatusAnswer)
-            )
+            status = await call.answer(StatusAnswer, now() + _STATUS_WITHIN)
         except Error:
             return
         if status.ready and status.format < _FORMAT_WITH_TTL:
