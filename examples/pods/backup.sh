@@ -5,6 +5,7 @@
 # attempts would displace older ones.
 set -eu
 umask 077
+KEEP=${KEEP:-72}
 
 quorumctl() {
     timeout 180 kubectl -n quorumd exec -i "$voter" -c quorumd -- quorumctl "$@"
@@ -31,10 +32,10 @@ prune() {
 # Makes the voters raise QuorumdJobOverdue unless the next report comes within $INTERVAL. With a
 # record of earlier runs, `once` would count from another time than now, or report nothing.
 report() {
-    if [ -n "${SCHEDULE:-}" ]; then
+    if [ -z "${INTERVAL:-}" ] && [ -n "${SCHEDULE:-}" ]; then
         set -- --calendar "$SCHEDULE" # The manifests of 0.6.0 set this instead of INTERVAL.
     else
-        set -- --every "${INTERVAL:-}"
+        set -- --every "${INTERVAL:-1h}"
     fi
     quorumctl delete quorumd-once/quorumd-backup </dev/null >/dev/null &&
         quorumctl once quorumd-backup "$@" --time-zone UTC --skip </dev/null
