@@ -110,6 +110,16 @@ class Files(unittest.TestCase):
         self.assertEqual(again, (self.out / "SHA256SUMS").read_text().splitlines())
         self.assertEqual(len(again), 4)
 
+    def test_a_secret_in_the_clone_of_another_user_is_not_copied(self) -> None:
+        script = """
+            touch examples/untracked.secret
+            GIT_TEST_ASSUME_DIFFERENT_OWNER=1 packaging/copy-source target/copy examples
+            ls target/copy/examples
+        """
+        copied = shell(script, self.clone).decode().split()
+        self.assertIn("README.md", copied)
+        self.assertNotIn("untracked.secret", copied)
+
     def test_unpacking_does_not_change_the_current_directory(self) -> None:
         self.assertEqual({path.split("/")[0] for path in self.archive}, {TOP})
         self.assertNotIn(".", list(self.image))
