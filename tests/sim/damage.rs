@@ -137,9 +137,22 @@ impl Cluster {
         }
     }
 
+    /// Returns true if another host has discarded entries that this one may lack.
+    fn may_need_snapshot(&self, node: usize) -> bool {
+        let Some(own) = &self.nodes[node].process else { return true };
+        let next = own.replica.raft().commit().next();
+        let mut processes = self.nodes.iter().filter_map(|it| it.process.as_ref());
+        processes.any(|process| process.replica.raft().first_index() > next)
+    }
+
     /// Transfers leadership, or kills the leader if the others are a majority without it.
     fn change_leader(&mut self, leader: usize, damages: &BTreeMap<usize, Damage>) {
-        let can_write = |node: usize| damages.get(&node).is_none_or(|it| *it == Damage::DiskLow);
+        let can_write = |node: usize| match damages.get(&node) {
+            None => true,
+            // A killed leader can return as a host that is low and behind.
+            Some(Damage::DiskLow) => !self.may_need_snapshot(node),
+            Some(_) => false,
+        };
         let others = (0..self.listed.0).filter(|&node| node != leader && can_write(node));
         let others: Vec<usize> = others.filter(|&node| self.nodes[node].runs()).collect();
         // A damaged leader must find a successor by itself.
