@@ -196,6 +196,7 @@ let_copies_reach_web3() {
     for name in web1 web2; do inside web3 ip route add blackhole "$NET.$(number $name)"; done
     start_daemon web3
     is red 'inside web3 quorumctl get app/color'
+    until_so 30 "web3 has met both copies" prints '2 of 2 peers' property web3 quorumd.service StatusText
     inside web3 ip route flush type blackhole
     until_so 30 "web1 has met web3" fails_with "met a copy of web1's volume" ctl doctor
 }
