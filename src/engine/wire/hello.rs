@@ -16,7 +16,7 @@ use crate::state::StateMachine;
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/internals/formats.md` together. `replica/members/upgrade.rs` explains when members write
 /// in it.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
