@@ -55,8 +55,8 @@ pub struct Cluster {
     /// Shared by everything that can break a link. It is exclusive during an incident, and while a
     /// clone runs: only peers that are connected to the original can refuse its copy.
     pub links: RwLock<()>,
-    /// Whether a host or its clone may boot at another address. False while a host runs an older
-    /// release, and once a host is damaged for good.
+    /// Whether a host or its clone may boot at another address. False during an upgrade, and
+    /// once a host is damaged for good.
     pub allows_new_addresses: AtomicBool,
     claimed: Mutex<BTreeSet<(usize, Part)>>,
 }

@@ -88,7 +88,7 @@ pub enum Event {
     Extending {
         name: String,
         token: u64,
-        /// No other process has used the entry, and all programs had format 7 when it was made.
+        /// No other process has used the entry.
         #[serde(default)]
         is_owned: bool,
     },
@@ -185,8 +185,6 @@ pub enum Event {
     WentBack {
         to: Option<Range<Time>>,
     },
-    /// From now on, no member is waiting for its upgrade from release 0.1.0.
-    Upgraded,
     /// All faults have ended, except those that never heal.
     Healed,
     /// Text for the timeline.
@@ -200,7 +198,7 @@ pub struct MortalGrant {
     pub token: u64,
     /// The caller relies on the grant until this time, or the end of `process`.
     pub until: Time,
-    /// When `until_ms` has passed for the daemon too. `None` for steps, and before format 6.
+    /// When `until_ms` has passed for the daemon too. `None` for steps.
     pub over_by: Option<Time>,
     /// The `pid` of the request, if the daemon watches it.
     pub process: Option<u32>,

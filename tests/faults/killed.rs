@@ -137,7 +137,7 @@ fn read_line(parent: &mut Process) -> String {
 }
 
 fn disturb(cluster: &Cluster, mut rng: Rng, end: Time) {
-    let mut nemesis = Nemesis { cluster, rng: rng.fork(), is_upgraded: &|| true };
+    let mut nemesis = Nemesis { cluster, rng: rng.fork() };
     scope(|scope| {
         scope.spawn(move || nemesis.run(&[Fault::Isolate, Fault::Partition], end));
 

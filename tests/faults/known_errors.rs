@@ -1,15 +1,13 @@
-//! Shows that the runs can fail: they find deliberate errors, and bugs of release 0.1.0.
+//! Shows that the runs can fail: they find deliberate errors.
 //!
 //! Each error gets runs with the faults that can expose it, until the right check fails. Most need
 //! minutes and luck, so `QUORUMD_FAULTS_ERRORS` must name them, or be `all`.
-
-use std::path::PathBuf;
 
 use quorumd::base::mutation::Mutation;
 
 use crate::history::{SECOND, Time};
 use crate::run::{Plan, run};
-use crate::{is_ready_to_run, plan, setting, version};
+use crate::{is_ready_to_run, plan, setting};
 
 const RUNS_MAX: u64 = 6;
 
@@ -27,10 +25,6 @@ const ERRORS: &[(&str, Time, &str, &str)] = &[
     ("LostLeaseRenewed", 60, "Isolate", "progress"),
     ("ExitEndsAllGrants", 60, "StepDate", "steps_exclusive"),
     ("FenceAcceptsFormerHolder", 20, "Pause", "linearizable"),
-    // Faults of commit 138b8c2.
-    ("ReleasedRestartMovesLocks", 60, "Kill", "validity_exclusive"),
-    ("ReleasedLostLeaseBlocks", 60, "Isolate", "progress"),
-    ("ReleasedGarbledSectorStopsNode", 60, "SlowDisk,PowerCut", "no_crash"),
 ];
 
 fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bool {
@@ -40,15 +34,10 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
         let mut plan = Plan { name, nemeses: 3, released: None, is_declared: false, ..plan(seed) };
         plan.restrict(faults);
         // These errors concern the callers of daemons.
-        plan.wants_agents = false;
+        plan.has_agents = false;
         plan.duration = seconds * SECOND;
-        if name.starts_with("Released") {
-            let released = setting::<PathBuf>("RELEASED");
-            plan.version = version(&released.expect("set QUORUMD_FAULTS_RELEASED"));
-        } else {
-            let mutation = Mutation::ALL.iter().find(|it| format!("{it:?}") == name);
-            plan.version.mutation = Some(*mutation.expect("no mutation has this name"));
-        }
+        let mutation = Mutation::ALL.iter().find(|it| format!("{it:?}") == name);
+        plan.version.mutation = Some(*mutation.expect("no mutation has this name"));
         run(&plan).iter().any(|violation| checks.split(',').any(|check| check == violation.check))
     })
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::cluster::{Claim, Cluster, HOSTS, Part, repeat_until};
 use crate::history::{Event, MILLISECOND, SECOND, Time, now, time_until};
 use crate::machine::clone::ClonedHost;
-use crate::machine::disk::{GarbledPages, USUAL_FREE_BYTES, USUAL_SYNC_TIME, WholePages};
+use crate::machine::disk::{GarbledPages, USUAL_FREE_BYTES, USUAL_SYNC_TIME};
 use crate::machine::dns::Resolver;
 use crate::machine::host::{Host, send_signal};
 use crate::machine::network::{Effect, Rule};
@@ -113,8 +113,6 @@ pub type Heal<'a> = Box<dyn FnOnce() + 'a>;
 pub struct Nemesis<'a> {
     pub cluster: &'a Cluster,
     pub rng: Rng,
-    /// Returns true once no member is waiting for its upgrade from release 0.1.0.
-    pub is_upgraded: &'a (dyn Fn() -> bool + Sync),
 }
 
 pub fn choose<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -304,10 +302,8 @@ impl<'a> Nemesis<'a> {
         hosts: Vec<&'a Arc<Host>>,
         claims: Vec<Claim<'a>>,
     ) -> (String, Heal<'a>) {
-        // Release 0.1.0 does not survive a garbled sector.
-        let tearing = if (self.is_upgraded)() { GarbledPages } else { WholePages };
         hosts.iter().for_each(|host| host.disconnect());
-        hosts.iter().for_each(|host| host.power_off(&mut self.rng.fork(), tearing));
+        hosts.iter().for_each(|host| host.power_off(&mut self.rng.fork(), GarbledPages));
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
         let heal = move || {
             hosts.into_iter().for_each(Host::power_on);

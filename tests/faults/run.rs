@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub struct Plan {
     pub released: Option<Version>,
     /// The cluster has `voters` and a secret, and is not made with `init`.
     pub is_declared: bool,
-    /// The run has agents if it can: see [`Plan::has_agents`].
-    pub wants_agents: bool,
+    /// Some hosts run an agent.
+    pub has_agents: bool,
     pub faults: Vec<Fault>,
     pub tasks: Vec<Task>,
     pub incidents: Vec<Incident>,
@@ -64,7 +64,7 @@ impl Plan {
             lasting: rng.chance(1, 2).then(|| choose(rng, &Fault::LASTING)),
             released: released.filter(|_| seed.is_multiple_of(2)),
             is_declared: false,
-            wants_agents: true,
+            has_agents: true,
             incidents: Vec::new(),
             name: "faults",
             seed,
@@ -73,7 +73,7 @@ impl Plan {
         };
 
         // Any four seeds in a row have each kind of cluster with and without an upgrade.
-        if seed % 4 < 2 && plan.released.as_ref().unwrap_or(&plan.version).can_be_declared {
+        if seed % 4 < 2 {
             plan.is_declared = true;
             plan.faults.retain(|fault| *fault != Fault::Clone);
             plan.faults.extend(Fault::DECLARED.into_iter().filter(|_| rng.chance(3, 4)));
@@ -107,11 +107,6 @@ impl Plan {
         self.is_declared = needs_voters || (self.is_declared && !needs_init);
     }
 
-    /// Older releases refuse the section `agents`.
-    fn has_agents(&self) -> bool {
-        self.wants_agents && self.released.as_ref().unwrap_or(&self.version).has_agents
-    }
-
     fn results(&self) -> PathBuf {
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{}", self.name, self.seed))
     }
@@ -128,7 +123,7 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
     let mut cluster =
         Cluster::new(&results, plan.released.as_ref().unwrap_or(&plan.version), rng.fork());
     cluster.is_declared = plan.is_declared;
-    cluster.has_agents = plan.has_agents();
+    cluster.has_agents = plan.has_agents;
     cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
     let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, plan, &healthy));
     let stuck = stuck.err().map(|step| Violation {
@@ -159,29 +154,11 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
 /// Sets the cluster up, and injects faults. Returns the hosts that are healthy afterwards.
 fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'a Host>, String> {
     let mut operator = Operator { cluster, rng: rng.fork(), deadline: now() + RECOVERY_TIME };
-    let upgraded = AtomicBool::new(false);
-    let set_upgraded = || {
-        upgraded.store(true, Ordering::Relaxed);
-        cluster.recorder.record(Event::Upgraded);
-    };
-    // An upgrade from any later release must keep all guarantees from the start.
-    let has_known_bugs = plan.released.as_ref().is_some_and(|version| version.is_first_release);
-    if !has_known_bugs {
-        set_upgraded();
-    }
     if plan.is_declared { operator.declare() } else { operator.bootstrap() }?;
-    if has_known_bugs {
-        // `init` of 138b8c2 does not sync the directories that it creates. A kernel writes them
-        // back long before an upgrade, but these disks would lose them at any later time.
-        for host in &cluster.hosts {
-            let words = ["find", "disk", "-type", "d", "-exec", "sync", "{}", "+"];
-            assert!(host.command(&words.map(str::to_owned)).status().unwrap().success());
-        }
-    }
     let end = now() + plan.duration;
     operator.deadline = end + RECOVERY_TIME;
-    let (is_upgraded, mut victims) = (|| upgraded.load(Ordering::Relaxed), rng.fork());
-    let mut nemesis = || Nemesis { cluster, rng: rng.fork(), is_upgraded: &is_upgraded };
+    let mut victims = rng.fork();
+    let mut nemesis = || Nemesis { cluster, rng: rng.fork() };
     let mut healthy: Vec<&Host> = cluster.hosts.iter().map(|host| &**host).collect();
     scope(|scope| {
         for _ in (0..plan.nemeses).filter(|_| !plan.faults.is_empty()) {
@@ -194,11 +171,6 @@ fn disturb<'a>(cluster: &'a Cluster, plan: &Plan, mut rng: Rng) -> Result<Vec<&'
         if let Some(released) = &plan.released {
             operator.upgrade(released, &plan.version)?;
         }
-        if has_known_bugs {
-            set_upgraded();
-        }
-        // From now on, `clients/mortals.py` expects grants to end through restarts too.
-        fs::write(cluster.results.join("upgraded"), "").unwrap();
         cluster.allows_new_addresses.store(true, Ordering::Relaxed);
         // The operator stops before the damage, because a second lost voter would be one too many.
         let last_task = plan.lasting.map_or(end, |_| end - plan.duration / 4);
@@ -220,7 +192,6 @@ fn recover(cluster: &Cluster, plan: &Plan, healthy: &[&Host]) -> Result<(), Stri
     cluster.recorder.record(Event::Healed);
     let (deadline, path) = (now() + RECOVERY_TIME, cluster.results.join("history"));
     let names: Vec<&str> = healthy.iter().map(|host| host.name.as_str()).collect();
-    let version = healthy[0].state().version.clone();
     let mut missing = BTreeSet::new();
     let mut pin = String::new();
     let recovered = repeat_until(deadline, || {
@@ -229,11 +200,9 @@ fn recover(cluster: &Cluster, plan: &Plan, healthy: &[&Host]) -> Result<(), Stri
         }
         sleep(Duration::from_secs(2));
         let history = history::read(&path);
-        missing = progress::missing(&history, &names, &version);
+        missing = progress::missing(&history, &names);
         if cluster.has_agents {
             missing.extend(agents::missing_grants(&history));
-        }
-        if cluster.has_agents && version.has_step_ttls {
             missing.extend(agents::missing_leaders(&history));
         }
         missing.is_empty().then_some(())

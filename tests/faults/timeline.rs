@@ -53,7 +53,6 @@ pub fn timeline(history: &[Record], violations: &[Violation]) -> String {
             Event::WentBack { to: Some(kept) } => {
                 format!("the data of the last {} s may be lost", seconds(at - kept.start))
             }
-            Event::Upgraded => "all guarantees are checked from here on".to_owned(),
             Event::Healed => "the faults have ended".to_owned(),
             _ => continue,
         };

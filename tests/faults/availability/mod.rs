@@ -86,7 +86,6 @@ pub fn run(plan: &Plan) -> bool {
     cluster.programs = [Program::Daemon].into();
     cluster.more_settings = runaway::LOW_LIMITS;
     cluster.recorder.note(format!("it is {}; {:?}", jiff::Timestamp::now(), plan.version));
-    cluster.recorder.record(Event::Upgraded);
 
     let observers =
         Observers { cluster: &cluster, victim: OBSERVER.into(), is_stopped: false.into() };

@@ -8,8 +8,7 @@ use crate::machine::programs::{LOCKS, SLOW_ELECTION, STEP_ELECTIONS};
 
 /// Each event has its time in seconds, and the number of its host and process.
 pub fn history(events: &[(i64, u32, Value)]) -> Vec<Record> {
-    let records = [(0, 0, json!("upgraded"))].into_iter().chain(events.iter().cloned());
-    let records = records.map(|(seconds, pid, event)| {
+    let records = events.iter().cloned().map(|(seconds, pid, event)| {
         let event = serde_json::from_value(event).unwrap();
         Record { at: seconds * SECOND, host: format!("h{pid}"), pid, event }
     });

@@ -31,17 +31,11 @@ struct Hold<'a> {
 }
 
 pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
-    // Release 0.1.0 has known bugs, so an upgrade from it is checked only after the last member.
-    let upgraded = history.iter().find(|record| record.event == Event::Upgraded);
-    let upgraded = upgraded.map_or(Time::MAX, |record| record.at);
     let mut violations = Vec::new();
-    let mut holds = holds(history, &mut violations);
-    violations.retain(|violation: &Violation| violation.at >= upgraded);
-    holds.retain(|_, hold| hold.first.at >= upgraded);
+    let holds = holds(history, &mut violations);
     violations.extend(check_locks(&holds, losses));
-    let corrected = &history[history.partition_point(|record| record.at < upgraded)..];
-    violations.extend(check_jobs(corrected, losses));
-    violations.extend(check_address(corrected, losses));
+    violations.extend(check_jobs(history, losses));
+    violations.extend(check_address(history, losses));
     violations
 }
 

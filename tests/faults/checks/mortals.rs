@@ -3,8 +3,7 @@
 //!
 //! A grant can last until its TTL while its sidecar is down or reaches no majority. So lateness is
 //! counted in writes through that sidecar, which a busy machine delays as much as the release.
-//! Restarts and lost responses excuse only a grant that several processes have used, or that was
-//! made before an upgrade was complete.
+//! Restarts and lost responses excuse only a grant that several processes have used.
 
 use std::collections::{BTreeMap, BTreeSet};
 

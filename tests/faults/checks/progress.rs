@@ -6,33 +6,30 @@ use super::{mortals, operations};
 use crate::clients::counters::COUNTER;
 use crate::history::{Event, Record, Response};
 use crate::machine::programs::{
-    ELECTION, LOCKS, MORTAL_QUEUES, SHORT_TTL_ELECTIONS, SLOW_ELECTION, STEP_ELECTIONS, Version,
+    ELECTION, LOCKS, MORTAL_QUEUES, SHORT_TTL_ELECTIONS, SLOW_ELECTION, STEP_ELECTIONS,
 };
 
 /// Returns what has not happened since the faults ended. `hosts` are the healthy ones.
-pub fn missing(history: &[Record], hosts: &[&str], version: &Version) -> BTreeSet<String> {
+pub fn missing(history: &[Record], hosts: &[&str]) -> BTreeSet<String> {
     let healed = history.iter().position(|record| record.event == Event::Healed).unwrap();
     let write = |client: &str, host: &str| format!("a write by {client} on {host}");
     let (change, holder) = (|host: &str| format!("a change on {host}"), |it| format!("lock {it}"));
     let mut missing =
         BTreeSet::from(["the virtual IP".to_owned(), holder("job"), holder(ELECTION)]);
     missing.extend(LOCKS.map(holder));
-    if !version.is_first_release {
-        missing.extend(STEP_ELECTIONS.map(holder));
-        missing.extend(unserved(history).into_iter().map(str::to_owned));
+    missing.extend(STEP_ELECTIONS.map(holder));
+    missing.extend(SHORT_TTL_ELECTIONS.map(holder));
+    missing.extend(unserved(history).into_iter().map(str::to_owned));
 
-        let handover = |name| format!("a handover of {name} from a watched process");
-        missing.extend(MORTAL_QUEUES.map(handover));
-        for (name, _) in mortals::handovers(&history[healed..]) {
-            missing.remove(&handover(name));
-        }
+    let handover = |name| format!("a handover of {name} from a watched process");
+    missing.extend(MORTAL_QUEUES.map(handover));
+    for (name, _) in mortals::handovers(&history[healed..]) {
+        missing.remove(&handover(name));
     }
-    if version.has_step_ttls {
-        missing.extend(SHORT_TTL_ELECTIONS.map(holder));
-    }
+
     for host in hosts {
         missing.extend(["http", "etcd", "rust", "python"].map(|client| write(client, host)));
-        missing.extend(version.has_fences.then(|| write(COUNTER, host)));
+        missing.insert(write(COUNTER, host));
         missing.insert(change(host));
     }
     for operation in operations(&history[healed..]) {

@@ -91,7 +91,6 @@ impl Client {
     fn lead_for_a_while(&mut self, election: &str, id: &str) -> u64 {
         let mut steps_left = self.rng.between(1, 10);
         loop {
-            // A daemon of an older release responds with 404, which grants nothing either.
             let Some(token) = self.take_step(election, id) else {
                 self.pause(400);
                 continue;

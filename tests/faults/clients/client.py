@@ -93,7 +93,6 @@ def lead_with_short_ttl(client: quorumd.Client) -> None:
         time.sleep(random.uniform(0.5, 1))
         grace, ttl = random.choice(TIMES)
         candidate = random.choice([client, client.with_pid()]).candidate(ELECTION)
-        # `ttl` is refused until the end of an upgrade.
         with contextlib.suppress(quorumd.Error):
             with candidate.lead(grace=grace, ttl=ttl) as leadership:
                 work_as_leader(client, leadership, grace)

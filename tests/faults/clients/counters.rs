@@ -121,9 +121,8 @@ impl Client {
                     self.recorder.record(Event::Fenced);
                     return Some(Response::NotApplied);
                 }
-                // An older release responds with 400.
-                400 | 429 | 503 | 507 if attempt == 0 => return Some(Response::NotApplied),
-                400 | 429 | 503 | 504 | 507 => {}
+                429 | 503 | 507 if attempt == 0 => return Some(Response::NotApplied),
+                429 | 503 | 504 | 507 => {}
                 status => panic!("{line}: {status} {}", response.text()),
             }
         }

@@ -30,7 +30,6 @@ pub fn with_short_ttl(mut client: Client) {
             let [grace, ttl] = [grace, ttl].map(Duration::from_millis);
             let token = match candidate.lead_with_ttl(grace, ttl, Duration::MAX).await {
                 Ok(Some(leadership)) => client.work_as_leader(&library, &leadership, grace).await,
-                // `ttl` is refused until the end of an upgrade.
                 _ => return,
             };
 

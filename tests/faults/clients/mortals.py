@@ -24,12 +24,6 @@ from history import now, record
 SECOND = 1_000_000
 # The rate of the slowest clock that a fault gives to a daemon.
 RATE_MIN = 0.91
-# In earlier formats, only its lease ends a timed lock.
-FORMAT_WITH_BOUND = 6
-# In earlier formats, a restart or a lost response leaves a grant to its lease.
-FORMAT_WITH_OWNERS = 7
-# Exists once no daemon or agent waits for its upgrade.
-UPGRADED = Path(os.environ["FAULTS_HISTORY"]).with_name("upgraded")
 AGENT = os.environ.get("FAULTS_AGENT")
 
 
@@ -45,7 +39,7 @@ def send(line: str) -> Response:
     try:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(30)
-            connection.connect(os.environ["QUORUMD_SOCKET"])
+            connection.connect(AGENT or os.environ["QUORUMD_SOCKET"])
             peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
             connection.sendall(f"{line} HTTP/1.1\r\nHost: q\r\nConnection: close\r\n\r\n".encode())
             head, body = connection.makefile("rb").read().split(b"\r\n\r\n", 1)
@@ -86,13 +80,11 @@ def fork(life: Callable[[], None]) -> int:
 class Turn:
     """One queue entry, with the processes that use it."""
 
-    def __init__(self, status: Response, has_owners: bool) -> None:
-        self.has_owners = has_owners
+    def __init__(self, status: Response) -> None:
         self.is_lock = random.random() < 0.5
         self.name = sys.argv[1 if self.is_lock else 2]
         self.id = random.getrandbits(64)
         self.daemon = status.daemon
-        self.has_bound = self.is_lock and (status.body.get("format") or 0) >= FORMAT_WITH_BOUND
         self.token: int | None = None
 
     def run(self) -> None:
@@ -125,9 +117,9 @@ class Turn:
             time.sleep(5)
         if not children and random.random() < 0.5:
             signal.setitimer(signal.ITIMER_REAL, random.choice([random.uniform(0.001, 0.02), 0]))
-            record("extending", name=self.name, token=self.token, is_owned=self.has_owners)
+            record("extending", name=self.name, token=self.token, is_owned=True)
             status = self.request(pid, f"&token={self.token}" if self.is_lock else "")
-            if status != 200 and self.has_owners and self.is_lock:
+            if status != 200 and self.is_lock:
                 over_by = now() + int(7 * SECOND / RATE_MIN)
                 record("not_extended", name=self.name, token=self.token, over_by=over_by)
         work()
@@ -147,9 +139,6 @@ class Turn:
         named = f"&pid={pid}" if pid else ""
         sent = now()
         status, granted, daemon = send(f"POST /v1/{target}for={millis}ms{parameters}{named}")
-        # Release 0.4.0 refuses `pid`.
-        if status == 400 and pid:
-            return self.request(None, parameters)
         if status != 200:
             return status
 
@@ -158,23 +147,23 @@ class Turn:
         # The daemon counts from the arrival of the request, which a busy machine delays.
         left_ms = until_ms if self.token else millis
         # An agent's member is unknown, and so is the rate of its clock.
-        left = left_ms * (1_000 / RATE_MIN if AGENT and self.has_owners else millisecond)
+        left = left_ms * (1_000 / RATE_MIN if AGENT else millisecond)
         self.token = granted["token"]
         record(
             "mortal_grant",
             name=self.name,
             token=self.token,
             until=sent + int(until_ms * millisecond),
-            over_by=now() + int(left) if self.has_bound else None,
+            over_by=now() + int(left) if self.is_lock else None,
             process=pid if granted.get("watches_pid") else None,
         )
         return status
 
     def observe(self, processes: list[int]) -> None:
         """Probes until the queue entry has ended, or a restart has left it to its lease."""
-        is_owned = self.has_owners and len(processes) == 1
+        is_owned = len(processes) == 1
         # A change of members does so too, and no caller can see one.
-        if os.environ["QUORUMD_SOCKET"] == AGENT and not is_owned:
+        if AGENT and not is_owned:
             return
         last = self.daemon
         end = now() + 20 * SECOND
@@ -221,12 +210,8 @@ def take_turns() -> None:
     while True:
         time.sleep(random.uniform(0.2, 1))
         status = send("GET /v1/status")
-        has_owners = UPGRADED.exists() and (status.body.get("format") or 0) >= FORMAT_WITH_OWNERS
-        # Released agents are known to leave grants behind.
-        if has_owners and AGENT and os.environ["QUORUMD_SOCKET"] != AGENT:
-            os.environ["QUORUMD_SOCKET"] = AGENT
-        elif status.status == 200:
-            Turn(status, has_owners).run()
+        if status.status == 200:
+            Turn(status).run()
 
 
 if __name__ == "__main__":

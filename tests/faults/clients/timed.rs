@@ -75,7 +75,7 @@ impl Client {
         }
     }
 
-    /// Records a grant, and returns its token. During an upgrade, the response is 400 or 503.
+    /// Records a grant, and returns its token.
     fn request_time(&self, lock: &str, line: &str, headers: &[(&str, &str)]) -> Option<u64> {
         let sent = now();
         let response = try_ask(&self.socket, line, headers, b"").ok()?;

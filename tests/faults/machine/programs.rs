@@ -1,7 +1,6 @@
 //! Says which programs run on each host, with their command lines and configuration.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use quorumd::base::mutation::Mutation;
 
@@ -68,39 +67,13 @@ pub enum Program {
 #[derive(Clone, Debug)]
 pub struct Version {
     pub folder: PathBuf,
-    /// Release 0.1.0 has known bugs (`known_errors.rs`), and no `quorumctl service`.
-    pub is_first_release: bool,
-    /// Releases before 0.4.0 have no `voters`.
-    pub can_be_declared: bool,
-    /// Releases before 0.5.0 have none.
-    pub has_agents: bool,
-    /// Releases before 0.6.0 refuse a write that names its lock.
-    pub has_fences: bool,
-    /// Releases before 0.7.0 refuse a step with `ttl`.
-    pub has_step_ttls: bool,
     /// The deliberate error that the programs make.
     pub mutation: Option<Mutation>,
 }
 
 impl Version {
     pub fn new(folder: &Path) -> Self {
-        let has_command = |program: &str, command: &str| {
-            let mut help = Command::new(folder.join(program));
-            help.args(command.split(' ')).arg("--help").stdout(Stdio::null()).stderr(Stdio::null());
-            help.status().unwrap().success()
-        };
-        let version = Command::new(folder.join("quorumd")).arg("--version").output().unwrap();
-        let version = String::from_utf8(version.stdout).unwrap();
-        let number = Vec::from_iter(version.split([' ', '.']).flat_map(str::parse::<u32>).take(2));
-        Self {
-            folder: folder.to_owned(),
-            is_first_release: !has_command("quorumctl", "service"),
-            can_be_declared: has_command("quorumd", "secret"),
-            has_agents: has_command("quorumd", "agent"),
-            has_fences: has_command("quorumctl", "delete --if-token=1"),
-            has_step_ttls: number[..] >= [0, 7][..],
-            mutation: None,
-        }
+        Self { folder: folder.to_owned(), mutation: None }
     }
 
     pub fn path(&self, program: &str) -> String {
@@ -170,7 +143,6 @@ impl Program {
                 [ctl(&format!("{verb} {name} --ttl 5s")), work(name)].concat()
             }
             Self::Job => [ctl("once job --every 5s --at-most-once --ttl 5s"), work("job")].concat(),
-            Self::Service if version.is_first_release => ctl("address web --config web.yaml"),
             Self::Service => ctl("service web --config web.yaml"),
             Self::Files => ctl("files --config files.yaml"),
             Self::NamedService(name) => ctl(&format!("service {name} --config {name}.yaml")),
