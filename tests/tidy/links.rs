@@ -10,30 +10,23 @@ use crate::source::line_of;
 const INSTALLED: &str = "/usr/share/doc/quorumd/";
 /// The table of contents of the manual.
 const SUMMARY: &str = "docs/SUMMARY.md";
-/// The start of a page that only leads from an old path to the current one.
-const MOVED: &str = "Moved to [";
 /// Pages of other projects that comments cite.
 const FOREIGN: &[&str] = &["docs/design.md"];
 
-/// The pages that released programs, units and examples name by their path in the repository. A
-/// released test of the etcd-compatible API even compares the message that names `etcd.md`.
-const RELEASED_IN_DOCS: &str = "api.md applications.md#connect configuration.md etcd.md fencing.md \
-    files.md guarantees.md#fencing-tokens openapi.yaml operations.md \
-    recovery.md#quorum-lost-for-good security.md troubleshooting.md";
-/// The same for the releases since the manual has folders.
-const RELEASED_IN_FOLDERS: &str = "guides/agents.md guides/applications.md#connect \
-    guides/fencing.md guides/files.md guides/kubernetes.md#memory-and-volumes \
+/// The pages that the newest release's programs and examples name by their path in `docs/`.
+const RELEASED_IN_DOCS: &str = "guides/agents.md guides/applications.md#connect \
+    guides/fencing.md guides/files.md guides/kubernetes.md#memory-and-volumes openapi.yaml \
     operations/cluster.md operations/failover.md operations/install.md operations/recovery.md \
     operations/security.md reference/api.md reference/configuration.md reference/etcd.md \
     reference/guarantees.md#fencing-tokens troubleshooting.md#a-host-has-started-a-second-cluster";
-/// The further pages that released units name in `Documentation=`.
-const RELEASED_IN_PACKAGE: &str = "address.md agents.md backup.md cluster.md cron-jobs.md \
-    locks.md once.md one-host.md reboots.md services.md virtual-ip.md";
-/// The released alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
+/// The pages that its units name in `Documentation=`.
+const RELEASED_IN_PACKAGE: &str = "agents.md backup.md cluster.md cron-jobs.md fencing.md \
+    files.md locks.md reboots.md services.md virtual-ip.md";
+/// Its alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
 const RELEASED_ALERTS: &str = "addressconflict agentcaoutdated agentlimit agentrulesdiffer \
     certificateexpires clusterdown diskfull diskslow down jobinterrupted joboverdue leaderchanges \
     limitnearlyreached memberlags noleader notready problem rebootoverdue requestsfail servicedown \
-    servicefailed serviceflapping servicenostandby splitbrain storenearlyfull";
+    servicefailed serviceflapping servicenostandby splitbrain storenearlyfull twoclusters";
 
 /// The text of each file by its path relative to the root. The text of a binary file is empty.
 pub type Files = BTreeMap<String, String>;
@@ -78,7 +71,6 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
     let listed: BTreeSet<String> = links.into_iter().filter_map(|link| link.path).collect();
     let pages = files.keys().filter(|path| path.starts_with("docs/") && path.ends_with(".md"));
     pages
-        .filter(|path| !files[*path].starts_with(MOVED))
         .filter(|path| *path != SUMMARY && !listed.contains(*path))
         .map(|path| Violation::new(path, 1, format!("{SUMMARY} does not list this page")))
         .collect()
@@ -86,15 +78,13 @@ pub fn check_summary(files: &Files) -> Vec<Violation> {
 
 /// Checks that the links of released programs and alerts still lead to their pages in `docs/`.
 pub fn check_released(files: &Files) -> Vec<Violation> {
-    let in_folders = RELEASED_IN_FOLDERS.split(' ').map(str::to_owned);
-    unreachable(files, "docs/", released_links().chain(in_folders))
+    unreachable(files, "docs/", released_links(RELEASED_IN_DOCS))
 }
 
-/// Checks the files that the Debian package installs: the links of released programs, units and
-/// alerts, and the links between the pages.
+/// Checks the files that the Debian package installs: the links of released units and alerts, and
+/// the links between the pages.
 pub fn check_installed(files: &Files) -> Vec<Violation> {
-    let of_units = RELEASED_IN_PACKAGE.split(' ').map(str::to_owned);
-    let mut violations = unreachable(files, "", released_links().chain(of_units));
+    let mut violations = unreachable(files, "", released_links(RELEASED_IN_PACKAGE));
     for (source, text) in files.iter().filter(|(path, _)| path.ends_with(".md")) {
         for Link { line, path, written } in markdown_links(source, text) {
             if !path.is_some_and(|path| exists(files, &path)) {
@@ -106,30 +96,22 @@ pub fn check_installed(files: &Files) -> Vec<Violation> {
     violations
 }
 
-fn released_links() -> impl Iterator<Item = String> {
+/// Returns these pages and the links of the alerts.
+fn released_links(pages: &str) -> impl Iterator<Item = String> {
     let alerts = RELEASED_ALERTS.split(' ').map(|name| format!("troubleshooting.md#quorumd{name}"));
-    RELEASED_IN_DOCS.split(' ').map(str::to_owned).chain(alerts)
+    pages.split(' ').map(str::to_owned).chain(alerts)
 }
 
 fn unreachable(files: &Files, folder: &str, links: impl Iterator<Item = String>) -> Vec<Violation> {
     let is_reachable = |link: &str| {
         let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
-        let text = follow_move(files, &format!("{folder}{name}"));
+        let text = files.get(&format!("{folder}{name}"));
         text.is_some_and(|text| anchor.is_empty() || anchors(text).contains(anchor))
     };
     links
         .filter(|link| !is_reachable(link))
         .map(|link| Violation::new(&format!("{folder}{link}"), 1, "a release links to this"))
         .collect()
-}
-
-/// Returns the text of a page, or of the page to which it has moved.
-fn follow_move<'a>(files: &'a Files, path: &str) -> Option<&'a String> {
-    let text = files.get(path)?;
-    if !text.starts_with(MOVED) {
-        return Some(text);
-    }
-    files.get(&markdown_links(path, text).pop()?.path?)
 }
 
 fn exists(files: &Files, path: &str) -> bool {
@@ -140,10 +122,7 @@ fn exists(files: &Files, path: &str) -> bool {
 /// Returns the file of `docs/` that the Debian package installs under this name.
 fn installed_page(files: &Files, name: &str) -> Option<String> {
     let ending = format!("/{name}");
-    let mut pages = files.iter().filter(|(path, _)| path.starts_with("docs/"));
-    let (path, _) =
-        pages.find(|(path, text)| path.ends_with(&ending) && !text.starts_with(MOVED))?;
-    Some(path.clone())
+    files.keys().find(|path| path.starts_with("docs/") && path.ends_with(&ending)).cloned()
 }
 
 /// Returns the mentions of pages by their path in the repository, and of installed files.
@@ -290,10 +269,10 @@ mod tests {
     }
 
     #[test]
-    fn a_released_link_needs_its_heading_in_the_page_that_it_has_moved_to() {
-        let files = files("docs/old.md", "Moved to [a.md](a.md).");
+    fn a_released_link_needs_its_file_and_its_heading() {
+        let files = files("docs/b.md", "");
         let count = |link: &str| unreachable(&files, "docs/", [link.to_owned()].into_iter()).len();
-        assert_eq!(["old.md#disk-full", "old.md#disk", "gone.md"].map(count), [0, 1, 1]);
+        assert_eq!(["a.md#disk-full", "a.md#disk", "gone.md"].map(count), [0, 1, 1]);
     }
 
     #[test]

@@ -180,7 +180,7 @@ fn retry_advice(signers: BTreeSet<String>) -> String {
         signers => format!(
             "repeat the command when {signers} is reachable: no other voter has the CA key. If \
              that host is lost, give a voter your copy of the key, or run `quorumd new-authority` \
-             there (docs/recovery.md)"
+             there (docs/operations/recovery.md)"
         ),
     };
     format!("the token may still be valid, so {next_step}")

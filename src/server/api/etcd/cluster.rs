@@ -186,7 +186,7 @@ pub(super) async fn defragment(_: Call, _: EmptyRequest) -> Result<EmptyResponse
 }
 
 pub(super) async fn downgrade(_: Call, _: EmptyRequest) -> Result<EmptyResponse, Fault> {
-    Err(Fault::unsupported("docs/operations/cluster.md describes how to undo an upgrade"))
+    Err(Fault::unsupported("docs/operations/upgrades.md describes how to undo an upgrade"))
 }
 
 /// Returns the digest of the state, and the revision after which it was computed.

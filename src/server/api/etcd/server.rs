@@ -215,7 +215,9 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
     let Some(method) = find(path, call.protocol) else {
         let fault = match path.contains("Auth/") || path.contains("/auth/") {
             true => AUTH_OFF,
-            false => Fault::unsupported("quorumd does not have this method: see docs/etcd.md"),
+            false => {
+                Fault::unsupported("quorumd does not have this method: see docs/reference/etcd.md")
+            }
         };
         return refuse(&call, request, fault);
     };
