@@ -6,6 +6,7 @@
 set -eu
 umask 077
 KEEP=${KEEP:-72}
+: "${INTERVAL:?set it in the CronJob to the longest time between two backups, such as 1h}"
 
 quorumctl() {
     timeout 180 kubectl -n quorumd exec -i "$voter" -c quorumd -- quorumctl "$@"
@@ -32,13 +33,8 @@ prune() {
 # Makes the voters raise QuorumdJobOverdue unless the next report comes within $INTERVAL. With a
 # record of earlier runs, `once` would count from another time than now, or report nothing.
 report() {
-    if [ -z "${INTERVAL:-}" ] && [ -n "${SCHEDULE:-}" ]; then
-        set -- --calendar "$SCHEDULE" # The manifests of 0.6.0 set this instead of INTERVAL.
-    else
-        set -- --every "${INTERVAL:-1h}"
-    fi
     quorumctl delete quorumd-once/quorumd-backup </dev/null >/dev/null &&
-        quorumctl once quorumd-backup "$@" --time-zone UTC --skip </dev/null
+        quorumctl once quorumd-backup --every "$INTERVAL" --time-zone UTC --skip </dev/null
 }
 
 # Makes room first, because the volume may be full. A job that was killed has left its partial file,

@@ -158,20 +158,20 @@ fn the_latest_backup_stays_even_if_the_others_have_later_dates() {
 }
 
 #[test]
-fn the_schedule_from_a_manifest_of_0_6_0_still_decides_the_due_time() {
-    let mut job = Job::with_schedule("0 0 1 1 ?");
-    job.command.env_remove("INTERVAL").env("SCHEDULE", "0 0 1 1 ?");
-    job.save();
-    let due = job.overdue_at() - SLACK;
-    assert!(due > Timestamp::now() + SignedDuration::from_hours(364 * 24), "{due}");
+fn a_job_without_an_interval_fails_and_deletes_nothing() {
+    let mut job = Job::with_schedule("0 * * * *");
+    let before = job.backups();
+    job.command.env_remove("INTERVAL");
 
-    job.command.env("INTERVAL", "2h");
-    job.assert_next_backup_is_due_after(SignedDuration::from_hours(2));
+    let output = job.run();
+    assert!(!output.status.success(), "{output:?}");
+    assert!(String::from_utf8(output.stderr).unwrap().contains("INTERVAL: set it"));
+    assert_eq!(job.backups(), before);
 }
 
 #[test]
-fn a_patch_that_drops_the_variables_leaves_the_values_of_the_manifest() {
+fn a_patch_that_drops_keep_leaves_the_value_of_the_manifest() {
     let mut job = Job::with_schedule("0 * * * *");
-    job.command.env_remove("KEEP").env_remove("INTERVAL");
+    job.command.env_remove("KEEP");
     job.assert_next_backup_is_due_after(SignedDuration::from_hours(1));
 }

@@ -36,7 +36,7 @@
     --listen {{ quorumd_listen | quote }} --advertise {{ quorumd_advertise | quote }}
   register: quorumd_init
   changed_when: true
-  when: quorumd_ca_hosts is defined or not quorumd_is_recent | bool
+  when: quorumd_ca_hosts is defined
 
 # The first voter lists only itself, so that it is ready before the play turns to the next host.
 - name: Bootstrap the cluster with a secret

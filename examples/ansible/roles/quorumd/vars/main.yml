@@ -6,9 +6,6 @@ quorumd_agents_section:
   listen: "{{ quorumd_agent_listen }}"
   rules: "{{ quorumd_agent_rules }}"
 
-# Earlier packages have neither the setting `bootstrap` nor `quorumd secret --cluster`.
-quorumd_is_recent: "{{ quorumd_wanted.stdout is version('0.5', '>=') }}"
-
 # From others.yml: the results of the other voters that respond, and their statuses by host.
 quorumd_running: >-
   {{ quorumd_others.results | default([]) | selectattr('rc', 'defined') | selectattr('rc', 'eq', 0) | list }}
