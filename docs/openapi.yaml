@@ -1031,8 +1031,7 @@ paths:
           in: query
           description: >-
             For how long the candidate keeps the lead after its last request. At least 1.2 times
-            `for` and `2s`, and at most `24h`. The default is 1.2 times `for` plus 3 s. The status
-            is 503 until the cluster has format 8.
+            `for` and `2s`, and at most `24h`. The default is 1.2 times `for` plus 3 s.
           schema: {$ref: "#/components/schemas/DurationText"}
         - name: id
           in: query
@@ -1412,7 +1411,6 @@ paths:
       description: >-
         The node queries every member, even if the cluster has no leader. A member that is silent
         for three seconds, or has not finished when `timeout` has passed, is listed with an `error`.
-        So is every other member until the cluster has format 7.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/timeout"}

@@ -25,7 +25,7 @@ const EPHEMERAL: &str = "10s";
 pub enum Learners {
     /// They have a `token_file`, and the leader removes them when they stay silent
     Ephemeral,
-    /// They run `quorumd join`, and are removed through the API, as release 0.2.0 requires
+    /// They run `quorumd join`, and are removed through the API
     Permanent,
 }
 

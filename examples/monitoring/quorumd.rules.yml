@@ -130,7 +130,7 @@ groups:
             {{ . | first | value | printf "%.0f" }}{{ end }}
           runbook: docs/troubleshooting.md#quorumdstorenearlyfull
 
-      # Older daemons do not export `quorumd_limit_used_ratio`.
+      # `quorumd_limit_used_ratio` has neither the pending requests nor the log bytes.
       # Covers connections_nearly_full, idempotency_nearly_full, leases_nearly_full.
       # Covers limit_nearly_reached, queue_nearly_full, reports_nearly_full.
       - alert: QuorumdLimitNearlyReached

@@ -28,8 +28,8 @@ pub(crate) async fn rotate(context: &Context, request: ApiRequest) -> ApiResult 
     if !is_forced && crate::api::health::cluster::serves_agents(context, time_limit).await {
         return Err(ApiError::precondition_unmet(
             "the tokens of agents name the current CA, so after a rotation no agent can start with \
-             them, and agents of 0.5.0 cannot reconnect: run `quorumctl ca rotate --force`, and \
-             then give all agents new tokens from `quorumd agent-token NEW --renew OLD`",
+             them: run `quorumctl ca rotate --force`, and then give all agents new tokens from \
+             `quorumd agent-token NEW --renew OLD`",
         ));
     }
     let seen = context.services.enrolment.rotate().await?;
