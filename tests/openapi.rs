@@ -38,21 +38,21 @@ macro_rules! roots {
 const REQUESTS: &[Root] = roots! {
     AccessCheckRequest AcquireRequest BarrierRequest CaFinishRequest CampaignRequest CompactRequest
     Compare DurationText GrantLeaseRequest HexId LeaderRequest MembersRequest Reservation
-    FullReport TokenRequest TxnOperation TxnRequest WantedMember
+    ServiceReport TokenRequest TxnOperation TxnRequest WantedMember
 };
 
 const ANSWERS: &[Root] = roots! {
     AccessAnswer AccessCheckAnswer BarrierLeaveAnswer BarrierMessage BarrierReadyAnswer BarrierView
     BarriersAnswer CaAnswer ChangeDone CompactAnswer DeleteAnswer ElectionMessage
-    AgentsAnswer FullClusterAnswer
+    AgentsAnswer ClusterAnswer
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
     LeaseMessage LeaveAnswer PrefixAnswer Timed TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
-    Problem PutAnswer Record ReleaseAnswer FullReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
+    Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
     DiffAnswer JumpsAnswer PrefixLogAnswer
-    ForgetAnswer RevokeLeasesAnswer FullReportAnswer ServicesAnswer
+    ForgetAnswer RevokeLeasesAnswer ReportAnswer ServicesAnswer
 };
 
 #[test]
@@ -67,33 +67,6 @@ fn the_schemas_are_those_of_the_types() {
     schemas.remove("Bytes");
     // Its own `Serialize` leaves out the other fields after a deletion.
     schemas["WatchEvent"]["required"] = json!(["type"]);
-    // The daemon wraps these in `MaybeTimed`.
-    for name in ["LeaseView", "Place"] {
-        schemas[name]["properties"]["timed"] = json!({
-            "$ref": "#/components/schemas/Timed",
-            "description": "Present for a timed lock, except in the messages of a stream. \
-                `GET /v1/elections/{name}` also sets it for a candidate that leads in steps.",
-        });
-    }
-    schemas["Place"]["properties"]["joined_ms"] = json!({
-        "description": "Only with `joined=true`, for an entry without `since_ms`: when it has \
-            joined the queue, in milliseconds since 1970. Absent if that is no longer known.",
-        "format": "int64", "type": "integer",
-    });
-    schemas["Place"]["properties"]["no_command"] = json!({
-        "description": "True for `quorumctl lock` or `quorumctl elect` without a command. Absent \
-            otherwise, and in the messages of a stream.",
-        "type": "boolean",
-    });
-    schemas["ElectionView"]["properties"]["epoch"] = json!({
-        "description": "Only with `wait_after`: the epoch of `revision`.",
-        "format": "int64", "type": "integer",
-    });
-    schemas["TokenView"]["properties"]["ephemeral_ms"] = json!({
-        "description": "The silence after which the token's hosts are removed, in milliseconds. \
-            Present for an ephemeral token in the list.",
-        "format": "int64", "type": "integer",
-    });
     schemas.iter_mut().for_each(|(name, schema)| qualify_titles(name, schema));
     for Root { name, rewrite, .. } in REQUESTS.iter().chain(ANSWERS) {
         let name = &*name();

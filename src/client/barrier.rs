@@ -9,9 +9,7 @@ use tokio::time::timeout;
 use super::call::{Call, Client, WriteOptions, message};
 use super::connection::Lines;
 use super::error::Error;
-use super::messages::{
-    BarrierLeaveAnswer, BarrierMessage, BarrierRequest, BarrierView, BarriersAnswer, DurationText,
-};
+use super::messages::{BarrierLeaveAnswer, BarrierMessage, BarrierRequest, DurationText};
 use super::own_lease::{LEAVE_WITHIN, OwnLease};
 
 const PATH: &str = "/v1/barriers/";
@@ -99,18 +97,6 @@ impl Client {
         let lease = Some(own.lease().id);
         let call = call.json(&BarrierRequest { lease, ttl: None, info: None, ..request })?;
         Ok(BarrierWait { lines: self.stream(&call).await?, lease: Some(own), ending: None })
-    }
-
-    /// Returns a barrier with its participants.
-    pub async fn barrier(&self, name: impl AsRef<[u8]>) -> Result<BarrierView, Error> {
-        self.json(&Call::new(Method::GET, PATH).name(name.as_ref())).await
-    }
-
-    /// Returns all barriers that have participants. Requests as many pages as there are.
-    pub async fn barriers(&self) -> Result<BarriersAnswer, Error> {
-        let name = |it: &BarrierView| it.name.clone();
-        let (barriers, revision) = self.all_pages("/v1/barriers", name).await?;
-        Ok(BarriersAnswer { barriers, more: false, revision })
     }
 
     /// Removes the participant with this place number from a barrier, even another user's.

@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorumd_base::Feature;
 use quorumd_support::os::random_bytes;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use super::call::{Call, Client};
 use super::clock::BootInstant;
@@ -24,12 +22,6 @@ use super::timing::{RENEW_WITHIN, Timing, whole_millis};
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Shortest time from one request to its repetition, because a request can fail at once.
 const REPEAT_AFTER: Duration = Duration::from_millis(200);
-/// An agent without a member holds a request for the status, which must not use up the `wait`.
-const STATUS_WITHIN: Duration = Duration::from_secs(1);
-/// What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this library.
-const RELEASED_REFUSAL: &str = "a step needs no \"ttl\"";
-const TOO_OLD: &str =
-    "the sidecar or its member is too old for \"ttl\": upgrade quorumd, or lead without a ttl";
 
 /// One candidate in an election, with an id of its own.
 ///
@@ -114,15 +106,6 @@ impl Candidate {
                 // An early refusal means that it is this candidate's turn, so only a second one
                 // pauses.
                 Err(error) if error.code() == Some(Code::LockHeld) => sent_before,
-                Err(Error::Problem(mut problem))
-                    if problem.detail.starts_with(RELEASED_REFUSAL) =>
-                {
-                    TOO_OLD.clone_into(&mut problem.detail);
-                    return Err(Error::Problem(problem));
-                }
-                Err(error) if ttl.is_some() && self.awaits_upgrade(&error).await => {
-                    return Err(error);
-                }
                 Err(error) if error.is_transient() => Some(sent),
                 Err(error) => return Err(error),
             };
@@ -135,16 +118,6 @@ impl Candidate {
             }
             sent_before = Some(sent);
         }
-    }
-
-    /// Returns true if the cluster's format has no `ttl`, for which no standby must wait silently.
-    /// Members then respond with the same code as in an outage.
-    async fn awaits_upgrade(&self, error: &Error) -> bool {
-        if error.code() != Some(Code::Unavailable) {
-            return false;
-        }
-        let Ok(status) = timeout(STATUS_WITHIN, self.client.status()).await else { return false };
-        status.is_ok_and(|status| status.ready && !Feature::CandidateTtls.is_in(status.format))
     }
 
     /// Returns the condition that the token of this step still leads, for [`Client::with_fence`].
@@ -169,7 +142,6 @@ impl Candidate {
     ///
     /// A shorter `ttl` also shortens [`Leadership::tolerated_outage`]. One that could not outlast a
     /// Raft election is an [`Error::Invalid`], which names the smallest `ttl` for this `grace`.
-    /// This also fails, without waiting, until the sidecar and all members support `ttl`.
     pub async fn lead_with_ttl(
         &mut self,
         grace: Duration,

@@ -122,15 +122,17 @@ async fn pages_of_one_revision_are_followed_to_the_end() {
 #[tokio::test]
 async fn lists_of_locks_and_leases_are_followed_to_the_end() {
     let daemon = ScriptedDaemon::start(|seen| match seen.target.as_str() {
-        "/v1/locks" => Reply::json(
+        "/v1/locks?joined=true" => Reply::json(
             200,
             r#"{"locks":[{"name":"a b","slots":1,"revision":2}],"more":true,"revision":2}"#,
         ),
-        "/v1/locks?start_after=a%20b" => Reply::json(
+        "/v1/locks?joined=true&start_after=a%20b" => Reply::json(
             200,
             r#"{"locks":[{"name":"c","slots":1,"revision":3}],"more":false,"revision":3}"#,
         ),
-        "/v1/elections" => Reply::json(200, r#"{"elections":[],"more":true,"revision":3}"#),
+        "/v1/elections?joined=true" => {
+            Reply::json(200, r#"{"elections":[],"more":true,"revision":3}"#)
+        }
         _ => Reply::problem(404, "no_such_route", "no"),
     });
     let client = Client::new(&daemon.socket);

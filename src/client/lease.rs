@@ -10,10 +10,9 @@ use super::clock::BootInstant;
 use super::error::Error;
 use super::hold::StopCause;
 use super::messages::{
-    AcquireRequest, CampaignRequest, Code, ElectionMessage, ElectionView, ElectionsAnswer,
-    FullElectionView, FullLeasesAnswer, FullLockView, GrantLeaseRequest, HeldAnswer, HexId,
-    KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, LockView, LocksAnswer,
-    MaybeTimed, ReleaseAnswer, RevokeAnswer,
+    AcquireRequest, CampaignRequest, Code, ElectionMessage, GrantLeaseRequest, HeldAnswer, HexId,
+    KeepaliveAnswer, LeaseAnswer, LeaseMessage, LeaseView, LeasesAnswer, ReleaseAnswer,
+    RevokeAnswer,
 };
 use super::stream::Messages;
 
@@ -166,11 +165,6 @@ impl Client {
         self.json(&call.query_if("detach", true).json(request)?).await
     }
 
-    #[doc(hidden)]
-    pub async fn full_election(&self, name: &[u8]) -> Result<FullElectionView, Error> {
-        self.json(&Call::new(Method::GET, "/v1/elections/").name(name)).await
-    }
-
     /// Returns a lease with its keys. Only the node that keeps the lease alive knows how long it is
     /// valid.
     pub async fn lease(
@@ -189,51 +183,13 @@ impl Client {
     /// Returns all leases, without their keys. Requests as many pages as there are.
     pub async fn leases(&self) -> Result<LeasesAnswer, Error> {
         let name = |it: &LeaseView| it.lease.to_string();
-        let (leases, revision) = self.all_pages("/v1/leases", name).await?;
+        let (leases, revision) = self.all_pages(Call::new(Method::GET, "/v1/leases"), name).await?;
         Ok(LeasesAnswer { leases, more: false, revision })
     }
 
     /// Returns the first `limit` leases, as this node has applied them. Needs no leader.
     pub async fn first_leases(&self, limit: u64) -> Result<LeasesAnswer, Error> {
-        self.first("/v1/leases", limit).await
-    }
-
-    /// Returns the first `limit` locks that somebody holds or waits for, as this node has applied
-    /// them. Needs no leader.
-    pub async fn first_locks(&self, limit: u64) -> Result<LocksAnswer, Error> {
-        self.first("/v1/locks", limit).await
-    }
-
-    /// Returns the first `limit` elections that have a leader or candidates, as this node has
-    /// applied them. Needs no leader.
-    pub async fn first_elections(&self, limit: u64) -> Result<ElectionsAnswer, Error> {
-        self.first("/v1/elections", limit).await
-    }
-
-    /// Returns the elections whose names continue `prefix`, as this node has applied them. Needs no
-    /// leader.
-    pub async fn elections_below(
-        &self,
-        prefix: impl AsRef<[u8]>,
-    ) -> Result<Vec<ElectionView>, Error> {
-        let prefix = prefix.as_ref();
-        let mut all: Vec<ElectionView> = Vec::new();
-        loop {
-            let after = all.last().map_or(prefix, |last| &last.name);
-            let call = Call::new(Method::GET, "/v1/elections").query("start_after", after);
-            let page: ElectionsAnswer = self.read_nearest(&call).await?;
-            let is_below = |view: &ElectionView| view.name.starts_with(prefix);
-            let goes_on = page.more && page.elections.last().is_some_and(is_below);
-            all.extend(page.elections.into_iter().filter(is_below));
-            if !goes_on {
-                return Ok(all);
-            }
-        }
-    }
-
-    async fn first<T: DeserializeOwned>(&self, list: &str, limit: u64) -> Result<T, Error> {
-        let call = Call::new(Method::GET, list).query("limit", limit.to_string());
-        self.read_nearest(&call).await
+        self.first_page(Call::new(Method::GET, "/v1/leases"), limit).await
     }
 
     /// Reads the state of this node, or that of the cluster if the daemon is an agent.
@@ -248,35 +204,6 @@ impl Client {
     /// Returns the stream of a lease's states.
     pub async fn lease_events(&self, lease: HexId) -> Result<LeaseEvents, Error> {
         self.messages(&lease_call(Method::GET, lease, "/events")).await
-    }
-
-    /// Returns a lock with its holders and the callers that wait for it.
-    pub async fn lock_view(&self, name: impl AsRef<[u8]>) -> Result<LockView, Error> {
-        self.json(&Call::new(Method::GET, "/v1/locks/").name(name.as_ref())).await
-    }
-
-    /// Returns all locks that somebody holds or waits for. Requests as many pages as there are.
-    pub async fn locks(&self) -> Result<LocksAnswer, Error> {
-        let name = |it: &LockView| it.name.clone();
-        let (locks, revision) = self.all_pages("/v1/locks", name).await?;
-        Ok(LocksAnswer { locks, more: false, revision })
-    }
-
-    /// Like [`Client::lock_view`], but also shows which entries are timed, and when they end.
-    pub async fn full_lock_view(&self, name: impl AsRef<[u8]>) -> Result<FullLockView, Error> {
-        self.json(&Call::new(Method::GET, "/v1/locks/").name(name.as_ref())).await
-    }
-
-    #[doc(hidden)]
-    pub async fn full_lease(&self, lease: HexId) -> Result<MaybeTimed<LeaseView>, Error> {
-        self.json(&lease_call(Method::GET, lease, "")).await
-    }
-
-    #[doc(hidden)]
-    pub async fn full_leases(&self) -> Result<FullLeasesAnswer, Error> {
-        let name = |it: &MaybeTimed<LeaseView>| it.view.lease.to_string();
-        let (leases, revision) = self.all_pages("/v1/leases", name).await?;
-        Ok(FullLeasesAnswer { leases, more: false, revision })
     }
 
     /// Releases the lock that is held with this token, or ends the wait, even another user's.
@@ -299,18 +226,6 @@ impl Client {
     ) -> Result<ReleaseAnswer, Error> {
         let call = Call::new(Method::DELETE, "/v1/elections/").name(name.as_ref());
         self.json(&call.query("token", token.to_string()).write(options)).await
-    }
-
-    /// Returns an election with its leader and its candidates.
-    pub async fn election(&self, name: impl AsRef<[u8]>) -> Result<ElectionView, Error> {
-        self.json(&Call::new(Method::GET, "/v1/elections/").name(name.as_ref())).await
-    }
-
-    /// Returns all elections that have a leader or candidates. Requests as many pages as there are.
-    pub async fn elections(&self) -> Result<ElectionsAnswer, Error> {
-        let name = |it: &ElectionView| it.name.clone();
-        let (elections, revision) = self.all_pages("/v1/elections", name).await?;
-        Ok(ElectionsAnswer { elections, more: false, revision })
     }
 
     /// Returns the stream of an election's leaders.

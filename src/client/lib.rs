@@ -82,7 +82,7 @@ pub use crate::messages::{
 pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::messages::{JoinView, JoinsAnswer};
+pub use crate::messages::{JoinView, JoinsAnswer, Timed};
 pub use crate::messages::{KeyChange, KeyChangeKind, LogAnswer};
 pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};

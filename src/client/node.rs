@@ -7,9 +7,8 @@ use hyper::Method;
 use super::call::{Call, Client, WriteOptions};
 use super::error::Error;
 use super::messages::{
-    AgentsAnswer, ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, FullClusterAnswer,
-    FullReloadAnswer, LeaderAnswer, LeaderRequest, MembersAnswer, MembersMessage, MembersRequest,
-    ReloadAnswer, StatusAnswer,
+    AgentsAnswer, ChangeDone, ClusterAnswer, CompactAnswer, CompactRequest, LeaderAnswer,
+    LeaderRequest, MembersAnswer, MembersMessage, MembersRequest, ReloadAnswer, StatusAnswer,
 };
 use super::stream::Messages;
 
@@ -21,11 +20,6 @@ impl Client {
 
     /// Returns the status of all members. The node queries each of them. For administrators.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
-        Ok(self.full_cluster().await?.cluster)
-    }
-
-    /// Like [`cluster`](Self::cluster), with what the leader knows about members that are down.
-    pub async fn full_cluster(&self) -> Result<FullClusterAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/cluster").within(CLUSTER_TIMEOUT)).await
     }
 
@@ -80,11 +74,6 @@ impl Client {
     /// Reloads the daemon's configuration, certificates and token. If one of them is wrong, this
     /// fails, and the daemon keeps using the previous ones.
     pub async fn reload(&self) -> Result<ReloadAnswer, Error> {
-        self.json(&Call::new(Method::POST, "/v1/reload")).await
-    }
-
-    /// Like [`reload`](Self::reload), and also returns the warnings about the configuration.
-    pub async fn full_reload(&self) -> Result<FullReloadAnswer, Error> {
         self.json(&Call::new(Method::POST, "/v1/reload")).await
     }
 

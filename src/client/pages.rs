@@ -1,6 +1,5 @@
 //! Reads a list of leases, locks, elections or barriers to its end.
 
-use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -21,15 +20,6 @@ impl Client {
     /// the `name` of the item before it.
     pub(super) async fn all_pages<T: DeserializeOwned, N: AsRef<[u8]>>(
         &self,
-        path: &str,
-        name: fn(&T) -> N,
-    ) -> Result<(Vec<T>, u64), Error> {
-        self.pages_from(Call::new(Method::GET, path), name).await
-    }
-
-    /// The same for a request that has parameters.
-    pub(super) async fn pages_from<T: DeserializeOwned, N: AsRef<[u8]>>(
-        &self,
         first: Call,
         name: fn(&T) -> N,
     ) -> Result<(Vec<T>, u64), Error> {
@@ -42,5 +32,14 @@ impl Client {
             let Some(last) = last else { return Ok((all, page.revision)) };
             call = first.clone().query("start_after", last);
         }
+    }
+
+    /// Returns the first `limit` items, without a leader if the daemon is a member.
+    pub(super) async fn first_page<T: DeserializeOwned>(
+        &self,
+        list: Call,
+        limit: u64,
+    ) -> Result<T, Error> {
+        self.read_nearest(&list.query("limit", limit.to_string())).await
     }
 }

@@ -1,93 +1,100 @@
-//! Reads locks, elections and barriers for people, with the times at which their entries joined.
+//! Reads locks, elections and barriers with their queue entries.
 
 use hyper::Method;
-use serde::de::DeserializeOwned;
 
 use super::call::{Call, Client};
 use super::error::Error;
 use super::messages::{
-    Code, FullBarrierView, FullBarriersAnswer, FullElectionView, FullElectionsAnswer, FullLockView,
-    FullLocksAnswer,
+    BarrierView, BarriersAnswer, ElectionView, ElectionsAnswer, LockView, LocksAnswer,
 };
 
-#[doc(hidden)]
 impl Client {
-    pub async fn listed_lock(&self, name: &[u8]) -> Result<FullLockView, Error> {
-        self.one_queue("/v1/locks/", name).await
+    /// Returns a lock with its holders and the callers that wait for it, without their `joined_ms`.
+    pub async fn lock_view(&self, name: impl AsRef<[u8]>) -> Result<LockView, Error> {
+        self.json(&Call::new(Method::GET, "/v1/locks/").name(name.as_ref())).await
     }
 
-    pub async fn listed_election(&self, name: &[u8]) -> Result<FullElectionView, Error> {
-        self.one_queue("/v1/elections/", name).await
+    /// Adds `joined_ms`, which costs the daemon a lookup for each waiter.
+    #[doc(hidden)]
+    pub async fn listed_lock(&self, name: &[u8]) -> Result<LockView, Error> {
+        self.json(&with_join_times(Call::new(Method::GET, "/v1/locks/").name(name))).await
     }
 
-    pub async fn listed_barrier(&self, name: &[u8]) -> Result<FullBarrierView, Error> {
-        self.one_queue("/v1/barriers/", name).await
+    /// Returns all locks that somebody holds or waits for. Requests as many pages as there are.
+    pub async fn locks(&self) -> Result<LocksAnswer, Error> {
+        let name = |it: &LockView| it.name.clone();
+        let list = with_join_times(Call::new(Method::GET, "/v1/locks"));
+        let (locks, revision) = self.all_pages(list, name).await?;
+        Ok(LocksAnswer::new(locks, false, revision))
     }
 
-    pub async fn full_locks(&self) -> Result<FullLocksAnswer, Error> {
-        let pages = |call| self.pages_from(call, |it: &FullLockView| it.name.clone());
-        let (locks, revision) = with_join_times(Call::new(Method::GET, "/v1/locks"), pages).await?;
-        Ok(FullLocksAnswer::new(locks, false, revision))
+    /// Returns the first `limit` locks that somebody holds or waits for, as this node has applied
+    /// them. Needs no leader.
+    pub async fn first_locks(&self, limit: u64) -> Result<LocksAnswer, Error> {
+        self.first_page(with_join_times(Call::new(Method::GET, "/v1/locks")), limit).await
     }
 
-    pub async fn full_elections(&self) -> Result<FullElectionsAnswer, Error> {
-        let pages = |call| self.pages_from(call, |it: &FullElectionView| it.name.clone());
-        let call = Call::new(Method::GET, "/v1/elections");
-        let (elections, revision) = with_join_times(call, pages).await?;
-        Ok(FullElectionsAnswer::new(elections, false, revision))
+    /// Returns an election with its leader and its candidates, without their `joined_ms`.
+    pub async fn election(&self, name: impl AsRef<[u8]>) -> Result<ElectionView, Error> {
+        self.json(&Call::new(Method::GET, "/v1/elections/").name(name.as_ref())).await
     }
 
-    pub async fn full_barriers(&self) -> Result<FullBarriersAnswer, Error> {
-        let pages = |call| self.pages_from(call, |it: &FullBarrierView| it.name.clone());
-        let call = Call::new(Method::GET, "/v1/barriers");
-        let (barriers, revision) = with_join_times(call, pages).await?;
-        Ok(FullBarriersAnswer::new(barriers, false, revision))
+    /// Adds `joined_ms`, which costs the daemon a lookup for each candidate.
+    #[doc(hidden)]
+    pub async fn listed_election(&self, name: &[u8]) -> Result<ElectionView, Error> {
+        self.json(&with_join_times(Call::new(Method::GET, "/v1/elections/").name(name))).await
     }
 
-    pub async fn first_full_locks(&self, limit: u64) -> Result<FullLocksAnswer, Error> {
-        self.first_queues("/v1/locks", limit).await
+    /// Returns all elections that have a leader or candidates. Requests as many pages as there are.
+    pub async fn elections(&self) -> Result<ElectionsAnswer, Error> {
+        let name = |it: &ElectionView| it.name.clone();
+        let list = with_join_times(Call::new(Method::GET, "/v1/elections"));
+        let (elections, revision) = self.all_pages(list, name).await?;
+        Ok(ElectionsAnswer::new(elections, false, revision))
     }
 
-    pub async fn first_full_elections(&self, limit: u64) -> Result<FullElectionsAnswer, Error> {
-        self.first_queues("/v1/elections", limit).await
+    /// Returns the first `limit` elections that have a leader or candidates, as this node has
+    /// applied them. Needs no leader.
+    pub async fn first_elections(&self, limit: u64) -> Result<ElectionsAnswer, Error> {
+        self.first_page(with_join_times(Call::new(Method::GET, "/v1/elections")), limit).await
     }
 
-    async fn one_queue<T: DeserializeOwned>(&self, path: &str, name: &[u8]) -> Result<T, Error> {
-        let call = Call::new(Method::GET, path).name(name);
-        with_join_times(call, |call| async move { self.json(&call).await }).await
+    /// Returns the elections whose names continue `prefix`, as this node has applied them. Needs no
+    /// leader.
+    pub async fn elections_below(
+        &self,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<Vec<ElectionView>, Error> {
+        let prefix = prefix.as_ref();
+        let mut all: Vec<ElectionView> = Vec::new();
+        loop {
+            let after = all.last().map_or(prefix, |last| &last.name);
+            let call = Call::new(Method::GET, "/v1/elections").query("start_after", after);
+            let page: ElectionsAnswer = self.read_nearest(&call).await?;
+            let is_below = |view: &ElectionView| view.name.starts_with(prefix);
+            let goes_on = page.more && page.elections.last().is_some_and(is_below);
+            all.extend(page.elections.into_iter().filter(is_below));
+            if !goes_on {
+                return Ok(all);
+            }
+        }
     }
 
-    async fn first_queues<T: DeserializeOwned>(&self, path: &str, limit: u64) -> Result<T, Error> {
-        let call = Call::new(Method::GET, path).query("limit", limit.to_string());
-        with_join_times(call, |call| async move { self.read_nearest(&call).await }).await
+    /// Returns a barrier with its participants.
+    pub async fn barrier(&self, name: impl AsRef<[u8]>) -> Result<BarrierView, Error> {
+        self.json(&with_join_times(Call::new(Method::GET, "/v1/barriers/").name(name.as_ref())))
+            .await
+    }
+
+    /// Returns all barriers that have participants. Requests as many pages as there are.
+    pub async fn barriers(&self) -> Result<BarriersAnswer, Error> {
+        let name = |it: &BarrierView| it.name.clone();
+        let list = with_join_times(Call::new(Method::GET, "/v1/barriers"));
+        let (barriers, revision) = self.all_pages(list, name).await?;
+        Ok(BarriersAnswer::new(barriers, false, revision))
     }
 }
 
-/// Requests the times too, unless the daemon is too old to know the parameter.
-async fn with_join_times<T, F>(call: Call, read: impl Fn(Call) -> F) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    match read(call.clone().query("joined", "true")).await {
-        Err(error) if error.code() == Some(Code::InvalidRequest) => {}
-        response => return response,
-    }
-    read(call).await
-}
-
-#[cfg(test)]
-mod tests {
-    use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn an_older_daemon_is_read_without_the_times() {
-        let daemon = ScriptedDaemon::start(|seen| match seen.target.as_str() {
-            "/v1/locks/a" => Reply::json(200, r#"{"name": "a", "slots": 2}"#),
-            _ => Reply::problem(400, "invalid_request", "no"),
-        });
-        assert_eq!(Client::new(&daemon.socket).listed_lock(b"a").await.unwrap().slots, 2);
-        assert_eq!(daemon.seen()[0].target, "/v1/locks/a?joined=true");
-    }
+fn with_join_times(call: Call) -> Call {
+    call.query_if("joined", true)
 }

@@ -5,9 +5,7 @@ use quorumd_base::AgentName;
 
 use super::call::{Call, Client, ReadOptions};
 use super::error::Error;
-use super::messages::{
-    FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceReport, ServicesAnswer,
-};
+use super::messages::{ReportAnswer, ServiceId, ServiceReport, ServicesAnswer};
 
 impl Client {
     /// Returns all services, virtual IPs, jobs and file sets.
@@ -43,15 +41,6 @@ impl Client {
         id: &ServiceId,
         report: &ServiceReport,
     ) -> Result<ReportAnswer, Error> {
-        Ok(self.put_full_report(id, &report.clone().into()).await?.answer)
-    }
-
-    #[doc(hidden)]
-    pub async fn put_full_report(
-        &self,
-        id: &ServiceId,
-        report: &FullReport,
-    ) -> Result<FullReportAnswer, Error> {
         self.json(&call(Method::PUT, "/v1/reports/", id).json(report)?).await
     }
 

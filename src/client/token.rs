@@ -7,8 +7,7 @@ use hyper::Method;
 use super::call::{Call, Client};
 use super::error::Error;
 use super::messages::{
-    DurationText, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView,
-    TokensAnswer,
+    DurationText, JoinView, JoinsAnswer, TokenAnswer, TokenRequest, TokenView, TokensAnswer,
 };
 
 impl Client {
@@ -38,11 +37,6 @@ impl Client {
 
     /// Returns the join tokens that the cluster still remembers.
     pub async fn tokens(&self) -> Result<TokensAnswer, Error> {
-        self.json(&Call::new(Method::GET, "/v1/tokens")).await
-    }
-
-    #[doc(hidden)]
-    pub async fn full_tokens(&self) -> Result<FullTokensAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/tokens")).await
     }
 

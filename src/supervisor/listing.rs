@@ -7,10 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorumd_client::messages::{FileReport, FullReport, Remark};
-use quorumd_client::{
-    CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId, ServiceReport,
-};
+use quorumd_client::messages::{FileReport, Remark, ServiceReport};
+use quorumd_client::{CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -82,15 +80,8 @@ impl Listing {
     pub fn update(&self, change: impl FnOnce(&mut ServiceReport)) {
         self.0.report.send_if_modified(|report| {
             let before = report.clone();
-            change(report.get_or_insert_with(|| ServiceReport {
-                state: CandidateState::Standby,
-                since_ms: millis_since_1970(SystemTime::now()),
-                detail: String::new(),
-                failure: None,
-                conflict: None,
-                follows: None,
-                overdue_at_ms: None,
-            }));
+            let now_ms = millis_since_1970(SystemTime::now());
+            change(report.get_or_insert(ServiceReport::new(CandidateState::Standby, now_ms)));
             *report != before
         });
     }
@@ -137,7 +128,7 @@ impl Listing {
         self.0.file_verdict.subscribe()
     }
 
-    fn full_report(&self) -> Option<FullReport> {
+    fn full_report(&self) -> Option<ServiceReport> {
         let mut report = self.0.report.borrow().clone()?;
         if let Some(impairment) = self.0.impairment.borrow().clone()
             && matches!(report.state, CandidateState::Running | CandidateState::Starting)
@@ -150,20 +141,22 @@ impl Listing {
 
         let measured = self.0.timing.borrow().zip(*self.0.renewal_delay.borrow());
         let needed = measured.and_then(|((ttl, kind), delay)| needed_ttl(ttl, kind, delay));
-        let mut file = self.0.file.borrow().clone();
-        if let Some(FileReport { edit: edit @ None, .. }) = &mut file {
+        report.needed_ttl = needed.map(DurationText);
+        report.file.clone_from(&self.0.file.borrow());
+        if let Some(FileReport { edit: edit @ None, .. }) = &mut report.file {
             edit.clone_from(&self.0.outdated_ttl.borrow());
         }
-        Some(FullReport::new(report, file, needed.map(DurationText)))
+        Some(report)
     }
 
     async fn send_once(&self, client: &Client, id: &ServiceId) -> Result<(), Error> {
         let Some(full) = self.full_report() else { return Ok(()) };
-        let basic = FullReport::from(full.report.clone());
-        let response = match client.put_full_report(id, &full).await {
-            // An older daemon refuses the fields that it does not know.
+        let mut basic = full.clone();
+        (basic.file, basic.needed_ttl) = (None, None);
+        let response = match client.put_report(id, &full).await {
+            // A long file can make the report too large, which must not hide the state.
             Err(error) if full != basic && !error.is_transient() => {
-                client.put_full_report(id, &basic).await?
+                client.put_report(id, &basic).await?
             }
             response => response?,
         };
@@ -315,10 +308,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_older_daemon_gets_a_report_that_it_can_read() {
+    async fn a_refused_report_is_sent_again_without_the_file() {
         let daemon = ScriptedDaemon::start(|seen| match serde_json::from_str(&seen.body) {
-            Ok(ServiceReport { .. }) => Reply::json(200, r#"{"hosts": ["a"]}"#),
-            Err(_) => Reply::problem(400, "invalid", "no"),
+            Ok(ServiceReport { file: None, .. }) => Reply::json(200, r#"{"hosts": ["a"]}"#),
+            _ => Reply::problem(413, "too_large", "no"),
         });
         let file = r#"{"settings": {}, "since_ms": 0, "has_work": true}"#;
         let listing = Listing::default();

@@ -119,6 +119,7 @@ pub struct BarrierLeaveAnswer {
 /// A barrier, as `GET /v1/barriers/{name}` and `GET /v1/barriers` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct BarrierView {
     /// The name of the barrier.
     #[serde(flatten, with = "text::name")]
@@ -137,9 +138,17 @@ pub struct BarrierView {
     pub revision: u64,
 }
 
+impl BarrierView {
+    #[doc(hidden)]
+    pub fn empty(name: Bytes, revision: u64) -> Self {
+        Self { name, count: None, waiting: Vec::new(), ready: Vec::new(), revision }
+    }
+}
+
 /// The response to `GET /v1/barriers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct BarriersAnswer {
     /// The barriers of this page that have participants, in order of their names.
     pub barriers: Vec<BarrierView>,
@@ -148,4 +157,11 @@ pub struct BarriersAnswer {
     pub more: bool,
     /// The store's revision that this response reflects.
     pub revision: u64,
+}
+
+impl BarriersAnswer {
+    #[doc(hidden)]
+    pub fn new(barriers: Vec<BarrierView>, more: bool, revision: u64) -> Self {
+        Self { barriers, more, revision }
+    }
 }

@@ -37,15 +37,12 @@ fn record(value: &'static [u8]) -> Record {
 
 fn place(value: Option<&'static [u8]>) -> Place {
     Place {
-        token: 7,
-        lease: HexId(2),
         node: Some("n1".into()),
         pid: Some(12),
         uid: Some(0),
         info: "x".into(),
-        mode: None,
         value: value.map(Bytes::from_static),
-        since_ms: None,
+        ..Place::new(7, HexId(2))
     }
 }
 

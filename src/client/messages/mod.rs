@@ -34,7 +34,6 @@ mod service_reports;
 mod services;
 mod text;
 mod timed;
-mod timed_views;
 mod tokens;
 mod watch;
 
@@ -66,9 +65,8 @@ pub use members::{
     MembersAnswer, MembersMessage, MembersRequest, NewcomerView, RoleAfterChange, WantedMember,
 };
 pub use node::{
-    CertificateView, ClusterAnswer, ClusterMemberView, FullClusterAnswer, FullReloadAnswer,
-    HealthNote, LinkView, NodeRole, NodeState, ReloadAnswer, SilentMember, SnapshotView,
-    StatusAnswer, StorageView,
+    CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView, NodeRole, NodeState,
+    ReloadAnswer, SilentMember, SnapshotView, StatusAnswer, StorageView,
 };
 #[doc(hidden)]
 pub use placement::{Drained, Exclusion, Move};
@@ -83,19 +81,14 @@ pub use queue::{
 pub use reboots::{Reboot, Reboots};
 #[doc(hidden)]
 pub use remark::Remark;
-pub use service_reports::{FileReport, FullReport, FullReportAnswer};
+pub use service_reports::{FileReport, ReportAnswer, ServiceReport};
 pub use services::{
-    CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
-    ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
+    CandidateState, CandidateView, ServiceFailure, ServiceId, ServiceKind, ServiceProblem,
+    ServiceProblemCode, ServiceState, ServiceView, ServicesAnswer,
 };
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
-pub use timed::TimedLockAnswer;
-pub use timed_views::{
-    FullBarrierView, FullBarriersAnswer, FullElectionView, FullElectionsAnswer, FullLeasesAnswer,
-    FullLockView, FullLocksAnswer, MaybeTimed, Timed,
-};
+pub use timed::{Timed, TimedLockAnswer};
 pub use tokens::{
-    FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest,
-    TokenView, TokensAnswer,
+    JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

@@ -144,19 +144,11 @@ pub struct SnapshotView {
     pub refusal: Option<String>,
 }
 
-/// The response to `POST /v1/reload`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ReloadAnswer {
-    /// The settings and files that have changed. Empty if nothing has.
-    pub changed: Vec<String>,
-}
-
 /// The response to `POST /v1/reload`, with its warnings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ReloadAnswer"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-pub struct FullReloadAnswer {
+pub struct ReloadAnswer {
     /// The settings and files that have changed. Empty if nothing has.
     pub changed: Vec<String>,
     /// What may be unintended in the current configuration. Absent if there is nothing.
@@ -164,7 +156,7 @@ pub struct FullReloadAnswer {
     pub warnings: Vec<String>,
 }
 
-impl FullReloadAnswer {
+impl ReloadAnswer {
     #[doc(hidden)]
     pub fn new(changed: Vec<String>, warnings: Vec<String>) -> Self {
         Self { changed, warnings }
@@ -271,34 +263,25 @@ pub struct ClusterMemberView {
     pub clock_difference_ms: i64,
 }
 
-/// The response to `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`, with what the leader knows about members that are down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct ClusterAnswer {
     /// The name of the node that queried all members.
     pub node: String,
     /// All members, in order of their names.
     pub members: Vec<ClusterMemberView>,
-}
-
-/// The response to `GET /v1/cluster`, with what the leader knows about members that are down.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ClusterAnswer"))]
-#[non_exhaustive]
-pub struct FullClusterAnswer {
-    /// The status of all members.
-    #[serde(flatten)]
-    pub cluster: ClusterAnswer,
     /// Up to 100 members that do not respond to the leader, and all that have left. Absent if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<SilentMember>,
 }
 
-impl FullClusterAnswer {
+impl ClusterAnswer {
     #[doc(hidden)]
-    pub fn new(cluster: ClusterAnswer, silent: Vec<SilentMember>) -> Self {
-        Self { cluster, silent }
+    pub fn new(node: String, members: Vec<ClusterMemberView>, silent: Vec<SilentMember>) -> Self {
+        Self { node, members, silent }
     }
 }
 

@@ -100,12 +100,12 @@ pub struct Problem {
     /// was read. With `compacted`: the store's newest revision, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// With code `lock_held`: the current holders of the lock. From `/v1/lead` also with other
-    /// codes: the last leader of which the node knows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holders: Option<Vec<Place>>,
     /// With code `forbidden`: an access rule that applies to the caller but does not allow the
     /// request. Absent if no rule applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
+    /// With code `lock_held`: the current holders of the lock. From `/v1/lead` also with other
+    /// codes: the last leader of which the node knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Vec<Place>>,
 }

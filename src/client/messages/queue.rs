@@ -5,7 +5,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::text::{self, entry, optional};
-use super::{DurationText, HexId, KeyName, PastHolder, Problem};
+use super::{DurationText, HexId, KeyName, PastHolder, Problem, Timed};
 
 /// Determines what keeps a lease alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +104,7 @@ impl RevokeLeasesAnswer {
 /// A lease, as `GET /v1/leases/{id}` and `GET /v1/leases` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct LeaseView {
     /// The id of the lease.
     pub lease: HexId,
@@ -131,11 +132,35 @@ pub struct LeaseView {
     /// The keys that are attached to the lease and deleted when it ends. Empty in lists.
     #[serde(default)]
     pub keys: Vec<KeyName>,
+    /// Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}`
+    /// also sets it for a candidate that leads in steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timed: Option<Timed>,
+}
+
+impl LeaseView {
+    #[doc(hidden)]
+    pub fn new(lease: HexId, ttl_ms: u64, bind: Bind, uid: u32) -> Self {
+        Self {
+            lease,
+            ttl_ms,
+            remaining_ms: None,
+            valid_for_ms: None,
+            bind,
+            node: None,
+            pid: None,
+            uid,
+            info: String::new(),
+            keys: Vec::new(),
+            timed: None,
+        }
+    }
 }
 
 /// The response to `GET /v1/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct LeasesAnswer {
     /// The leases of this page, in order of their ids, without their keys.
     pub leases: Vec<LeaseView>,
@@ -144,6 +169,13 @@ pub struct LeasesAnswer {
     pub more: bool,
     /// The store's revision that this response reflects.
     pub revision: u64,
+}
+
+impl LeasesAnswer {
+    #[doc(hidden)]
+    pub fn new(leases: Vec<LeaseView>, more: bool, revision: u64) -> Self {
+        Self { leases, more, revision }
+    }
 }
 
 /// The state of a lease.
@@ -318,6 +350,7 @@ fn some<M: SerializeMap, T: Serialize>(
 /// An entry in the queue of a lock, an election or a barrier: one holder or waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct Place {
     /// The value that a candidate of an election publishes. Absent in other queues.
     #[serde(flatten, with = "text::value")]
@@ -345,6 +378,38 @@ pub struct Place {
     /// shared locks, and in barriers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
+    /// Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}`
+    /// also sets it for a candidate that leads in steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timed: Option<Timed>,
+    /// Only with `joined=true`, for an entry without `since_ms`: when it has joined the queue, in
+    /// milliseconds since 1970. Absent if that is no longer known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joined_ms: Option<u64>,
+    /// True for `quorumctl lock` or `quorumctl elect` without a command. Absent otherwise, and in
+    /// the messages of a stream.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_command: bool,
+}
+
+impl Place {
+    /// Returns an entry of which nothing else is known.
+    pub fn new(token: u64, lease: HexId) -> Self {
+        Self {
+            value: None,
+            token,
+            lease,
+            node: None,
+            pid: None,
+            uid: None,
+            info: String::new(),
+            mode: None,
+            since_ms: None,
+            timed: None,
+            joined_ms: None,
+            no_command: false,
+        }
+    }
 }
 
 /// A message to a caller that waits for a lock or an election, or holds it.
@@ -454,6 +519,7 @@ pub struct ReleaseAnswer {
 /// A lock, as `GET /v1/locks/{name}` and `GET /v1/locks` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct LockView {
     /// The name of the lock.
     #[serde(flatten, with = "text::name")]
@@ -475,9 +541,17 @@ pub struct LockView {
     pub revision: u64,
 }
 
+impl LockView {
+    #[doc(hidden)]
+    pub fn free(name: Bytes, revision: u64) -> Self {
+        Self { name, slots: 1, holders: Vec::new(), waiters: Vec::new(), history: None, revision }
+    }
+}
+
 /// The response to `GET /v1/locks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct LocksAnswer {
     /// The locks of this page that somebody holds or waits for, in order of their names.
     pub locks: Vec<LockView>,
@@ -488,9 +562,17 @@ pub struct LocksAnswer {
     pub revision: u64,
 }
 
+impl LocksAnswer {
+    #[doc(hidden)]
+    pub fn new(locks: Vec<LockView>, more: bool, revision: u64) -> Self {
+        Self { locks, more, revision }
+    }
+}
+
 /// An election, as `GET /v1/elections/{name}` and `GET /v1/elections` return it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct ElectionView {
     /// The name of the election.
     #[serde(flatten, with = "text::name")]
@@ -507,11 +589,22 @@ pub struct ElectionView {
     /// The store's revision that this response reflects.
     #[serde(default)]
     pub revision: u64,
+    /// Only with `wait_after`: the epoch of `revision`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
+}
+
+impl ElectionView {
+    #[doc(hidden)]
+    pub fn empty(name: Bytes, revision: u64) -> Self {
+        Self { name, leader: None, candidates: Vec::new(), history: None, revision, epoch: None }
+    }
 }
 
 /// The response to `GET /v1/elections`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct ElectionsAnswer {
     /// The elections of this page that have a leader, in order of their names.
     pub elections: Vec<ElectionView>,
@@ -520,6 +613,13 @@ pub struct ElectionsAnswer {
     pub more: bool,
     /// The store's revision that this response reflects.
     pub revision: u64,
+}
+
+impl ElectionsAnswer {
+    #[doc(hidden)]
+    pub fn new(elections: Vec<ElectionView>, more: bool, revision: u64) -> Self {
+        Self { elections, more, revision }
+    }
 }
 
 /// A message of `GET /v1/elections/{name}?watch=true`.

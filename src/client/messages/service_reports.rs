@@ -1,21 +1,37 @@
-//! The JSON in which supervisors describe their files and timings. It extends the reports of
-//! `services.rs`, whose Rust types cannot get new fields.
+//! The JSON in which supervisors report on their services, files and timings.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DurationText, ReportAnswer, ServiceFailure, ServiceReport};
+use super::{CandidateState, DurationText, Remark, ServiceFailure};
 
 /// What a supervisor says about its service on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ServiceReport"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
-pub struct FullReport {
+pub struct ServiceReport {
     /// What this host does.
-    #[serde(flatten)]
-    pub report: ServiceReport,
+    pub state: CandidateState,
+    /// Since when, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The reason for the state.
+    #[serde(default)]
+    pub detail: String,
+    /// The last failure. If it is missing, that of the previous report is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<ServiceFailure>,
+    /// Describes another machine that answers for a virtual IP of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<String>,
+    /// The lock or election that the service follows, and whose pause therefore stops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<String>,
+    /// When a job is overdue unless it has run again, or when the last step of an application
+    /// ends, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overdue_at_ms: Option<u64>,
     /// The service file or address file that the supervisor runs. Ignored before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileReport>,
@@ -25,14 +41,32 @@ pub struct FullReport {
     pub needed_ttl: Option<DurationText>,
 }
 
-impl FullReport {
-    #[doc(hidden)]
-    pub fn new(
-        report: ServiceReport,
-        file: Option<FileReport>,
-        needed_ttl: Option<DurationText>,
-    ) -> Self {
-        Self { report, file, needed_ttl }
+impl ServiceReport {
+    /// Begins the `detail` of a host whose stop has failed. The obstacle follows.
+    pub const CANNOT_STOP: &str = "cannot stop: ";
+    /// Begins the `detail` of a holder whose start or stop is an outage. The reason follows.
+    pub const NOT_WORKING: &str = "not working: ";
+    /// Begins the `detail` of a host whose candidates use `POST /v1/lead`.
+    pub const APPLICATION: &str = "an application";
+
+    /// Returns a report without details, of a host that has had this state since `since_ms`.
+    pub fn new(state: CandidateState, since_ms: u64) -> Self {
+        Self {
+            state,
+            since_ms,
+            detail: String::new(),
+            failure: None,
+            conflict: None,
+            follows: None,
+            overdue_at_ms: None,
+            file: None,
+            needed_ttl: None,
+        }
+    }
+
+    /// Returns true if the daemon has written this for the candidates of `POST /v1/lead`.
+    pub fn is_of_application(&self) -> bool {
+        self.state != CandidateState::Unfit && Remark::read(&self.detail) == Remark::Application
     }
 }
 
@@ -55,12 +89,11 @@ pub struct FileReport {
 
 /// The result of a change of reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ReportAnswer"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-pub struct FullReportAnswer {
-    /// What has changed.
-    #[serde(flatten)]
-    pub answer: ReportAnswer,
+pub struct ReportAnswer {
+    /// The hosts whose reports were changed or removed.
+    pub hosts: Vec<String>,
     /// True if another member's file has units or addresses. Present only if the reported file has
     /// neither, and another member reports a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,14 +104,10 @@ pub struct FullReportAnswer {
     pub renewal_delay_ms: Option<u64>,
 }
 
-impl FullReportAnswer {
+impl ReportAnswer {
     #[doc(hidden)]
-    pub fn new(
-        answer: ReportAnswer,
-        others_have_work: Option<bool>,
-        renewal_delay_ms: Option<u64>,
-    ) -> Self {
-        Self { answer, others_have_work, renewal_delay_ms }
+    pub fn new(hosts: Vec<String>) -> Self {
+        Self { hosts, others_have_work: None, renewal_delay_ms: None }
     }
 }
 
@@ -90,11 +119,5 @@ impl FileReport {
     #[doc(hidden)]
     pub fn new(settings: BTreeMap<String, String>, since_ms: u64, has_work: bool) -> Self {
         Self { settings, since_ms, has_work, edit: None }
-    }
-}
-
-impl From<ServiceReport> for FullReport {
-    fn from(report: ServiceReport) -> Self {
-        Self { report, file: None, needed_ttl: None }
     }
 }

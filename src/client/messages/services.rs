@@ -184,41 +184,6 @@ pub struct ServiceFailure {
     pub detail: String,
 }
 
-/// What a supervisor says about its service on this host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct ServiceReport {
-    /// What this host does.
-    pub state: CandidateState,
-    /// Since when, in milliseconds since 1970.
-    pub since_ms: u64,
-    /// The reason for the state.
-    #[serde(default)]
-    pub detail: String,
-    /// The last failure. If it is missing, that of the previous report is kept.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<ServiceFailure>,
-    /// Describes another machine that answers for a virtual IP of the service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub conflict: Option<String>,
-    /// The lock or election that the service follows, and whose pause therefore stops it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub follows: Option<String>,
-    /// When a job is overdue unless it has run again, or when the last step of an application
-    /// ends, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overdue_at_ms: Option<u64>,
-}
-
-/// The result of a change of reports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ReportAnswer {
-    /// The hosts whose reports were changed or removed.
-    pub hosts: Vec<String>,
-}
-
 /// Names an entry of the list. It is written as `KIND/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceId {
@@ -278,20 +243,6 @@ impl ServiceId {
     pub fn pause_names(&self) -> Vec<String> {
         let has_short_name = matches!(self.kind, ServiceKind::Service | ServiceKind::Job);
         has_short_name.then(|| self.name.clone()).into_iter().chain(self.queue_name()).collect()
-    }
-}
-
-impl ServiceReport {
-    /// Begins the `detail` of a host whose stop has failed. The obstacle follows.
-    pub const CANNOT_STOP: &str = "cannot stop: ";
-    /// Begins the `detail` of a holder whose start or stop is an outage. The reason follows.
-    pub const NOT_WORKING: &str = "not working: ";
-    /// Begins the `detail` of a host whose candidates use `POST /v1/lead`.
-    pub const APPLICATION: &str = "an application";
-
-    /// Returns true if the daemon has written this for the candidates of `POST /v1/lead`.
-    pub fn is_of_application(&self) -> bool {
-        self.state != CandidateState::Unfit && Remark::read(&self.detail) == Remark::Application
     }
 }
 

@@ -34,3 +34,25 @@ impl TimedLockAnswer {
         Self { name, token, until_ms, revision, watches_pid: None, pid_ignored: None }
     }
 }
+
+/// When a timed lock ends, unless it is extended or released. The times are for people: they are
+/// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before
+/// format 6.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Timed {
+    /// When the granted time is over, to within a second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ends_at_ms: Option<u64>,
+    /// When the lock expires instead, if the daemon that granted it fails or restarts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at_ms: Option<u64>,
+}
+
+impl Timed {
+    #[doc(hidden)]
+    pub fn new(ends_at_ms: u64, expires_at_ms: u64) -> Self {
+        Self { ends_at_ms: Some(ends_at_ms), expires_at_ms: Some(expires_at_ms) }
+    }
+}

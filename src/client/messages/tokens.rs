@@ -37,6 +37,7 @@ pub struct TokenAnswer {
 /// A join token without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct TokenView {
     /// The id of the token, with which it can be revoked.
     pub id: String,
@@ -60,9 +61,29 @@ pub struct TokenView {
     /// How many hosts have yet to use the token. 0 if it is used up or revoked.
     #[serde(default)]
     pub hosts_left: u64,
+    /// The silence after which the token's hosts are removed, in milliseconds. Present for an
+    /// ephemeral token in the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ephemeral_ms: Option<u64>,
 }
 
 impl TokenView {
+    #[doc(hidden)]
+    pub fn new(id: String, role: MemberRole, state: TokenPhase, expires_ms: u64) -> Self {
+        Self {
+            id,
+            role,
+            name: None,
+            replace: false,
+            state,
+            used_by: None,
+            expires_ms,
+            remaining_ms: 0,
+            hosts_left: 0,
+            ephemeral_ms: None,
+        }
+    }
+
     /// Returns true if the token admits ephemeral learners until it is revoked.
     pub fn never_expires(&self) -> bool {
         self.expires_ms == quorumd_base::limits::EXACT_NUMBER_MAX
@@ -90,39 +111,15 @@ pub enum TokenPhase {
 /// The response to `GET /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct TokensAnswer {
     /// The tokens, in order of their ids.
     pub tokens: Vec<TokenView>,
 }
 
-/// A [`TokenView`] with the field that this exhaustive type cannot gain.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullTokenView {
-    #[serde(flatten)]
-    pub view: TokenView,
-    /// The silence after which the token's hosts are removed, in milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ephemeral_ms: Option<u64>,
-}
-
-impl FullTokenView {
-    pub fn new(ephemeral_ms: Option<u64>, view: TokenView) -> Self {
-        Self { view, ephemeral_ms }
-    }
-}
-
-/// A [`TokensAnswer`] that shows when ephemeral hosts are removed.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullTokensAnswer {
-    pub tokens: Vec<FullTokenView>,
-}
-
-impl FullTokensAnswer {
-    pub fn new(tokens: Vec<FullTokenView>) -> Self {
+impl TokensAnswer {
+    #[doc(hidden)]
+    pub fn new(tokens: Vec<TokenView>) -> Self {
         Self { tokens }
     }
 }

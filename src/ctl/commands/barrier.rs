@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_client::messages::{FullBarrierView, MaybeTimed};
+use quorumd_client::messages::BarrierView;
 use quorumd_client::{BarrierOptions, BarrierState, Place, WriteOptions};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
@@ -82,7 +82,7 @@ impl Barrier {
         }
 
         let Some(count) = self.count else {
-            let view = session.client.listed_barrier(&name).await;
+            let view = session.client.barrier(&name).await;
             let view = view.map_err(|error| Failure::from(error).into_read_failure())?;
             session.output.print(&view, page(&view))?;
             return Ok(SUCCESS);
@@ -140,18 +140,18 @@ fn replace_process(
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.full_barriers().await?;
+    let response = session.client.barriers().await?;
     session.output.print_pages(&response, response.barriers.iter().map(page))?;
     Ok(SUCCESS)
 }
 
-fn page(view: &FullBarrierView) -> String {
+fn page(view: &BarrierView) -> String {
     let present = match view.count {
         Some(count) => format!(" ({} of {count})", view.waiting.len()),
         None => String::new(),
     };
     let mut lines = vec![format!("{}{present}", escaped(&view.name))];
-    let show = |role, entry: &MaybeTimed<Place>| entry_lines(role, &entry_line(&entry.view), entry);
+    let show = |role, entry: &Place| entry_lines(role, &entry_line(entry), entry);
     lines.extend(view.waiting.iter().map(|entry| show("waiting", entry)));
     lines.extend(view.ready.iter().map(|entry| show("ready", entry)));
     if view.waiting.is_empty() && view.ready.is_empty() {
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn page_lists_the_participants() {
-        let view: FullBarrierView = serde_json::from_str(
+        let view: BarrierView = serde_json::from_str(
             r#"{"name":"b","count":3,
                 "waiting":[{"token":5,"lease":"4","node":"n2","pid":6,"uid":0,"info":"db"}],
                 "ready":[{"token":3,"lease":"2","node":"n1","pid":4,"uid":0}],

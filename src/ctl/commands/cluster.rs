@@ -10,7 +10,9 @@ use crate::output::table;
 use crate::session::Session;
 
 pub(crate) async fn cluster_status(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.cluster().await?;
+    let mut response = session.client.cluster().await?;
+    // Like the table, the JSON has only what each member says. `doctor` explains the silences.
+    response.silent.clear();
     session.output.print(&response, cluster_page(&response))?;
     Ok(SUCCESS)
 }
@@ -100,7 +102,7 @@ pub(crate) mod tests {
         };
         let members =
             vec![member("n1", "leader"), member("n2", "follower"), member("n3", "follower")];
-        ClusterAnswer { node: "n1".to_owned(), members }
+        ClusterAnswer::new("n1".to_owned(), members, Vec::new())
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorumd_client::messages::{FullElectionView, MaybeTimed};
+use quorumd_client::messages::ElectionView;
 use quorumd_client::{CampaignOptions, ElectionMessage, ElectionWatch, Error, Place, WriteOptions};
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::candidate::queue::entry_line;
@@ -128,7 +128,7 @@ impl Elect {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.full_elections().await?;
+    let response = session.client.elections().await?;
     session.output.print_pages(&response, response.elections.iter().map(page))?;
     // A paused election has no candidates, and so is not in the list.
     for paused in Paused::all(&session.client).await.unwrap_or_default() {
@@ -199,8 +199,8 @@ fn leader_line(leader: Option<&Place>) -> String {
     leader.map_or_else(|| "no leader".to_owned(), |place| format!("leader: {}", place_line(place)))
 }
 
-fn page(view: &FullElectionView) -> String {
-    let show = |role, entry: &MaybeTimed<Place>| entry_lines(role, &place_line(&entry.view), entry);
+fn page(view: &ElectionView) -> String {
+    let show = |role, entry: &Place| entry_lines(role, &place_line(entry), entry);
     let leader = view.leader.as_ref().map(|leader| show("leader", leader));
     let mut lines = vec![escaped(&view.name), leader.unwrap_or_else(|| "  no leader".to_owned())];
     lines.extend(view.candidates.iter().map(|candidate| show("candidate", candidate)));
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn an_election_is_shown_with_its_leader_and_candidates() {
-        let view: FullElectionView = serde_json::from_str(
+        let view: ElectionView = serde_json::from_str(
             r#"{"name":"e",
                 "leader":{"value":"h:80","token":3,"lease":"2","node":"n1","pid":4,"uid":0},
                 "candidates":[{"value":"","token":5,"lease":"4","node":"n2","pid":6,"uid":0}],

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorumd_client::Place;
-use quorumd_client::messages::MaybeTimed;
 use quorumd_support::os::time_text;
 
 /// Marks `quorumctl lock` or `quorumctl elect` without a command, in every view.
@@ -13,8 +12,8 @@ pub(crate) const NO_COMMAND: &str = "no command";
 ///
 /// Scripts cut the first line by its columns and from its end, where a value or a description is.
 /// So nothing can be added to it.
-pub(super) fn entry_lines(role: &str, line: &str, entry: &MaybeTimed<Place>) -> String {
-    let since = entry.view.since_ms.map(|at_ms| format!("since {}", time(at_ms)));
+pub(super) fn entry_lines(role: &str, line: &str, entry: &Place) -> String {
+    let since = entry.since_ms.map(|at_ms| format!("since {}", time(at_ms)));
     let joined = entry.joined_ms.map(|at_ms| format!("joined {}", time(at_ms)));
     let no_command = entry.no_command.then(|| NO_COMMAND.to_owned());
 

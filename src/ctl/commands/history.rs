@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumd_base::AgentName;
-use quorumd_client::messages::{FullLockView, MaybeTimed, Remark, Timed};
+use quorumd_client::messages::{LockView, Remark, Timed};
 use quorumd_client::{EndReason, PastHolder, Place};
 use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
@@ -23,19 +23,19 @@ pub(crate) fn agent_rule(host: Option<&str>) -> Option<String> {
 }
 
 /// Returns a table of the current and previous holders, newest first.
-pub(crate) fn history_page(holders: &[MaybeTimed<Place>], past: &[PastHolder]) -> String {
+pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
     if holders.is_empty() && past.is_empty() {
         return "no holders are on record".to_owned();
     }
     let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
-    rows.extend(holders.iter().rev().map(|entry| {
-        let MaybeTimed { view: place, timed, .. } = entry;
-        let since = place.since_ms.or(entry.joined_ms).map(time).unwrap_or_default();
+    rows.extend(holders.iter().rev().map(|place| {
+        let timed = place.timed;
+        let since = place.since_ms.or(place.joined_ms).map(time).unwrap_or_default();
         let holder = holder(place.node.as_deref().unwrap_or(REMOVED), place.pid, place.uid);
         let until = timed.and_then(|it| it.ends_at_ms).map_or_else(|| "now".to_owned(), time);
         let end = match timed {
-            Some(timed) => format!("still held, timed{}", expiry(*timed)),
-            None if entry.no_command => format!("still held, {NO_COMMAND}"),
+            Some(timed) => format!("still held, timed{}", expiry(timed)),
+            None if place.no_command => format!("still held, {NO_COMMAND}"),
             None => String::new(),
         };
         vec![holder, since, until, end, escaped(place.info.as_bytes())]
@@ -51,7 +51,7 @@ pub(crate) fn history_page(holders: &[MaybeTimed<Place>], past: &[PastHolder]) -
 }
 
 /// Names a process that lets one turn after the other run out, and still has entries in the queue.
-pub(crate) fn unreleased_note(lock: &FullLockView) -> Option<String> {
+pub(crate) fn unreleased_note(lock: &LockView) -> Option<String> {
     let history = lock.history.as_deref()?;
     let last = history.first()?;
     let process = (&last.node, Some(last.pid?));
@@ -59,7 +59,7 @@ pub(crate) fn unreleased_note(lock: &FullLockView) -> Option<String> {
     let is_unreleased = |it: &&PastHolder| (&it.node, it.pid) == process && Remark::has_run_out(it);
     let turns = history.iter().take_while(is_unreleased).count();
     let entries = lock.holders.iter().chain(&lock.waiters);
-    let left = entries.filter(|it| (&it.view.node, it.view.pid) == process).count();
+    let left = entries.filter(|it| (&it.node, it.pid) == process).count();
 
     (turns >= UNRELEASED_TURNS_MIN && left > 0).then(|| {
         format!(
@@ -122,7 +122,7 @@ mod tests {
     fn the_newest_holder_is_the_first() {
         let place = r#"{"token":9,"lease":"2","node":"n1","pid":4,"uid":0,"info":"x",
                         "since_ms":120000}"#;
-        let holders: [MaybeTimed<Place>; 1] = [serde_json::from_str(place).unwrap()];
+        let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
         let past = r#"[{"token":7,"node":"n2","pid":null,"uid":0,"info":"","since_ms":60000,
                         "until_ms":119000,"end":"revoked","revoked_by":{"node":"n3","uid":5}},
                        {"token":5,"node":null,"pid":8,"uid":0,"info":"","since_ms":0,

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use nix::unistd::User;
 use quorumd_base::AgentName;
-use quorumd_client::messages::MaybeTimed;
 use quorumd_client::{
-    Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, RevokeScope,
+    Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
+    RevokeScope,
 };
 use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
@@ -112,7 +112,8 @@ impl LeaseCommand {
         match self {
             Self::Events { id } => events(session, id).await.map_err(Failure::into_read_failure),
             Self::Get { id } => {
-                let reply = session.client.full_lease(id).await;
+                let reply =
+                    session.client.lease(id, &ReadOptions::default()).await.map(|it| it.answer);
                 let view = reply.map_err(|error| Failure::from(error).into_read_failure())?;
                 let now_ms = millis_since_1970(SystemTime::now());
                 session.output.print(&view, page(&view, now_ms))?;
@@ -127,7 +128,7 @@ impl LeaseCommand {
             }
             Self::Keepalive { id, once } => keep_alive(session, id, once).await,
             Self::List => {
-                let response = session.client.full_leases().await;
+                let response = session.client.leases().await;
                 let response =
                     response.map_err(|error| Failure::from(error).into_read_failure())?;
                 session.output.print(&response, list_table(&response.leases))?;
@@ -288,8 +289,8 @@ fn bind_name(bind: Bind) -> &'static str {
     }
 }
 
-fn page(lease: &MaybeTimed<LeaseView>, now_ms: u64) -> String {
-    let MaybeTimed { view, timed, .. } = lease;
+fn page(view: &LeaseView, now_ms: u64) -> String {
+    let timed = view.timed;
     let granted_ms = timed.and_then(|it| it.ends_at_ms).map(|end| end.saturating_sub(now_ms));
     let known = |millis: Option<u64>| {
         millis.map_or_else(|| "unknown".to_owned(), |millis| format!("{millis} ms"))
@@ -310,10 +311,10 @@ fn page(lease: &MaybeTimed<LeaseView>, now_ms: u64) -> String {
     lines.join("\n")
 }
 
-fn list_table(leases: &[MaybeTimed<LeaseView>]) -> String {
+fn list_table(leases: &[LeaseView]) -> String {
     let head = ["LEASE", "TTL", "BIND", "NODE", "PID", "UID", "INFO"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for MaybeTimed { view, timed, .. } in leases {
+    for view in leases {
         let info = Some(escaped(view.info.as_bytes())).filter(|info| !info.is_empty());
         rows.push(vec![
             view.lease.to_string(),
@@ -322,7 +323,7 @@ fn list_table(leases: &[MaybeTimed<LeaseView>]) -> String {
             view.node.clone().unwrap_or_else(|| "?".to_owned()),
             view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string()),
             agent_rule(view.node.as_deref()).unwrap_or_else(|| view.uid.to_string()),
-            Vec::from_iter(info.into_iter().chain(timed.map(timed_text))).join(", "),
+            Vec::from_iter(info.into_iter().chain(view.timed.map(timed_text))).join(", "),
         ]);
     }
     table(&rows)
@@ -334,7 +335,7 @@ mod tests {
 
     #[test]
     fn a_lease_is_shown_on_a_page_and_in_a_table() {
-        let view: MaybeTimed<LeaseView> = serde_json::from_str(
+        let view: LeaseView = serde_json::from_str(
             r#"{"lease":"1f","ttl_ms":10000,"remaining_ms":null,"valid_for_ms":900,
                 "bind":"none","node":"n1","pid":7,"uid":0,
                 "info":"x","keys":[{"key":"a"}]}"#,

@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_client::messages::{FullLockView, MaybeTimed};
+use quorumd_client::messages::LockView;
 use quorumd_client::{AcquireOptions, Mode, Place, WriteOptions};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
@@ -113,7 +113,7 @@ impl Lock {
 }
 
 async fn list(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.full_locks().await?;
+    let response = session.client.locks().await?;
     session.output.print_pages(&response, response.locks.iter().map(page))?;
     Ok(SUCCESS)
 }
@@ -136,10 +136,10 @@ async fn history(session: &Session, name: &[u8]) -> Result<u8, Failure> {
     Ok(SUCCESS)
 }
 
-fn page(view: &FullLockView) -> String {
-    let line = |entry: &MaybeTimed<Place>| match entry.timed {
-        Some(timed) => format!("{} {}", entry_line(&entry.view), timed_text(timed)),
-        None => entry_line(&entry.view),
+fn page(view: &LockView) -> String {
+    let line = |entry: &Place| match entry.timed {
+        Some(timed) => format!("{} {}", entry_line(entry), timed_text(timed)),
+        None => entry_line(entry),
     };
     let slots = if view.slots == 1 { String::new() } else { format!(" ({} slots)", view.slots) };
     let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_lock_is_shown_with_its_queue() {
-        let view: FullLockView = serde_json::from_str(
+        let view: LockView = serde_json::from_str(
             r#"{"name":"l","slots":2,
                 "holders":[{"token":3,"lease":"2","node":"n1","pid":4,"uid":0}],
                 "waiters":[{"token":5,"lease":"4","node":null,"pid":null,"uid":null}],
@@ -169,7 +169,7 @@ mod tests {
             "l (2 slots)\n  held: token 3 on n1 pid 4 uid 0 lease 2\n  \
              waiting: token 5 on ? lease 4"
         );
-        let free = FullLockView::free(view.name, 9);
+        let free = LockView::free(view.name, 9);
         assert_eq!(page(&free), "l\n  free");
     }
 }

@@ -119,7 +119,7 @@ pub(crate) async fn until_ready(client: &Client, limit: Duration) -> Result<(), 
 }
 
 pub(crate) async fn reload(session: &Session) -> Result<u8, Failure> {
-    let response = session.client.full_reload().await?;
+    let response = session.client.reload().await?;
     for warning in &response.warnings {
         print_note(&format!("{warning} (warning)"));
     }

@@ -73,7 +73,7 @@ impl Pause {
         {
             print_note(&format!("the address \"{}\" must be paused separately", escaped(&address)));
         }
-        if let Ok(lock) = client.full_lock_view(&name).await
+        if let Ok(lock) = client.lock_view(&name).await
             && lock.holders.iter().any(|holder| holder.timed.is_some())
         {
             print_note("a timed lock has this name: it ignores the pause, so stop its callers");

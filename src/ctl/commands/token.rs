@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use quorumd_base::Span;
-use quorumd_client::messages::FullTokenView;
+use quorumd_client::messages::TokenView;
 use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
@@ -93,7 +93,7 @@ impl TokenCommand {
                 Ok(SUCCESS)
             }
             Self::List => {
-                let response = session.client.full_tokens().await.map_err(Failure::from);
+                let response = session.client.tokens().await.map_err(Failure::from);
                 let response = response.map_err(Failure::into_read_failure)?;
                 let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let text = tokens_table(&response.tokens) + &join_lines(&joins);
@@ -103,9 +103,7 @@ impl TokenCommand {
             Self::Revoke { id } => {
                 let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
                 let seen = session.client.revoke_token(&id).await?;
-                session
-                    .output
-                    .print(&seen, tokens_table(&[FullTokenView::new(None, seen.clone())]))?;
+                session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
                 note_cancelled_joins("the revocation", joins.iter().filter(|it| it.token == id));
                 if seen.state == TokenPhase::Used {
                     let by = seen.used_by.unwrap_or_default();
@@ -123,11 +121,11 @@ impl TokenCommand {
     }
 }
 
-fn tokens_table(tokens: &[FullTokenView]) -> String {
+fn tokens_table(tokens: &[TokenView]) -> String {
     let heads = ["ID", "ROLE", "FOR", "STATE", "EXPIRES IN"];
     let mut rows = vec![heads.map(str::to_owned).to_vec()];
 
-    rows.extend(tokens.iter().map(|FullTokenView { view: token, ephemeral_ms, .. }| {
+    rows.extend(tokens.iter().map(|token| {
         let role = match token.role {
             MemberRole::Learner => "learner",
             MemberRole::Unknown => "unknown",
@@ -143,7 +141,7 @@ fn tokens_table(tokens: &[FullTokenView]) -> String {
             (TokenPhase::Used, None) => "used".to_owned(),
             (TokenPhase::Expired, _) => "expired".to_owned(),
             (TokenPhase::Open, _) if token.never_expires() => {
-                let silence = ephemeral_ms.map(Span::from_millis).map(duration_text);
+                let silence = token.ephemeral_ms.map(Span::from_millis).map(duration_text);
                 let removal = silence.map(|time| format!(", removed after {time} of silence"));
                 format!("open for ephemeral hosts{}", removal.unwrap_or_default())
             }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use quorumd_client::messages::health::{HealthProblem, Severity, problems};
-use quorumd_client::messages::{FullElectionsAnswer, FullLocksAnswer, MaybeTimed, Timed};
+use quorumd_client::messages::{ElectionsAnswer, LocksAnswer, Timed};
 use quorumd_client::{
     Error, LeaseView, LeasesAnswer, MemberRole, MemberView, Mode, Place, ServiceView,
     ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
@@ -32,8 +32,8 @@ pub const PREVIEW_CHARS_MAX: usize = 120;
 /// The responses of the daemon to one round of requests. The lists may be forbidden for this user.
 pub struct Responses {
     pub status: StatusAnswer,
-    pub locks: Result<FullLocksAnswer, Error>,
-    pub elections: Result<FullElectionsAnswer, Error>,
+    pub locks: Result<LocksAnswer, Error>,
+    pub elections: Result<ElectionsAnswer, Error>,
     pub leases: Result<LeasesAnswer, Error>,
     /// `None` if the daemon is of an older version, or refuses.
     pub services: Option<ServicesAnswer>,
@@ -244,14 +244,14 @@ impl Observations {
         &mut self,
         kind: &'static str,
         name: &[u8],
-        places: &[MaybeTimed<Place>],
+        places: &[Place],
         holders: &mut BTreeMap<u64, String>,
         (now, now_ms): (Instant, u64),
     ) -> QueueRow {
         let name = preview(name, PREVIEW_CHARS_MAX);
         let mut rows = Vec::new();
-        for entry in places {
-            let MaybeTimed { view: place, timed, .. } = entry;
+        for place in places {
+            let timed = &place.timed;
             let owner = owner(place.node.as_deref(), place.pid);
             let subject = self.held.remove(&place.token).unwrap_or_else(|| {
                 let subject = format!("{kind} {name}");
@@ -261,7 +261,7 @@ impl Observations {
                 subject
             });
             holders.insert(place.token, subject);
-            let since_ms = place.since_ms.or(entry.joined_ms);
+            let since_ms = place.since_ms.or(place.joined_ms);
             let held_for = since_ms.map(|since| now_ms.saturating_sub(since));
             let held_for =
                 held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
@@ -275,8 +275,8 @@ impl Observations {
                 user: user(place),
                 token: place.token,
                 held_for,
-                info: info(entry, end.clone(), value),
-                info_without_value: info(entry, end, public_value),
+                info: info(place, end.clone(), value),
+                info_without_value: info(place, end, public_value),
             });
         }
         QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
@@ -423,9 +423,8 @@ fn countdown(timed: Timed, now_ms: u64) -> String {
     }
 }
 
-fn info(entry: &MaybeTimed<Place>, end: Option<String>, value: Option<&[u8]>) -> String {
-    let place = &entry.view;
-    let no_command = entry.no_command.then(|| NO_COMMAND.to_owned());
+fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
+    let no_command = place.no_command.then(|| NO_COMMAND.to_owned());
     let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
     let texts = [value.unwrap_or_default(), place.info.as_bytes()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());

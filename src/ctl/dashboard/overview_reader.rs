@@ -107,8 +107,8 @@ async fn ask(client: &Client) -> Result<Responses, Error> {
     let local = ReadOptions::local();
     let (status, locks, elections, leases, services) = tokio::join!(
         client.status(),
-        client.first_full_locks(LIST_MAX),
-        client.first_full_elections(LIST_MAX),
+        client.first_locks(LIST_MAX),
+        client.first_elections(LIST_MAX),
         client.first_leases(LIST_MAX),
         client.services(&local),
     );

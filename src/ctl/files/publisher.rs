@@ -14,7 +14,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumd_base::{Feature, limits, log};
+use quorumd_base::{limits, log};
 use quorumd_client::messages::StatusAnswer;
 use quorumd_client::{
     AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
@@ -181,18 +181,15 @@ impl Publisher {
         self.probe = None;
         self.keys.clear();
 
-        let mut epoch = status.epoch;
-        if Feature::JumpKeepsHistory.is_in(status.format) {
-            let history = self.client.jumps().await.map_err(|error| error.to_string())?;
-            // The status of a daemon that has just started can be older than the note.
-            epoch = history.epoch;
-            if self.note.is_continued_by(status.cluster_id, &history) {
-                self.note.forget_lost_writes(&history.jumps);
-                let known = self.known_keys();
-                self.read_keys(directory, known).await?;
-                self.note.follow_jump(epoch, &self.keys);
-                return self.save();
-            }
+        let history = self.client.jumps().await.map_err(|error| error.to_string())?;
+        // The status of a daemon that has just started can be older than the note.
+        let epoch = history.epoch;
+        if self.note.is_continued_by(status.cluster_id, &history) {
+            self.note.forget_lost_writes(&history.jumps);
+            let known = self.known_keys();
+            self.read_keys(directory, known).await?;
+            self.note.follow_jump(epoch, &self.keys);
+            return self.save();
         }
 
         self.read_keys(directory, BTreeMap::new()).await?;

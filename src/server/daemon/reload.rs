@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::log;
-use quorumd_client::messages::FullReloadAnswer;
+use quorumd_client::messages::ReloadAnswer;
 use quorumd_support::file_watch::FileWatch;
 use quorumd_support::systemd::{NotifyState, notify};
 use ring::digest::{SHA256, digest};
@@ -163,7 +163,7 @@ impl Reloader {
                     // The file has usually been applied before, so these do not depend on a change.
                     let warnings = self.config.access_options().lost_rights();
                     // The caller may have left.
-                    let _ = request.send(changed.map(|it| FullReloadAnswer::new(it, warnings)));
+                    let _ = request.send(changed.map(|it| ReloadAnswer::new(it, warnings)));
                 }
             }
         }

@@ -114,8 +114,9 @@ pub(crate) async fn watch_drains_until<T>(
 /// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.
 pub fn waiting_line(position: u64, holders: &[Place]) -> String {
     let line = |place: &Place| {
-        let value = place.value.clone().filter(|value| !value.is_empty());
-        entry_line(&Place { value, ..place.clone() })
+        let mut place = place.clone();
+        place.value.take_if(|value| value.is_empty());
+        entry_line(&place)
     };
     let holders: Vec<String> = holders.iter().map(line).collect();
     let behind = if holders.is_empty() { "" } else { ", behind " };

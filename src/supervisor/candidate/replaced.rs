@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorumd_client::messages::{MaybeTimed, Remark};
+use quorumd_client::messages::Remark;
 use quorumd_client::{
     AcquireRequest, CampaignRequest, Client, Code, DurationText, Error, HexId, Place,
 };
@@ -42,7 +42,7 @@ struct Entries {
     slots: u32,
     holder_count: usize,
     /// In the order of the queue.
-    all: Vec<MaybeTimed<Place>>,
+    all: Vec<Place>,
 }
 
 impl Replaced {
@@ -52,7 +52,7 @@ impl Replaced {
         let rival = self.first_rival(&entries, |it| Remark::unranked(&it.info) == self.info);
 
         Ok(rival.map(|rank| {
-            let Place { node, pid, uid, info, .. } = &entries.all[rank].view;
+            let Place { node, pid, uid, info, .. } = &entries.all[rank];
             let state = if rank < entries.holder_count { "is still held" } else { "has a waiter" };
             let who = holder(node.as_deref().unwrap_or("another host"), *pid, *uid);
             let line = format!("{}, which this service replaces, {state} on {who}", self.queue);
@@ -106,27 +106,27 @@ impl Replaced {
 
         // A unit may have entered in between. From now on, none can get ahead.
         let after = self.read(client).await?;
-        let has_entry = after.all.iter().any(|entry| is_own(&entry.view));
+        let has_entry = after.all.iter().any(|entry| is_own(entry));
         Ok(has_entry && self.first_rival(&after, is_own).is_none())
     }
 
     /// Returns the rank of a rival that is a holder, or would become one before the service.
     fn first_rival(&self, entries: &Entries, is_own: impl Fn(&Place) -> bool) -> Option<usize> {
         let are_all_rivals = self.rivals == Rivals::All || entries.slots > 1;
-        let ahead = entries.all.iter().take_while(|entry| !is_own(&entry.view)).count();
+        let ahead = entries.all.iter().take_while(|entry| !is_own(entry)).count();
         entries.all[..ahead.max(entries.holder_count)]
             .iter()
-            .position(|entry| !is_own(&entry.view) && (are_all_rivals || entry.timed.is_none()))
+            .position(|entry| !is_own(entry) && (are_all_rivals || entry.timed.is_none()))
     }
 
     async fn read(&self, client: &Client) -> Result<Entries, Error> {
         let (slots, holders, waiters) = match &self.queue {
             Queue::Election(name) => {
-                let view = client.full_election(name).await?;
+                let view = client.election(name).await?;
                 (1, Vec::from_iter(view.leader), view.candidates)
             }
             Queue::Lock(name) => {
-                let view = client.full_lock_view(name).await?;
+                let view = client.lock_view(name).await?;
                 (view.slots, view.holders, view.waiters)
             }
         };

@@ -64,16 +64,11 @@ impl Cluster {
         }
 
         let view = read(&self.nodes[node].process.as_ref()?.view);
-        let place = |entry: &QueueEntry| Place {
-            value: None,
-            token: entry.token.get(),
-            lease: HexId(entry.lease.get()),
-            node: None,
-            pid: None,
-            uid: None,
-            info: view.machine.lease(entry.lease).map(|it| it.info.clone()).unwrap_or_default(),
-            mode: None,
-            since_ms: None,
+        let place = |entry: &QueueEntry| {
+            let mut place = Place::new(entry.token.get(), HexId(entry.lease.get()));
+            place.info =
+                view.machine.lease(entry.lease).map(|it| it.info.clone()).unwrap_or_default();
+            place
         };
         let queue = view.machine.queue(&self.work_lock().queue)?;
         let holders = queue.holders.iter().map(place).collect();

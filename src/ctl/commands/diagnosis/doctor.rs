@@ -138,12 +138,12 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
     let response = match client.status().await {
         // The node is not a member, so the members would not respond to it either.
         Ok(status) if status.state == NodeState::Removed => Ok(alone(status)),
-        Ok(status) => match client.full_cluster().await {
+        Ok(status) => match client.cluster().await {
             // While it starts, the daemon knows only itself.
             Err(error) if error.code() == Some(Code::NotReady) => Ok(alone(status)),
-            response => response.map(|full| {
-                silent = full.silent;
-                full.cluster
+            response => response.map(|mut cluster| {
+                silent = std::mem::take(&mut cluster.silent);
+                cluster
             }),
         },
         Err(error) => Err(error),
@@ -161,7 +161,7 @@ pub async fn collect(client: &Client, config: &ConfigArgs) -> Result<Facts, Fail
     };
 
     let check = if cluster.is_err() { Some(check(&config.file()).await) } else { None };
-    // A daemon that starts, or is of an older version, has no list.
+    // A daemon that starts has no list.
     let services = match &cluster {
         Ok(_) => client.services(&ReadOptions::local()).await.ok(),
         Err(_) => None,
@@ -185,7 +185,7 @@ fn alone(status: StatusAnswer) -> ClusterAnswer {
         error: None,
         clock_difference_ms: 0,
     };
-    ClusterAnswer { node, members: vec![member] }
+    ClusterAnswer::new(node, vec![member], Vec::new())
 }
 
 /// Runs `quorumd check`.

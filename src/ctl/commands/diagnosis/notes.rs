@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
-use quorumd_client::messages::FullReport;
+use quorumd_client::messages::ServiceReport;
 use quorumd_client::messages::health::Severity;
 use quorumd_client::{
     Client, DurationText, ListOptions, MemberRole, ReadOptions, Record, ServiceId, ServiceView,
@@ -71,7 +71,7 @@ pub(super) fn small_mtu(members: &[String]) -> Option<String> {
 fn needed_ttl(record: &Record) -> Option<(ServiceId, Duration, String)> {
     let key = str::from_utf8(&record.key).ok()?.strip_prefix(SERVICE_REPORT_PREFIX)?;
     let (host, id) = key.split_once('/')?;
-    let report: FullReport = serde_json::from_slice(record.value.as_ref()?).ok()?;
+    let report: ServiceReport = serde_json::from_slice(record.value.as_ref()?).ok()?;
     Some((ServiceId::parse(id)?, report.needed_ttl?.0, host.to_owned()))
 }
 

@@ -293,8 +293,8 @@ async fn warn_of_other_holders(client: &Client, host: &str) -> Result<(), Failur
     let led = elections.iter().filter(|it| it.leader.iter().any(is_here));
     let mut names: Vec<String> = led.map(|it| quoted(&it.name)).collect();
     let mut timed_locks = Vec::new();
-    for lock in client.full_locks().await?.locks {
-        let holders = || lock.holders.iter().filter(|it| is_here(&it.view));
+    for lock in client.locks().await?.locks {
+        let holders = || lock.holders.iter().filter(|it| is_here(it));
         if holders().any(|it| it.timed.is_none()) {
             names.push(quoted(&lock.name));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
-use quorumd_client::messages::{FullReport, Remark};
+use quorumd_client::messages::{Remark, ServiceReport};
 use quorumd_client::{
     CandidateState, CandidateView, Client, ServiceFailure, ServiceId, ServiceView,
 };
@@ -171,6 +171,6 @@ async fn compare_files(
 
 async fn settings(client: &Client, id: &ServiceId, host: &str) -> Option<BTreeMap<String, String>> {
     let record = client.get(format!("{SERVICE_REPORT_PREFIX}{host}/{id}")).await.ok()??;
-    let report: FullReport = serde_json::from_slice(&record.value?).ok()?;
+    let report: ServiceReport = serde_json::from_slice(&record.value?).ok()?;
     Some(report.file?.settings)
 }

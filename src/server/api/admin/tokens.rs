@@ -5,8 +5,8 @@
 use http::StatusCode;
 use quorumd_base::{Feature, Span};
 use quorumd_client::messages::{
-    DurationText, FullTokenView, FullTokensAnswer, JoinView, JoinsAnswer, MemberRole, TokenAnswer,
-    TokenPhase, TokenRequest, TokenView,
+    DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
+    TokenView, TokensAnswer,
 };
 
 use crate::api::context::Context;
@@ -75,9 +75,14 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
 /// `GET /v1/tokens`
 pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
-    let full_view = |token: TokenInfo| FullTokenView::new(token.ephemeral_ms, view(token));
-    let tokens = list_tokens(&context.node).await?.into_iter().map(full_view).collect();
-    Ok(json(StatusCode::OK, &FullTokensAnswer::new(tokens), stamp(context)))
+    let listed = |token: TokenInfo| {
+        let ephemeral_ms = token.ephemeral_ms;
+        let mut listed = view(token);
+        listed.ephemeral_ms = ephemeral_ms;
+        listed
+    };
+    let tokens = list_tokens(&context.node).await?.into_iter().map(listed).collect();
+    Ok(json(StatusCode::OK, &TokensAnswer::new(tokens), stamp(context)))
 }
 
 /// `DELETE /v1/tokens/{id}`
@@ -129,17 +134,13 @@ fn view(seen: TokenInfo) -> TokenView {
         Role::Learner => MemberRole::Learner,
         Role::Voter => MemberRole::Voter,
     };
-    TokenView {
-        id,
-        role,
-        name,
-        replace,
-        state,
-        used_by,
-        expires_ms,
-        remaining_ms,
-        hosts_left: hosts_left as u64,
-    }
+    let mut view = TokenView::new(id, role, state, expires_ms);
+    view.name = name;
+    view.replace = replace;
+    view.used_by = used_by;
+    view.remaining_ms = remaining_ms;
+    view.hosts_left = hosts_left as u64;
+    view
 }
 
 impl From<EnrollError> for ApiError {

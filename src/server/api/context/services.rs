@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorumd_client::messages::FullReloadAnswer;
+use quorumd_client::messages::ReloadAnswer;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::tables::roster::Roster;
@@ -11,7 +11,7 @@ use crate::host::Host;
 
 /// A request that the daemon read its files again. The response names the settings and files that
 /// have changed, or the reasons why nothing was applied, each on its own line.
-pub type ReloadRequest = oneshot::Sender<Result<FullReloadAnswer, String>>;
+pub type ReloadRequest = oneshot::Sender<Result<ReloadAnswer, String>>;
 
 /// The services that `daemon/` builds when the node has started. Clones share them.
 #[derive(Clone)]

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use quorumd_base::{LeaseId, NodeId, Revision};
 use quorumd_client::messages::{
-    EndReason as EndReasonView, HexId, Incarnation, MaybeTimed, MemberRole, MemberView,
-    Mode as ModeView, PastHolder, Place, Record as RecordView, Remark, Revoker, RoleAfterChange,
-    Timed,
+    EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
+    PastHolder, Place, Record as RecordView, Remark, Revoker, RoleAfterChange, Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
@@ -41,25 +40,23 @@ pub fn node_name(status: &NodeStatus, node: NodeId) -> Option<String> {
 pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &QueueEntry) -> Place {
     let lease = view.machine.lease(entry.lease);
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    Place {
-        token: entry.token.get(),
-        lease: HexId(entry.lease.get()),
-        node: lease.and_then(|lease| status.recorded_name(&view.machine, lease.node)),
-        pid: lease.and_then(|lease| lease.pid),
-        uid: lease.map(|lease| lease.uid),
-        info: match kind {
-            QueueKind::Barrier | QueueKind::Election => {
-                description(lease.map_or("", |lease| &lease.info))
-            }
-            QueueKind::Lock => text(&entry.value),
-        },
-        mode: (kind == QueueKind::Lock).then_some(match entry.mode {
-            Mode::Exclusive => ModeView::Exclusive,
-            Mode::Shared => ModeView::Shared,
-        }),
-        value: (kind == QueueKind::Election).then(|| entry.value.clone()),
-        since_ms: view.machine.hold(entry.token).map(|hold| hold.since.0),
-    }
+    let mut place = Place::new(entry.token.get(), HexId(entry.lease.get()));
+    place.node = lease.and_then(|lease| status.recorded_name(&view.machine, lease.node));
+    place.pid = lease.and_then(|lease| lease.pid);
+    place.uid = lease.map(|lease| lease.uid);
+    place.info = match kind {
+        QueueKind::Barrier | QueueKind::Election => {
+            description(lease.map_or("", |lease| &lease.info))
+        }
+        QueueKind::Lock => text(&entry.value),
+    };
+    place.mode = (kind == QueueKind::Lock).then_some(match entry.mode {
+        Mode::Exclusive => ModeView::Exclusive,
+        Mode::Shared => ModeView::Shared,
+    });
+    place.value = (kind == QueueKind::Election).then(|| entry.value.clone());
+    place.since_ms = view.machine.hold(entry.token).map(|hold| hold.since.0);
+    place
 }
 
 /// Returns when a lease's lock ends, or `None` if it is not a timed lock.
@@ -78,10 +75,10 @@ pub fn description(stored: &str) -> String {
     Remark::of_no_command(stored).unwrap_or(stored).to_owned()
 }
 
-/// Adds to a queue entry what its lease says about it.
-pub fn full_entry(view: &View, entry: Place) -> MaybeTimed<Place> {
+/// Adds to a queue entry what its lease says about it. The messages of streams omit this.
+pub fn full_entry(view: &View, mut entry: Place) -> Place {
     let lease = view.machine.lease(LeaseId(entry.lease.0));
-    let mut entry = MaybeTimed::new(entry, lease.and_then(timed_view));
+    entry.timed = lease.and_then(timed_view);
     entry.no_command = lease.is_some_and(has_no_command);
     entry
 }
@@ -100,10 +97,10 @@ impl JoinTimes {
     }
 
     /// Completes an entry of `queue` for a list.
-    pub fn describe(self, view: &View, queue: &QueueName, entry: Place) -> MaybeTimed<Place> {
+    pub fn describe(self, view: &View, queue: &QueueName, entry: Place) -> Place {
         let mut entry = full_entry(view, entry);
-        if self == Self::Shown && entry.view.since_ms.is_none() {
-            entry.joined_ms = joined_ms(view, queue, &entry.view);
+        if self == Self::Shown && entry.since_ms.is_none() {
+            entry.joined_ms = joined_ms(view, queue, &entry);
         }
         entry
     }

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Token, limits};
 use quorumd_client::messages::{
-    CampaignRequest, ElectionMessage, ElectionView, FullElectionView, FullElectionsAnswer,
-    MaybeTimed, Place, ReleaseAnswer, Timed,
+    CampaignRequest, ElectionMessage, ElectionView, ElectionsAnswer, Place, ReleaseAnswer, Timed,
 };
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{
@@ -118,9 +117,10 @@ pub(crate) async fn get(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let _turn = context.scan_turn(Extent::Queue(&queue), params.timeout()?).await?;
     let encode = || {
         context.render(|view, status| {
-            let mut election = election_view(view, status, &queue);
+            let describe = |it| mark_steps(view, times.describe(view, &queue, it));
+            let mut election = election_view(view, status, &queue, describe);
             election.history = Some(past_holders(view, status, &queue));
-            FullElectionView::new(election, |it| mark_steps(view, times.describe(view, &queue, it)))
+            election
         })
     };
     Ok(in_turn(&account, encode).await)
@@ -132,51 +132,47 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let (names, more, times, _turn) = names(context, request, QueueKind::Election).await?;
     let encode = || {
         context.render(|view, status| {
-            let election = |name| {
-                let election = election_view(view, status, name);
-                FullElectionView::new(election, |entry| times.describe(view, name, entry))
-            };
+            let election =
+                |name| election_view(view, status, name, |it| times.describe(view, name, it));
             let elections = names.iter().map(election).collect();
-            FullElectionsAnswer::new(elections, more, view.machine.revision().get())
+            ElectionsAnswer::new(elections, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)
 }
 
-fn mark_steps(view: &View, mut entry: MaybeTimed<Place>) -> MaybeTimed<Place> {
-    let lease = view.machine.lease(LeaseId(entry.view.lease.0));
+fn mark_steps(view: &View, mut entry: Place) -> Place {
+    let lease = view.machine.lease(LeaseId(entry.lease.0));
     let leads_in_steps = lease.is_some_and(|lease| lease.kind().is_claimed());
     entry.timed = leads_in_steps.then(Timed::default);
     entry
 }
 
 /// Leaves out the candidates, because each of them may be polling.
-fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> FullElectionView {
+fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> ElectionView {
     let machine = &view.machine;
     let render = |entry: &QueueEntry| entry_view(view, status, queue.kind, entry);
-    let election = ElectionView {
-        name: queue.name.clone(),
-        leader: machine.holders(queue).first().map(render),
-        candidates: Vec::new(),
-        history: None,
-        revision: machine.revision().get(),
-    };
-    let mut election = FullElectionView::new(election, |it| mark_steps(view, full_entry(view, it)));
+    let mut election = ElectionView::empty(queue.name.clone(), machine.revision().get());
+    let leader = machine.holders(queue).first().map(render);
+    election.leader = leader.map(|it| mark_steps(view, full_entry(view, it)));
     election.epoch = Some(machine.epoch().get());
     election
 }
 
-fn election_view(view: &View, status: &NodeStatus, name: &QueueName) -> ElectionView {
-    let queue = view.machine.queue(name);
-    let (holders, waiters) = queue.map(|queue| (queue.holders, queue.waiters)).unwrap_or_default();
-    let render = |entry: &QueueEntry| entry_view(view, status, QueueKind::Election, entry);
-    ElectionView {
-        name: name.name.clone(),
-        leader: holders.first().map(render),
-        candidates: waiters.iter().map(render).collect(),
-        history: None,
-        revision: view.machine.revision().get(),
+/// Returns an election, in which `describe` completes each entry.
+fn election_view(
+    view: &View,
+    status: &NodeStatus,
+    name: &QueueName,
+    describe: impl Fn(Place) -> Place,
+) -> ElectionView {
+    let mut election = ElectionView::empty(name.name.clone(), view.machine.revision().get());
+    if let Some(queue) = view.machine.queue(name) {
+        let render = |entry: &QueueEntry| describe(entry_view(view, status, name.kind, entry));
+        election.leader = queue.holders.first().map(render);
+        election.candidates = queue.waiters.iter().map(render).collect();
     }
+    election
 }
 
 /// Streams the leaders of an election. The stream watches the keys of the queue entries, so it

@@ -10,7 +10,7 @@ use http::StatusCode;
 use quorumd_base::{NodeId, Span, limits};
 use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{
-    ClusterAnswer, ClusterMemberView, FullClusterAnswer, Incarnation, MemberView, StatusAnswer,
+    ClusterAnswer, ClusterMemberView, Incarnation, MemberView, StatusAnswer,
 };
 use quorumd_engine::replica::MemberStatus;
 use quorumd_support::os::millis_since_1970;
@@ -71,7 +71,7 @@ pub(crate) async fn serves_agents(context: &Context, time_limit: Duration) -> bo
 }
 
 /// Returns the status of all members, and whether one of them may serve agents.
-async fn survey(context: &Context, time_limit: Duration) -> (FullClusterAnswer, bool) {
+async fn survey(context: &Context, time_limit: Duration) -> (ClusterAnswer, bool) {
     let enrolment = &context.services.enrolment;
     let status = context.node.status();
 
@@ -132,8 +132,7 @@ async fn survey(context: &Context, time_limit: Duration) -> (FullClusterAnswer, 
     });
     let silent = silent.collect();
     let members = responses.into_iter().map(|(member, ..)| member).collect();
-    let cluster = ClusterAnswer { node: status.name.clone(), members };
-    (FullClusterAnswer::new(cluster, silent), serves_agents)
+    (ClusterAnswer::new(status.name.clone(), members, silent), serves_agents)
 }
 
 /// Gives a problem to the members that serve agents, if their rules differ.

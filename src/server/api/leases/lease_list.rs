@@ -2,9 +2,7 @@
 
 use http::StatusCode;
 use quorumd_base::{Span, limits};
-use quorumd_client::messages::{
-    Bind as BindView, FullLeasesAnswer, HexId, KeyName, LeaseView, MaybeTimed,
-};
+use quorumd_client::messages::{Bind as BindView, HexId, KeyName, LeaseView, LeasesAnswer};
 use quorumd_engine::replica::{Promise, PromiseState};
 use quorumd_engine::state::{Bind, Lease, StateMachine};
 
@@ -36,7 +34,7 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         context.permit_lease(&request.subject, lease.uid)?;
         let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
         let mut response = lease_view(&view.machine, lease, promise, &status);
-        response.view.keys = keys;
+        response.keys = keys;
         (response, StoreVersion::of(&view))
     };
     Ok(json(StatusCode::OK, &response, store_version))
@@ -71,7 +69,7 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 
         let more = leases.len() > limit;
         leases.truncate(limit);
-        let response = FullLeasesAnswer::new(leases, more, store_version.revision.get());
+        let response = LeasesAnswer::new(leases, more, store_version.revision.get());
         json(StatusCode::OK, &response, store_version)
     };
     Ok(in_turn(&account, encode).await)
@@ -82,27 +80,21 @@ fn lease_view(
     lease: &Lease,
     promise: Option<Promise>,
     status: &NodeStatus,
-) -> MaybeTimed<LeaseView> {
+) -> LeaseView {
     let promise = if lease.kind().runs_low() { None } else { promise };
-    let (remaining_ms, valid_for_ms) = times(promise, lease.ttl.as_millis());
-    let view = LeaseView {
-        lease: HexId(lease.id.get()),
-        ttl_ms: lease.ttl.as_millis(),
-        remaining_ms,
-        valid_for_ms,
-        bind: match lease.bind {
-            Bind::Connection => BindView::Connection,
-            Bind::Node | Bind::Restart => BindView::Node,
-            Bind::None => BindView::None,
-            Bind::Process => BindView::Process,
-        },
-        node: status.recorded_name(machine, lease.node),
-        pid: lease.pid,
-        uid: lease.uid,
-        info: description(&lease.info),
-        keys: Vec::new(),
+    let bind = match lease.bind {
+        Bind::Connection => BindView::Connection,
+        Bind::Node | Bind::Restart => BindView::Node,
+        Bind::None => BindView::None,
+        Bind::Process => BindView::Process,
     };
-    MaybeTimed::new(view, timed_view(lease))
+    let mut view = LeaseView::new(HexId(lease.id.get()), lease.ttl.as_millis(), bind, lease.uid);
+    (view.remaining_ms, view.valid_for_ms) = times(promise, lease.ttl.as_millis());
+    view.node = status.recorded_name(machine, lease.node);
+    view.pid = lease.pid;
+    view.info = description(&lease.info);
+    view.timed = timed_view(lease);
+    view
 }
 
 /// Returns the remaining time of a lease and the time until its deadline, in milliseconds. Both

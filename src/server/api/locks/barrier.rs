@@ -7,9 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::limits;
-use quorumd_client::messages::{
-    BarrierLeaveAnswer, BarrierRequest, BarrierView, FullBarrierView, FullBarriersAnswer,
-};
+use quorumd_client::messages::{BarrierLeaveAnswer, BarrierRequest, BarrierView, BarriersAnswer};
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
@@ -75,7 +73,7 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let encode = || {
         context.render(|view, status| {
             let all = names.iter().map(|name| barrier_view(view, status, name, times)).collect();
-            FullBarriersAnswer::new(all, more, view.machine.revision().get())
+            BarriersAnswer::new(all, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)
@@ -86,19 +84,16 @@ fn barrier_view(
     status: &NodeStatus,
     name: &QueueName,
     times: JoinTimes,
-) -> FullBarrierView {
-    let queue = view.machine.queue(name);
-    let places = |entries: &[QueueEntry]| {
-        entries.iter().map(|entry| entry_view(view, status, name.kind, entry)).collect()
-    };
-    let barrier = BarrierView {
-        name: name.name.clone(),
-        count: queue.as_ref().map(|queue| queue.slots),
-        waiting: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.waiters)),
-        ready: queue.as_ref().map_or(Vec::new(), |queue| places(&queue.holders)),
-        revision: view.machine.revision().get(),
-    };
-    FullBarrierView::new(barrier, |entry| times.describe(view, name, entry))
+) -> BarrierView {
+    let mut barrier = BarrierView::empty(name.name.clone(), view.machine.revision().get());
+    if let Some(queue) = view.machine.queue(name) {
+        let render =
+            |it: &QueueEntry| times.describe(view, name, entry_view(view, status, name.kind, it));
+        barrier.count = Some(queue.slots);
+        barrier.waiting = queue.waiters.iter().map(render).collect();
+        barrier.ready = queue.holders.iter().map(render).collect();
+    }
+    barrier
 }
 
 /// `DELETE /v1/barriers/{name}?place=N`

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd_client::messages::{AcquireRequest, FullLockView, FullLocksAnswer, Mode as ModeView};
+use quorumd_client::messages::{AcquireRequest, LockView, LocksAnswer, Mode as ModeView};
 use quorumd_engine::replica::View;
 use quorumd_engine::state::{Mode, QueueEntry, QueueKind, QueueName};
 
@@ -76,8 +76,8 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     Ok(in_turn(&account, encode).await)
 }
 
-fn lock_view(view: &View, status: &NodeStatus, name: &QueueName, times: JoinTimes) -> FullLockView {
-    let mut lock = FullLockView::free(name.name.clone(), view.machine.revision().get());
+fn lock_view(view: &View, status: &NodeStatus, name: &QueueName, times: JoinTimes) -> LockView {
+    let mut lock = LockView::free(name.name.clone(), view.machine.revision().get());
     // The state has no queue for a lock without holders or waiters.
     if let Some(queue) = view.machine.queue(name) {
         let render =
@@ -96,7 +96,7 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let encode = || {
         context.render(|view, status| {
             let locks = names.iter().map(|name| lock_view(view, status, name, times)).collect();
-            FullLocksAnswer::new(locks, more, view.machine.revision().get())
+            LocksAnswer::new(locks, more, view.machine.revision().get())
         })
     };
     Ok(in_turn(&account, encode).await)

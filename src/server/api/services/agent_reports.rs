@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorumd_base::{AgentName, Feature, Priority, Span, limits};
 use quorumd_client::messages::{
-    CandidateState, EndReason, FullReport, PastHolder, Remark, ServiceId, ServiceReport,
+    CandidateState, EndReason, PastHolder, Remark, ServiceId, ServiceReport,
 };
 use quorumd_engine::state::{Condition, Operation, Record};
 
@@ -179,8 +179,7 @@ pub(super) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     if let Some((id, timeout)) = permitted(context, &request)?
         && let Some(record) = OwnRecord::of(context, &id, timeout)
     {
-        let full: FullReport = body::json(request.body, max).await?;
-        record.report(confined(full.report)).await?;
+        record.report(confined(body::json(request.body, max).await?)).await?;
     } else {
         body::read(request.body, max, "the request").await?;
     }
@@ -223,11 +222,15 @@ fn permitted(
     Ok(Some((id, request.params(&[])?.timeout()?)))
 }
 
-/// Shortens the texts, and drops what would refer to other services or to virtual IPs.
+/// Shortens the texts, and drops what would refer to other services, virtual IPs or service files.
 fn confined(mut report: ServiceReport) -> ServiceReport {
     let of_failure = report.failure.iter_mut().map(|failure| &mut failure.detail);
     for text in of_failure.chain([&mut report.detail]) {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
     }
-    ServiceReport { conflict: None, follows: None, ..report }
+    report.conflict = None;
+    report.follows = None;
+    report.file = None;
+    report.needed_ttl = None;
+    report
 }

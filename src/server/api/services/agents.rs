@@ -38,7 +38,6 @@ fn report_in(record: &Record, entry: &Entry) -> Option<HostReport> {
         host,
         revision,
         report,
-        file: None,
     })
 }
 

@@ -31,7 +31,8 @@ pub(super) struct Discrepancy {
 impl<'a> Files<'a> {
     pub(super) fn of(entry: &'a Entry, hosts: &Hosts) -> Self {
         let of_members = entry.reports.iter().filter(|it| hosts.members.contains(&it.host));
-        let files = of_members.filter_map(|it| Some((&*it.host, it.file.as_ref()?))).collect();
+        let files =
+            of_members.filter_map(|it| Some((&*it.host, it.report.file.as_ref()?))).collect();
         Self { entry, now_ms: hosts.now_ms, files }
     }
 

@@ -84,7 +84,7 @@ pub(crate) async fn unlist_if_last(
     };
 
     let report = report_of(&node.view().machine, &status.name, id);
-    if has_candidates() || report.is_none_or(|full| !full.report.is_of_application()) {
+    if has_candidates() || report.is_none_or(|report| !report.is_of_application()) {
         return Ok(());
     }
     node.submit(super::delete(&status.name, id), None, timeout).await?;
@@ -106,7 +106,7 @@ pub(crate) fn report_step_end(
     left: Span,
 ) -> Option<Operation> {
     let record = machine.get(&report_key(host, id), None).ok()??;
-    let report: ServiceReport = serde_json::from_slice(&record.value).ok()?;
+    let mut report: ServiceReport = serde_json::from_slice(&record.value).ok()?;
     let end_ms = millis_since_1970(SystemTime::now()) + left.as_millis();
 
     let error_ms = report.overdue_at_ms.unwrap_or_default().abs_diff(end_ms);
@@ -114,8 +114,8 @@ pub(crate) fn report_step_end(
         return None;
     }
 
+    report.overdue_at_ms = Some(end_ms);
     // The condition keeps this from restoring a report that a `DELETE` has just removed.
-    let report = ServiceReport { overdue_at_ms: Some(end_ms), ..report };
     Some(super::put(host, id, report, Condition::ModRevision(record.mod_revision)))
 }
 
@@ -163,13 +163,8 @@ pub(super) fn describe_leader(
 
 /// Returns the report of a host whose candidates wait.
 pub(super) fn standby_report() -> ServiceReport {
-    ServiceReport {
-        state: CandidateState::Standby,
-        since_ms: millis_since_1970(SystemTime::now()),
-        detail: ServiceReport::APPLICATION.to_owned(),
-        failure: None,
-        conflict: None,
-        follows: None,
-        overdue_at_ms: None,
-    }
+    let mut report =
+        ServiceReport::new(CandidateState::Standby, millis_since_1970(SystemTime::now()));
+    ServiceReport::APPLICATION.clone_into(&mut report.detail);
+    report
 }

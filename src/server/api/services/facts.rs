@@ -9,8 +9,7 @@ use quorumd_base::{
     Stage, Token,
 };
 use quorumd_client::messages::{
-    CandidateState, Drained, FileReport, FullReport, Move, PastHolder, Place, Remark, ServiceId,
-    ServiceKind, ServiceReport,
+    CandidateState, Drained, Move, PastHolder, Place, Remark, ServiceId, ServiceKind, ServiceReport,
 };
 use quorumd_engine::replica::{PromiseState, View};
 use quorumd_engine::state::{
@@ -78,7 +77,6 @@ pub(super) struct HostReport {
     /// Orders the reports of different hosts, whose clocks may differ.
     pub(super) revision: u64,
     pub(super) report: ServiceReport,
-    pub(super) file: Option<FileReport>,
 }
 
 impl Entry {
@@ -246,7 +244,7 @@ impl Entry {
                 let obstacle = applications::obstacle(machine, &host, &self.id);
                 let mut report = applications::standby_report();
                 applications::describe_leader(&mut report, lease, obstacle.as_deref(), machine);
-                self.reports.push(HostReport { host, revision: 0, report, file: None });
+                self.reports.push(HostReport { host, revision: 0, report });
             }
         } else if is_candidate {
             // The step outlasts the membership, and the standbys must wait for it.
@@ -254,7 +252,7 @@ impl Entry {
             let mut report = applications::standby_report();
             applications::describe_leader(&mut report, lease, Some(&host), machine);
             self.holders.push((host.clone(), None));
-            self.reports.push(HostReport { host, revision: 0, report, file: None });
+            self.reports.push(HostReport { host, revision: 0, report });
         }
     }
 }
@@ -300,7 +298,11 @@ pub(super) fn report_key(host: &str, id: &ServiceId) -> Bytes {
     format!("{SERVICE_REPORT_PREFIX}{host}/{id}").into()
 }
 
-pub(super) fn report_of(machine: &StateMachine, host: &str, id: &ServiceId) -> Option<FullReport> {
+pub(super) fn report_of(
+    machine: &StateMachine,
+    host: &str,
+    id: &ServiceId,
+) -> Option<ServiceReport> {
     serde_json::from_slice(&machine.get(&report_key(host, id), None).ok()??.value).ok()
 }
 
@@ -332,8 +334,8 @@ fn parse(record: &Record) -> Option<(ServiceId, HostReport)> {
     let (host, id) =
         key.split_once('/').filter(|(host, _)| AgentName::parse_rule(host).is_none())?;
     let revision = record.mod_revision.get();
-    let FullReport { report, file, .. } = serde_json::from_slice(&record.value).ok()?;
-    Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report, file }))
+    let report = serde_json::from_slice(&record.value).ok()?;
+    Some((ServiceId::parse(id)?, HostReport { host: host.to_owned(), revision, report }))
 }
 
 fn value(machine: &StateMachine, key: &str) -> Option<Bytes> {

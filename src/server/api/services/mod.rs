@@ -27,8 +27,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
 use quorumd_client::messages::{
-    CandidateState, FullReport, FullReportAnswer, ReportAnswer, ServiceId, ServiceKind,
-    ServiceView, ServicesAnswer,
+    CandidateState, ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServiceView,
+    ServicesAnswer,
 };
 use quorumd_engine::state::{Condition, Operation, QueueKind, QueueName, Selection};
 
@@ -130,15 +130,11 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
     }
 
     let (id, timeout) = permitted_report(context, &request)?;
-    let mut full: FullReport = body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
-    // An older member would ignore the whole report.
-    if !Feature::FullReports.is_in(context.node.view().machine.format()) {
-        full = full.report.into();
-    }
+    let report: ServiceReport = body::json(request.body, limits::SERVICE_REPORT_BYTES_MAX).await?;
 
-    let is_following = full.report.state == CandidateState::Following;
-    let lacks_work = full.file.as_ref().is_some_and(|file| !file.has_work);
-    let hosts = store_report(context, request.caller.uid, &id, full, timeout).await?;
+    let is_following = report.state == CandidateState::Following;
+    let lacks_work = report.file.as_ref().is_some_and(|file| !file.has_work);
+    let hosts = store_report(context, request.caller.uid, &id, report, timeout).await?;
 
     // A host that is behind would not see its marker, and counts as unfit anyway.
     if is_following
@@ -148,10 +144,11 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
         standby::mark(&context.node, &election, standby::FOLLOWER_TTL, timeout).await;
     }
 
-    let others_have_work =
-        if lacks_work { facts::others_have_work(&context.node, &id) } else { None };
-    let delay_ms = renewal_delay_ms(&context.node);
-    let response = FullReportAnswer::new(ReportAnswer { hosts }, others_have_work, delay_ms);
+    let mut response = ReportAnswer::new(hosts);
+    if lacks_work {
+        response.others_have_work = facts::others_have_work(&context.node, &id);
+    }
+    response.renewal_delay_ms = renewal_delay_ms(&context.node);
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
 }
 
@@ -171,24 +168,24 @@ async fn store_report(
     context: &Context,
     uid: u32,
     id: &ServiceId,
-    mut full: FullReport,
+    mut report: ServiceReport,
     timeout: Span,
 ) -> Result<Vec<String>, ApiError> {
     let host = context.node.status().name.clone();
     let before = report_of(&context.node.view().machine, &host, id);
-    let group = Group::of(id.kind, &full.report);
+    let group = Group::of(id.kind, &report);
 
-    match before.filter(|before| Group::of(id.kind, &before.report) == group) {
+    match before.filter(|before| Group::of(id.kind, &before) == group) {
         Some(before) => {
-            full.report.failure = full.report.failure.or(before.report.failure.clone());
+            report.failure = report.failure.or(before.failure.clone());
             // A crash or a reboot does not begin a new rollout.
-            if let (Some(file), Some(earlier)) = (&mut full.file, &before.file)
+            if let (Some(file), Some(earlier)) = (&mut report.file, &before.file)
                 && file.settings == earlier.settings
             {
                 file.since_ms = earlier.since_ms;
             }
             // A host that is behind does not know its latest report.
-            if full == before && context.node.status().replica.why_behind().is_none() {
+            if report == before && context.node.status().replica.why_behind().is_none() {
                 return Ok(Vec::new());
             }
         }
@@ -198,7 +195,7 @@ async fn store_report(
             }
         }
     }
-    write(context, uid, put(&host, id, full, Condition::None), timeout).await?;
+    write(context, uid, put(&host, id, report, Condition::None), timeout).await?;
     Ok(vec![host])
 }
 
@@ -214,7 +211,7 @@ pub(super) async fn delete_report(context: &Context, request: ApiRequest) -> Api
     write(context, request.caller.uid, delete(&host, &id), timeout).await?;
     if let Some(before) = before {
         departed::record(&context.node, &host, &id, timeout).await;
-        if before.report.state == CandidateState::Following
+        if before.state == CandidateState::Following
             && let Some(election) = standby::election_of(&id)
         {
             standby::unmark(&context.node, &election, timeout).await;
@@ -281,13 +278,7 @@ fn permitted_report(
     Ok((id, timeout))
 }
 
-fn put(
-    host: &str,
-    id: &ServiceId,
-    report: impl Into<FullReport>,
-    condition: Condition,
-) -> Operation {
-    let report: FullReport = report.into();
+fn put(host: &str, id: &ServiceId, report: ServiceReport, condition: Condition) -> Operation {
     let value = serde_json::to_vec(&report).expect("the types of the API can be serialized").into();
     Operation::Put { key: report_key(host, id), value, lease: None, condition }
 }
@@ -303,5 +294,5 @@ fn changed(
     context: &Context,
     hosts: Vec<String>,
 ) -> http::Response<crate::sidecar::http::stream::Body> {
-    json(StatusCode::OK, &ReportAnswer { hosts }, StoreVersion::of(&context.node.view()))
+    json(StatusCode::OK, &ReportAnswer::new(hosts), StoreVersion::of(&context.node.view()))
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd_base::{SERVICE_REPORT_PREFIX, limits};
-use quorumd_client::messages::{FullReport, ServiceId, ServiceKind, ServiceReport};
+use quorumd_client::messages::{ServiceId, ServiceKind, ServiceReport};
 use quorumd_engine::state::{Cause, Record, Selection, StateMachine};
 
 use super::facts::report_key;
@@ -122,8 +122,8 @@ fn stored_group(id: &[u8], value: &[u8]) -> Option<Group> {
     if kind != ServiceKind::Election {
         return Some(Group::Supervised(kind));
     }
-    let full: FullReport = serde_json::from_slice(value).ok()?;
-    Some(Group::of(kind, &full.report))
+    let report: ServiceReport = serde_json::from_slice(value).ok()?;
+    Some(Group::of(kind, &report))
 }
 
 #[cfg(test)]

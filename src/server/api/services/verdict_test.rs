@@ -24,29 +24,26 @@ fn judged(id: &str, reports: &str) -> ServiceView {
         let host_if = |mark| words.contains(&mark).then(|| host.to_owned());
         let since_ms = NOW_MS - if words.contains(&"old") { 3_600_000 } else { 1_000 };
         let since_ms = since_ms + if words.contains(&"future") { 86_400_000 } else { 0 };
-        let report = ServiceReport {
-            state: serde_json::from_value(words[0].into()).unwrap(),
-            since_ms,
-            detail: match words.last() {
-                Some(&"stuck") => "cannot stop: why".to_owned(),
-                Some(&"broken") => "not working: why".to_owned(),
-                Some(&"application") => ServiceReport::APPLICATION.to_owned(),
-                _ => "why".to_owned(),
-            },
-            failure: host_if("failed")
-                .map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail }),
-            conflict: host_if("conflict"),
-            follows: None,
-            overdue_at_ms: host_if("late").map(|_| NOW_MS - 1),
+        let mut report =
+            ServiceReport::new(serde_json::from_value(words[0].into()).unwrap(), since_ms);
+        report.detail = match words.last() {
+            Some(&"stuck") => "cannot stop: why".to_owned(),
+            Some(&"broken") => "not working: why".to_owned(),
+            Some(&"application") => ServiceReport::APPLICATION.to_owned(),
+            _ => "why".to_owned(),
         };
-        let file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| {
+        report.failure =
+            host_if("failed").map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail });
+        report.conflict = host_if("conflict");
+        report.overdue_at_ms = host_if("late").map(|_| NOW_MS - 1);
+        report.file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| {
             let settings = [("units".to_owned(), units.to_owned())].into();
             let mut file = FileReport::new(settings, since_ms, !units.is_empty());
             file.edit = host_if("edited").map(|detail| ServiceFailure { at_ms: since_ms, detail });
             file
         });
         if !words.contains(&"silent") {
-            entry.reports.push(HostReport { host: host.to_owned(), revision, report, file });
+            entry.reports.push(HostReport { host: host.to_owned(), revision, report });
         }
 
         let held_ms = if words.contains(&"new") { NOW_MS } else { since_ms };

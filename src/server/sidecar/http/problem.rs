@@ -6,11 +6,10 @@
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
 use quorumd_base::{Revision, limits};
-use quorumd_client::messages::{Applied, Code, MaybeTimed, Place, Problem, write_json_line};
+use quorumd_client::messages::{Applied, Code, Place, Problem, write_json_line};
 use quorumd_engine::replica::{Removal, RequestError, UnavailableReason};
 use quorumd_engine::state::{Limit, Outcome, QueryError, Refusal};
 use quorumd_engine::watch::WatchError;
-use serde::Serialize;
 
 use super::response::{StoreVersion, stamp};
 use super::stream::Body;
@@ -29,15 +28,6 @@ struct Inner {
     problem: Problem,
     allow: Option<HeaderValue>,
     stamp: Option<StoreVersion>,
-}
-
-/// The body of an error response. `holders` replaces the field of `problem`.
-#[derive(Serialize)]
-struct Document {
-    #[serde(flatten)]
-    problem: Problem,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    holders: Option<Vec<MaybeTimed<Place>>>,
 }
 
 /// Seconds after which the caller may repeat a request that was refused temporarily.
@@ -311,22 +301,18 @@ impl ApiError {
 
     /// Returns the whole HTTP response.
     pub fn into_response(self) -> Response<Body> {
-        self.into_response_with(MaybeTimed::from)
+        self.into_response_with(|holder| holder)
     }
 
     /// Returns the whole HTTP response, in which `describe` completes each holder.
-    pub fn into_response_with(
-        self,
-        describe: impl Fn(Place) -> MaybeTimed<Place>,
-    ) -> Response<Body> {
+    pub fn into_response_with(self, describe: impl Fn(Place) -> Place) -> Response<Body> {
         let Inner { mut problem, allow, stamp: store_version } = *self.0;
         let status = problem.status;
         let (.., name) = describe_code(problem.code);
         problem.type_uri = Some(format!("/problems/{name}"));
-        let holders = problem.holders.take().map(|all| all.into_iter().map(describe).collect());
+        problem.holders = problem.holders.map(|all| all.into_iter().map(describe).collect());
         let mut text = Vec::new();
-        write_json_line(&mut text, &Document { problem, holders })
-            .expect("a problem has only plain fields");
+        write_json_line(&mut text, &problem).expect("a problem has only plain fields");
         let mut response = Response::new(Body::full(text));
         *response.status_mut() =
             StatusCode::from_u16(status).expect("`row` returns valid statuses");
