@@ -2872,6 +2872,7 @@ components:
     FileReport:
       description: "The file with which a supervisor has started."
       properties:
+        address: {"description":"The first virtual IP of the file, such as `10.0.0.100/24 dev eth0`.","type":["string","null"]}
         edit: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"Since when and how the file on disk differs from the one that the supervisor runs."}
         has_work: {"description":"True if the file has units or addresses.","type":"boolean"}
         settings: {"additionalProperties":{"type":"string"},"description":"A text for each setting that must be the same on all hosts.","type":"object"}
@@ -3615,6 +3616,7 @@ components:
     ServiceView:
       description: "A service, a virtual IP, a job, a set of rendered files, or the nightly backup."
       properties:
+        address: {"description":"Its first virtual IP, such as `10.0.0.100/24 dev eth0`. If its host has reported no interface, these are all its IPs, separated by commas. Missing if it has none.","type":["string","null"]}
         candidates: {"description":"All hosts that are set up to run it.","items":{"$ref":"#/components/schemas/CandidateView"},"type":"array"}
         history: {"description":"The hosts that ran it before, the newest first.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
         hosts: {"description":"The hosts on which it runs. For a job: the host of its last run.","items":{"type":"string"},"type":"array"}

@@ -82,6 +82,9 @@ pub struct FileReport {
     pub since_ms: u64,
     /// True if the file has units or addresses.
     pub has_work: bool,
+    /// The first virtual IP of the file, such as `10.0.0.100/24 dev eth0`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
     /// Since when and how the file on disk differs from the one that the supervisor runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edit: Option<ServiceFailure>,
@@ -118,6 +121,6 @@ impl FileReport {
 
     #[doc(hidden)]
     pub fn new(settings: BTreeMap<String, String>, since_ms: u64, has_work: bool) -> Self {
-        Self { settings, since_ms, has_work, edit: None }
+        Self { settings, since_ms, has_work, address: None, edit: None }
     }
 }

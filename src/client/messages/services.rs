@@ -35,6 +35,10 @@ pub struct ServiceView {
     pub since_ms: Option<u64>,
     /// The hosts that can take it over, the next one first.
     pub standbys: Vec<String>,
+    /// Its first virtual IP, such as `10.0.0.100/24 dev eth0`. If its host has reported no
+    /// interface, these are all its IPs, separated by commas. Missing if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
     /// What an operator must attend to. Null if all is well.
     pub problem: Option<ServiceProblem>,
     /// What is unusual but intended, such as a pause or a drained standby.

@@ -14,8 +14,8 @@ use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use super::address::{Location, locations, locations_table};
 use super::members::members_table;
+use super::services::addresses::{Location, locations, locations_table};
 use super::services::list::{OUT_OF_DATE, services_table};
 use crate::output::table;
 use crate::session::Session;
@@ -41,11 +41,11 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     }
 
     let local = ReadOptions::local();
-    let (addresses, paused, all) =
-        tokio::join!(locations(client), Paused::all(client), client.services(&local));
+    let (paused, all) = tokio::join!(Paused::all(client), client.services(&local));
     let services_page = all.as_ref().ok().and_then(services_table);
     // Without a leader, the addresses may have left these hosts long ago.
-    let addresses = addresses.ok().filter(|_| node.leader.is_some());
+    let addresses =
+        all.as_ref().ok().filter(|_| node.leader.is_some()).map(|all| locations(&all.services));
     let addresses_page = addresses.as_deref().and_then(locations_table);
     let has_tables = services_page.is_some() || addresses_page.is_some();
     let warning = (has_tables && (is_outdated(&node) || node.leader.is_none()))

@@ -20,7 +20,6 @@ use super::own_records::describe;
 use crate::commands::entries::NO_COMMAND;
 use crate::commands::history::agent_rule;
 use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
-use crate::session::ADDRESS_PREFIX;
 
 /// Maximum number of events that are remembered.
 const EVENTS_MAX: usize = 50;
@@ -214,10 +213,12 @@ impl Observations {
             });
         }
         for election in elections.iter().flat_map(|response| &response.elections) {
-            let address = election.name.strip_prefix(ADDRESS_PREFIX.as_bytes());
-            let (kind, name) = address.map_or(("election", &*election.name), |it| ("address", it));
-            let row = self.queue(kind, name, election.leader.as_slice(), &mut holders, clock);
-            overview.queues.push(QueueRow { waiting: election.candidates.len(), ..row });
+            let leader = election.leader.as_slice();
+            let row = self.queue("election", &election.name, leader, &mut holders, clock);
+            let row = QueueRow { waiting: election.candidates.len(), ..row };
+            let address = address_row(&row, &election.name, services);
+            overview.queues.push(row);
+            overview.queues.extend(address);
         }
         self.replace_holders(holders, now);
 
@@ -266,9 +267,7 @@ impl Observations {
             let held_for =
                 held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
 
-            // The value of a virtual IP's election is the address, which is never hidden.
             let value = place.value.as_deref();
-            let public_value = if kind == "address" { value } else { None };
             let end = timed.map(|timed| countdown(timed, now_ms));
             rows.push(HolderRow {
                 owner,
@@ -276,7 +275,7 @@ impl Observations {
                 token: place.token,
                 held_for,
                 info: info(place, end.clone(), value),
-                info_without_value: info(place, end, public_value),
+                info_without_value: info(place, end, None),
             });
         }
         QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
@@ -440,6 +439,22 @@ pub(crate) fn age(time: Duration) -> String {
         secs @ ..86_400 => format!("{}h", secs / 3_600),
         secs => format!("{}d", secs / 86_400),
     }
+}
+
+/// Returns the row of a virtual IP, if `row` shows the election of a service that has one.
+fn address_row(row: &QueueRow, election: &[u8], services: &[ServiceView]) -> Option<QueueRow> {
+    let mut with_address = services.iter().filter(|service| service.address.is_some());
+    let service = with_address.find(|service| service.id().to_string().as_bytes() == election)?;
+    let address = preview(service.address.as_ref()?.as_bytes(), PREVIEW_CHARS_MAX);
+
+    let name = preview(service.name.as_bytes(), PREVIEW_CHARS_MAX);
+    let mut row = QueueRow { kind: "address", name, ..row.clone() };
+    for holder in &mut row.holders {
+        // Unlike a value, an address is never hidden.
+        holder.info.clone_from(&address);
+        holder.info_without_value.clone_from(&address);
+    }
+    Some(row)
 }
 
 /// Formats the first `chars_max` characters of a text on one line.

@@ -29,7 +29,9 @@ pub(super) async fn report_file(
     listing: &Listing,
 ) -> Option<watch::Receiver<Option<String>>> {
     let since_ms = millis_since_1970(SystemTime::now());
-    let file = FileReport::new(shared_settings(options), since_ms, options.has_work());
+    let mut file = FileReport::new(shared_settings(options), since_ms, options.has_work());
+    let interface = options.interface.as_deref().unwrap_or_default();
+    file.address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
     listing.set_file(file.clone());
 
     // A pipe can be read only once. The thread keeps a hung disk from delaying renewals.

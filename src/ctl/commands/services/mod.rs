@@ -1,6 +1,7 @@
 //! The commands about services: `service` runs one, `services` lists all, and `move`, `drain` and
 //! `undrain` decide where they run. `unmanage` leaves one to an operator.
 
+pub(crate) mod addresses;
 pub(crate) mod drain;
 mod handover;
 pub(crate) mod list;

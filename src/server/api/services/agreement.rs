@@ -42,6 +42,19 @@ impl<'a> Files<'a> {
             && self.files.values().any(|file| file.has_work)
     }
 
+    /// Returns the virtual IP in the file of the holder, or without a holder in that of any host.
+    pub(super) fn address(&self) -> Option<String> {
+        let of_holder = self.files.iter().find(|(host, _)| self.entry.is_held_by(host));
+        let (_, file) = of_holder.or(self.files.first_key_value())?;
+        if file.address.is_some() {
+            return file.address.clone();
+        }
+
+        // A report from 0.7.0 has the IPs only among its settings.
+        let ips = file.settings.get("addresses")?.trim_matches(['[', ']']);
+        (!ips.is_empty()).then(|| ips.to_owned())
+    }
+
     /// Sums up all differences and edits, those that are problems first.
     pub(super) fn discrepancy(&self) -> Option<Discrepancy> {
         let names: BTreeSet<&String> =

@@ -45,6 +45,7 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         note: entry.pause.as_ref().map(|pause| format!("paused {pause}")),
         candidates: entry.reports.iter().map(as_reported).collect(),
         history: Vec::new(),
+        address: Files::of(&entry, hosts).address(),
     };
 
     match entry.id.kind {
