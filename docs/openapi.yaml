@@ -3555,9 +3555,9 @@ components:
         How an entry of the list is set up.
 
         - `service`: With a service file.
-        - `address`: With an address file.
-        - `election`: With `quorumctl elect`, `quorumd-elect@` or `POST /v1/lead`.
-        - `lock`: With `quorumctl lock` or `quorumd-lock@`.
+        - `address`: With an address file. Only reports from before 0.8.0 have this kind.
+        - `election`: With `quorumctl elect` or `POST /v1/lead`.
+        - `lock`: With `quorumctl lock`.
         - `job`: With `quorumctl once` or `quorumd-once@`.
         - `backup`: With `quorumd-backup.timer`.
         - `files`: With `quorumctl files`.
@@ -3589,7 +3589,7 @@ components:
         conflict: {"description":"Describes another machine that answers for a virtual IP of the service.","type":["string","null"]}
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
-        file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file or address file that the supervisor runs. Ignored before format 4."}
+        file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file that the supervisor runs. Ignored before format 4."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
         needed_ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The time to live that the service needs on this host, if its own is too short for the `renewal_delay_ms` of the last response. Ignored before format 4."}
         overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","minimum":0,"type":["integer","null"]}

@@ -143,28 +143,6 @@ impl Client {
         self.json(&call.json(request)?).await
     }
 
-    /// Enters the queue of a lock until the lease of the request ends, and does not wait.
-    #[doc(hidden)]
-    pub async fn lock_detached(
-        &self,
-        name: &[u8],
-        request: &AcquireRequest,
-    ) -> Result<HeldAnswer, Error> {
-        let call = Call::new(Method::POST, "/v1/locks/").name(name);
-        self.json(&call.query_if("detach", true).json(request)?).await
-    }
-
-    /// Does the same for an election.
-    #[doc(hidden)]
-    pub async fn campaign_detached(
-        &self,
-        name: &[u8],
-        request: &CampaignRequest,
-    ) -> Result<HeldAnswer, Error> {
-        let call = Call::new(Method::POST, "/v1/elections/").name(name);
-        self.json(&call.query_if("detach", true).json(request)?).await
-    }
-
     /// Returns a lease with its keys. Only the node that keeps the lease alive knows how long it is
     /// valid.
     pub async fn lease(

@@ -19,7 +19,6 @@ use quorumd_support::terminal::print_note;
 
 use super::VERSION;
 use super::commands::access::AccessCommand;
-use super::commands::address::Address;
 use super::commands::agents::Agents;
 use super::commands::backup::BackupCommand;
 use super::commands::barrier::Barrier;
@@ -94,7 +93,7 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
         &["get", "put", "delete", "list", "watch", "txn", "files", "export", "import"],
     ),
     ("See and undo changes", &["log", "undo", "forget"]),
-    ("Run a service or job on exactly one host", &["service", "once", "address"]),
+    ("Run a service or job on exactly one host", &["service", "once"]),
     (
         "See and change where it runs",
         &[
@@ -118,8 +117,6 @@ pub(super) enum Command {
     /// Show the access rules of this host, and check what they allow
     #[command(subcommand)]
     Access(AccessCommand),
-    /// Keep a virtual IP on one host; --list only shows which host has it
-    Address(Address),
     /// List the connected agents, and when each key was last used
     Agents(Agents),
     /// Back up all keys to a file, or restore them
@@ -397,7 +394,6 @@ impl CommandLine {
             Command::Access(access) => {
                 access.run(session).await.map_err(Failure::into_read_failure)
             }
-            Command::Address(address) => address.run(session).await,
             Command::Agents(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Backup(command) => command.run(session).await,
             Command::Barrier(barrier) => barrier.run(session).await,

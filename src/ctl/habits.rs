@@ -52,6 +52,7 @@ const COMMANDS: &[Habit] = &[
     ("quorumctl", "operator leave force-leave", Advice("use `quorumctl members`")),
     ("quorumctl", "join", Advice("use `quorumctl token create`, then `quorumd join`")),
     ("quorumctl", "lead leader", Advice(LEAD)),
+    ("quorumctl", "address", Advice(ADDRESS)),
     ("quorumctl", "unlock", Advice("use `quorumctl lock NAME --release TOKEN`")),
 ];
 
@@ -76,6 +77,7 @@ const OPTIONS: &[Habit] = &[
     ("", "w write-out format", Same("--output")),
     ("", "json", Same("--output=json")),
     ("lock", "E conflict-exit-code", Advice("the exit status is 4 if the lock is not free")),
+    ("lock elect", "unit as-unit pause notes", Advice(UNIT)),
     ("lock", "u unlock", Advice("use --release TOKEN")),
     ("get", "print-value-only", Advice("`quorumctl get KEY` prints only the value")),
     ("get list", "keys", Advice("use `quorumctl list PREFIX --keys-only`")),
@@ -95,6 +97,11 @@ const OPTIONS: &[Habit] = &[
 
 const LEAD: &str = "use `quorumctl elect NAME -- COMMAND`, or in a program POST \
                     /v1/lead/NAME?for=5s; `quorumctl status` shows the Raft leader";
+const ADDRESS: &str = "move the address file to /etc/quorumd/services, and replace \
+                       quorumd-address@NAME with quorumd-service@NAME; `quorumctl status` shows \
+                       which host has a virtual IP";
+const UNIT: &str = "list the unit in a service file, and replace quorumd-elect@ or quorumd-lock@ \
+                    with quorumd-service@NAME; or run its program with --restart -- COMMAND";
 const FROM_FILE: &str = "to store a file, use `quorumctl put KEY - < FILE`";
 
 /// Returns the line in the words of `definition`, or advice. What it does not know stays as it is.

@@ -29,10 +29,8 @@ impl MembersOnly {
     /// Returns `None` if the command works behind an agent, or needs no daemon.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         match command {
-            Command::Address(address) if address.check => None,
-            Command::Service(service) if service.check || service.units => None,
-            Command::Address(address) if address.list => Some(Self::Administration),
-            Command::Address(_) | Command::Service(_) => Some(Self::Services),
+            Command::Service(service) if service.check => None,
+            Command::Service(_) => Some(Self::Services),
             // The package runs this on every host.
             Command::Reboot(RebootCommand::Upgrade(_)) => None,
             Command::Reboot(_) => Some(Self::Reboots),

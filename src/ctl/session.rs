@@ -8,9 +8,6 @@ use quorumd_supervisor::OwnProgram;
 
 use super::output::Output;
 
-/// The election of an address has its name after this prefix.
-pub(crate) const ADDRESS_PREFIX: &str = "address/";
-
 /// The client and the options that all commands use.
 pub(crate) struct Session {
     pub(crate) client: Client,

@@ -61,5 +61,5 @@ pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub use service::health::{Health, Verdict};
 pub use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};
-pub use unit::lifecycle::{CheckPolicy, CleanEnd, Lifecycle, UnitCondition, UnitStep};
+pub use unit::lifecycle::{CheckPolicy, Lifecycle, UnitCondition, UnitStep};
 pub use unit::state::UnitState;

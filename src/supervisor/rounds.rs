@@ -259,12 +259,6 @@ impl<T: Task> Round<'_, '_, T> {
                 let survey = candidate.survey(client, self.held_lease());
                 return Ok(self.attempt(survey).await?.map_or(Input::Declined, Input::Surveyed));
             }
-            Step::Claim => {
-                let claim = candidate.claim(client, self.held_lease());
-                if self.attempt(claim).await? != Some(true) {
-                    return Ok(Input::Declined);
-                }
-            }
             Step::Start => return self.start(),
             Step::Release(cause) => self.release(cause).await,
             Step::List(state, detail) => self.runner.listing.set(state, &detail),

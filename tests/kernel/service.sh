@@ -25,11 +25,11 @@ await_running() {
     await_writes
 }
 
-# add_standby [elect|lock NAME]: queues a candidate on `outside`. When its turn comes, it records
+# add_standby: queues a candidate on `outside`. When its turn comes, it records
 # the state of vm1 and of the disk, which is what the next host would find. It never writes.
 add_standby() {
     rm -f "$RUN"/takeover*
-    "$PROGRAMS/quorumctl" --socket "$VOTER/socket" "${1:-elect}" "${2:-service/db}" --ttl 60s -- sh -ec '
+    "$PROGRAMS/quorumctl" --socket "$VOTER/socket" elect service/db --ttl 60s -- sh -ec '
         cd "$0"
         cp vm1/qmp.out takeover.qmp
         cp disk takeover.disk

@@ -32,7 +32,7 @@ pub struct ServiceReport {
     /// ends, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overdue_at_ms: Option<u64>,
-    /// The service file or address file that the supervisor runs. Ignored before format 4.
+    /// The service file that the supervisor runs. Ignored before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileReport>,
     /// The time to live that the service needs on this host, if its own is too short for the

@@ -56,11 +56,11 @@ pub struct ServiceView {
 pub enum ServiceKind {
     /// With a service file.
     Service,
-    /// With an address file.
+    /// With an address file. Only reports from before 0.8.0 have this kind.
     Address,
-    /// With `quorumctl elect`, `quorumd-elect@` or `POST /v1/lead`.
+    /// With `quorumctl elect` or `POST /v1/lead`.
     Election,
-    /// With `quorumctl lock` or `quorumd-lock@`.
+    /// With `quorumctl lock`.
     Lock,
     /// With `quorumctl once` or `quorumd-once@`.
     Job,

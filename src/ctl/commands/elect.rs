@@ -48,7 +48,7 @@ pub(crate) struct Elect {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// How long the leadership lasts after this host fails [default: auto, which is 6s for a
-    /// command, 8s to 15s for a unit, otherwise 10s]
+    /// command, otherwise 10s]
     #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
     ttl: Option<Ttl>,
     /// Free-form description, visible to other users
@@ -56,21 +56,21 @@ pub(crate) struct Elect {
     info: Option<String>,
     /// Print the current leader and each new leader, without becoming a candidate
     #[arg(long, requires = "name")]
-    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command"])]
     #[arg(conflicts_with_all = ["list", "resign"])]
     pub(crate) observe: bool,
     /// List the leader and the candidates of this election, or of all elections, without becoming
     /// a candidate
     #[arg(long, conflicts_with = "resign")]
-    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command"])]
     list: bool,
     /// Show the current and previous leaders of this election, and why each leadership ended
     #[arg(long, requires = "name", conflicts_with_all = ["list", "observe", "resign", "command"])]
-    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info"])]
     history: bool,
     /// End the leadership or candidacy with this token, even another user's
     #[arg(long, value_name = "TOKEN", requires = "name")]
-    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command"])]
     resign: Option<u64>,
     /// Do not ask for confirmation of --resign
     #[arg(long, requires = "resign")]

@@ -50,23 +50,23 @@ pub(crate) struct Lock {
     #[arg(long, conflicts_with = "slots")]
     shared: bool,
     /// How long the lock stays held after this host fails [default: auto, which is 6s with
-    /// --restart, --priority or --interface, 8s to 15s for a unit, otherwise 10s]
+    /// --restart, --priority or --interface, otherwise 10s]
     #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
     ttl: Option<Ttl>,
     /// Free-form description, visible to other users
     #[arg(long)]
     info: Option<String>,
     /// List the holders and waiters of this lock, or of all locks, without acquiring it
-    #[arg(long, conflicts_with_all = ["command", "unit", "as_unit", "release"])]
+    #[arg(long, conflicts_with_all = ["command", "release"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     list: bool,
     /// Show the current and previous holders of this lock, and why each one stopped holding it
-    #[arg(long, requires = "name", conflicts_with_all = ["list", "command", "unit", "as_unit"])]
+    #[arg(long, requires = "name", conflicts_with_all = ["list", "command"])]
     #[arg(conflicts_with_all = ["release", "wait", "slots", "shared", "ttl", "info"])]
     history: bool,
     /// Release the lock that is held with this token, even another user's
     #[arg(long, value_name = "TOKEN", requires = "name")]
-    #[arg(conflicts_with_all = ["command", "unit", "as_unit"])]
+    #[arg(conflicts_with_all = ["command"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     release: Option<u64>,
     /// Do not ask for confirmation of --release

@@ -1,7 +1,6 @@
 //! The commands of `quorumctl`: each has a file or a folder with its arguments and its code.
 
 pub(super) mod access;
-pub(super) mod address;
 pub(super) mod agents;
 pub(super) mod backup;
 pub(super) mod barrier;

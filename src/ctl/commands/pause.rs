@@ -16,7 +16,7 @@ use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::timeout;
 
 use super::services::{manage, outstanding_step};
-use crate::session::{ADDRESS_PREFIX, Session, duration};
+use crate::session::{Session, duration};
 
 /// A stop that takes longer than this is explained.
 const QUIET_FOR: Duration = Duration::from_millis(500);
@@ -25,9 +25,9 @@ const QUIET_FOR: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 Examples:
   quorumctl pause nginx --reason upgrade
-  quorumctl pause address/web")]
+  quorumctl pause job/report")]
 pub(crate) struct Pause {
-    /// Name of the service, job, election or lock; address/NAME for a virtual IP
+    /// Name of the service, job, election or lock
     name: OsString,
     /// Reason for the pause, shown to other operators
     #[arg(long, value_name = "TEXT")]
@@ -68,11 +68,6 @@ impl Pause {
             }
             holder => holder?.is_some(),
         };
-        let address = Bytes::from([ADDRESS_PREFIX.as_bytes(), &name].concat());
-        if !was_held && let Ok(Some(_)) = holder(client, &[Queue::Election(address.clone())]).await
-        {
-            print_note(&format!("the address \"{}\" must be paused separately", escaped(&address)));
-        }
         if let Ok(lock) = client.lock_view(&name).await
             && lock.holders.iter().any(|holder| holder.timed.is_some())
         {

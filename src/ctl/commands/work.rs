@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args};
+use clap::Args;
 use quorumd_base::Priority;
 use quorumd_supervisor::address::interface_name;
 use quorumd_supervisor::candidate::Candidate;
@@ -14,8 +14,7 @@ use quorumd_supervisor::command::run_command;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_supervisor::fence::fencer;
 use quorumd_supervisor::policy::{Preference, Restart};
-use quorumd_supervisor::unit::group::Job;
-use quorumd_supervisor::unit::{guard_unit, run_unit, stop_supervisor};
+use quorumd_supervisor::unit::{guard_unit, stop_supervisor};
 use rustix::process::Pid;
 
 use super::hold::hold_until_interrupted;
@@ -41,8 +40,6 @@ pub(crate) struct WorkOptions {
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
     #[command(flatten)]
-    unit: UnitOptions,
-    #[command(flatten)]
     host: CandidateOptions,
 }
 
@@ -61,36 +58,14 @@ impl WorkOptions {
         request: HoldRequest,
         name: &[u8],
     ) -> Result<u8, Failure> {
-        let UnitOptions { unit, as_unit, pause, notes } = self.unit;
-        let client = &session.client;
-        if let Some(job) = unit.map(Job::Runs).or(as_unit.map(Job::Is)) {
-            run_unit(client, self.host.candidate(request, name), job, notes.notes, pause).await
-        } else if self.command.is_empty() {
+        if self.command.is_empty() {
             hold_until_interrupted(session, &request, name).await
         } else {
             let restart = if self.restart { Restart::OnFailure } else { Restart::Never };
             let candidate = self.host.candidate(request, name);
-            run_command(client, &session.own, candidate, &self.command, restart).await
+            run_command(&session.client, &session.own, candidate, &self.command, restart).await
         }
     }
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Running a systemd unit")]
-struct UnitOptions {
-    /// Systemd unit to run as the holder or leader; it is stopped before another caller can take
-    /// over
-    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait"])]
-    unit: Option<String>,
-    /// Run as this systemd unit: report readiness once the lock or leadership is acquired, and stop
-    /// the units bound to this unit before another caller can take over
-    #[arg(long, value_name = "UNIT", conflicts_with_all = ["command", "wait", "unit"])]
-    as_unit: Option<String>,
-    /// How long to yield to other hosts after the unit has stopped [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "unit")]
-    pause: Option<Duration>,
-    #[command(flatten)]
-    notes: NotesOption,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -103,7 +78,7 @@ pub(super) struct NotesOption {
 /// The options of `unit-stop`, which systemd runs as `ExecStopPost=`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-Examples (in a systemd unit that runs `quorumctl elect` or `quorumctl lock`):
+Examples (in a systemd unit that runs `quorumctl service` or `quorumctl once --unit`):
   NotifyAccess=exec
   ExecStop=-/usr/bin/quorumctl unit-stop --main $MAINPID
   ExecStopPost=/usr/bin/quorumctl unit-stop")]
@@ -138,16 +113,15 @@ impl UnitStop {
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Choosing the host")]
-#[command(group(ArgGroup::new("work").args(["command", "unit", "as_unit"])))]
 struct CandidateOptions {
     /// Priority, up to 65535; among waiting candidates, the highest goes first [default: 0]
-    #[arg(long, value_name = "N", requires = "work")]
+    #[arg(long, value_name = "N", requires = "command")]
     priority: Option<u16>,
     /// Also take over from a running candidate with a lower priority
     #[arg(long, requires = "priority")]
     preempt: bool,
     /// Be a candidate only while this network interface has a carrier
-    #[arg(long, value_name = "NAME", value_parser = interface_name, requires = "work")]
+    #[arg(long, value_name = "NAME", value_parser = interface_name, requires = "command")]
     interface: Option<String>,
 }
 

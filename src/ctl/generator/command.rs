@@ -8,7 +8,6 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorumd_client::ServiceKind;
 use quorumd_supervisor::exit::{FAILED, SUCCESS};
 use quorumd_supervisor::fence::Fence;
 use quorumd_supervisor::service::claimed::{Claims, FILES, STATES};
@@ -16,7 +15,7 @@ use quorumd_supervisor::service::file::load;
 use quorumd_support::terminal::print_note;
 
 use super::drop_ins::{Host, drop_ins};
-use super::names::{mount_table, unit_type};
+use super::names::{mount_points, unit_type};
 use super::siblings::wait_for_other_generators;
 use super::units::UnitFiles;
 
@@ -33,14 +32,11 @@ impl Generator {
     pub(crate) fn run(&self) -> u8 {
         wait_for_other_generators();
 
-        let mut host = Host { fstab: read_text(Path::new("/etc/fstab")), ..Host::default() };
+        let mut host = Host::default();
         for directory in self.unit_directories() {
             read_units(directory, &mut host.files);
         }
-        for kind in ["elect", "service"] {
-            let names = list(Path::new(&format!("/run/quorumd-{kind}")));
-            host.running.extend(names.map(|name| format!("quorumd-{kind}@{name}.service")));
-        }
+        host.running.extend(list(Path::new("/run/quorumd-service")));
         self.read_services(&mut host);
 
         let mut status = SUCCESS;
@@ -71,7 +67,7 @@ impl Generator {
     }
 
     fn read_services(&self, host: &mut Host) {
-        for name in host.supervised("service") {
+        for name in host.supervised() {
             // quorumd-service@ reloads systemd unless this copy equals the file. A former candidate
             // gets no copy, because it needs that reload to guard all its units again.
             let file = Path::new(FILES).join(format!("{name}.yaml"));
@@ -82,7 +78,7 @@ impl Generator {
             let units = Claims::new(&name).guarded_units(&file);
 
             // A supervisor keeps its fence when its file becomes invalid.
-            if !load(&file, ServiceKind::Service).is_ok_and(|(it, _)| it.fence == Fence::None) {
+            if !load(&file).is_ok_and(|(it, _)| it.fence == Fence::None) {
                 host.fenced.insert(name.clone());
             }
             host.services.insert(name, units);
@@ -90,7 +86,7 @@ impl Generator {
 
         // Without the state, this host may have been a candidate for any service. But it may also
         // be a client of the service, with a network mount or a plain directory at the same path.
-        let is_state_known = is_state_mounted(&host.fstab);
+        let is_state_known = is_state_mounted();
         for file in list(Path::new(FILES)) {
             let Some(name) = file.strip_suffix(".yaml") else { continue };
             let claims = Claims::new(name);
@@ -110,11 +106,12 @@ fn may_be_disk(files: &UnitFiles, unit: &str) -> bool {
 }
 
 /// At boot, generators run before a separate `/var` is mounted.
-fn is_state_mounted(fstab: &str) -> bool {
+fn is_state_mounted() -> bool {
+    let fstab = read_text(Path::new("/etc/fstab"));
     let mounts = read_text(Path::new("/proc/self/mounts"));
-    let is_mounted = |path: &Path| mount_table(&mounts).any(|(point, _)| Path::new(&point) == path);
-    let is_pending = mount_table(fstab)
-        .any(|(point, _)| Path::new(STATES).starts_with(&point) && !is_mounted(Path::new(&point)));
+    let is_mounted = |path: &Path| mount_points(&mounts).any(|point| Path::new(&point) == path);
+    let is_pending = mount_points(&fstab)
+        .any(|point| Path::new(STATES).starts_with(&point) && !is_mounted(Path::new(&point)));
 
     // A mount unit or ZFS needs no line in fstab.
     !is_pending && Path::new("/var/lib/systemd").exists()

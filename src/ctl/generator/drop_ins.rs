@@ -1,8 +1,8 @@
 //! Decides which units may start only on the active host, and returns the drop-ins that say so.
 //!
-//! A condition skips a start, and an assertion fails it. A failure breaks the boot that wants a
-//! mount, and the package that restarts its service. But a skipped start satisfies `Requires=`, so
-//! the units that require a skipped unit need a drop-in of their own.
+//! A condition skips a start. An assertion would fail it, which breaks the boot that wants a mount,
+//! and the package that restarts its service. But a skipped start satisfies `Requires=`, so the
+//! units that require a skipped unit need a drop-in of their own.
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -11,26 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumd_supervisor::unit::end_record;
 use quorumd_supervisor::unit::group::BOOT_TARGETS;
 
-use super::names::{instance, is_template, mount_table, mounts_for, stem, template, unit_type};
-use super::settings::Settings;
-use super::units::{Dependent, UnitFiles, Units};
+use super::names::{instance, is_template, stem, template, unit_type};
+use super::units::{UnitFiles, Units};
 
 /// How the names of the units begin without which a standby could never become the active host.
-const SUPERVISORS: [&str; 6] = [
-    "quorumd-elect@",
-    "quorumd-fence.",
-    "quorumd-lock-keeper@",
-    "quorumd-lock@",
-    "quorumd-service@",
-    "quorumd.",
-];
+const SUPERVISORS: [&str; 3] = ["quorumd-fence.", "quorumd-service@", "quorumd."];
 
 /// Everything on which the drop-ins depend.
 #[derive(Debug, Default)]
 pub(super) struct Host {
     pub(super) files: UnitFiles,
-    pub(super) fstab: String,
-    /// The supervisors that run, such as `quorumd-elect@nginx.service`.
+    /// The services whose supervisors run.
     pub(super) running: Vec<String>,
     /// The units of each service for which this host is a candidate, or has been one and still has
     /// the file.
@@ -40,15 +31,14 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Returns the instances of `quorumd-KIND@.service` that are enabled or run.
-    pub(super) fn supervised(&self, kind: &str) -> BTreeSet<String> {
-        let prefix = format!("quorumd-{kind}@");
+    /// Returns the services whose supervisors are enabled or run.
+    pub(super) fn supervised(&self) -> BTreeSet<String> {
         let enabled = self.files.links.keys().filter_map(|path| Some(path.split_once('/')?.1));
         enabled
-            .chain(self.running.iter().map(String::as_str))
-            .filter(|unit| unit.starts_with(&prefix) && unit_type(unit) == "service")
+            .filter(|unit| unit.starts_with("quorumd-service@") && unit_type(unit) == "service")
             .filter_map(instance)
             .map(str::to_owned)
+            .chain(self.running.iter().cloned())
             .collect()
     }
 }
@@ -56,20 +46,13 @@ impl Host {
 /// Returns the text of each drop-in, by its path below the generator's directory.
 pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
     let units = &Units::new(&host.files, host.services.values().flatten());
-    let mut output = Output { units, files: keeper_settings(&host.files) };
+    let mut output = Output { units, files: BTreeMap::new() };
 
-    for name in &host.supervised("elect") {
-        output.tie(&format!("{name}.service"), Owner { kind: "elect", name });
+    for (unit, removed) in leftovers(&host.files, units) {
+        output.refuse(&unit, removed);
     }
 
-    for (unit, name) in locked_units(units, &host.fstab) {
-        output.tie(&unit, Owner { kind: "lock", name });
-        for waiting in fsck_units(units, &unit).chain([unit.as_str()]) {
-            output.add(waiting, "quorumd", &format!("After=quorumd-lock@{name}.service"));
-        }
-    }
-
-    let supervised = host.supervised("service");
+    let supervised = host.supervised();
     let in_use: Vec<&String> =
         supervised.iter().filter_map(|name| host.services.get(name)).flatten().collect();
     for (name, listed) in &host.services {
@@ -92,54 +75,15 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
     output.files
 }
 
-/// An election, lock or service. Its supervisor writes to `/run/quorumd-KIND/NAME`.
-#[derive(Clone, Copy)]
-struct Owner<'a> {
-    kind: &'a str,
-    name: &'a str,
-}
-
-/// What happens to a start on a standby.
-#[derive(Clone, Copy)]
-enum Start {
-    Fails,
-    Skipped,
-}
-
 struct Output<'a> {
     units: &'a Units,
     files: BTreeMap<String, String>,
 }
 
 impl Output<'_> {
-    /// Guards a unit of an election or a lock. The units that require it fail on a standby.
-    fn tie(&mut self, unit: &str, owner: Owner<'_>) {
-        // The assertion counts if there is no condition, or if a drop-in has reset the conditions.
-        self.guard(unit, "quorumd", Start::Fails, owner);
-        if is_storage(unit) {
-            self.guard_fsck(unit, "quorumd", owner);
-            return;
-        }
-        self.guard(unit, "quorumd", Start::Skipped, owner);
-
-        for dependent in self.dependents(unit) {
-            // The lock of a template may be named after the instance.
-            let name = match instance(&dependent.required) {
-                Some(instance) => owner.name.replace("%i", instance),
-                None => owner.name.to_owned(),
-            };
-            // quorumd-elect@ takes a quorumd.conf as proof that its own service is tied.
-            let owner = Owner { name: &name, ..owner };
-            self.guard(&dependent.unit, "quorumd-required", Start::Fails, owner);
-        }
-    }
-
     /// Guards the units of a service, and all that require them directly or indirectly. None may
     /// fail, because a listed unit or `local-fs.target` could require it in turn. Returns them all.
     fn guard_service(&mut self, name: &str, listed: &[String]) -> BTreeSet<String> {
-        let owner = Owner { kind: "service", name };
-        let file = format!("quorumd-service-{name}");
-
         // A unit with RequiresMountsFor= starts the mount, and bypasses its automount.
         let automounts = listed.iter().filter(|unit| unit_type(unit) == "automount");
         let mounts = automounts.map(|unit| format!("{}.mount", stem(unit)));
@@ -150,17 +94,18 @@ impl Output<'_> {
             if !seen.insert(unit.clone()) {
                 continue;
             }
-            self.guard(&unit, &file, Start::Skipped, owner);
-            self.guard_fsck(&unit, &file, owner);
+            self.guard(&unit, name);
+            self.guard_fsck(&unit, name);
 
-            let dependents = self.dependents(&unit).into_iter().map(|dependent| dependent.unit);
+            let dependents = self.dependents(&unit).into_iter();
             pending.extend(dependents.filter(|unit| !BOOT_TARGETS.contains(&unit.as_str())));
         }
 
         // At shutdown, systemd stops the units itself.
         for (position, unit) in listed.iter().enumerate().skip(1) {
             if unit_type(unit) == "service" {
-                self.add(unit, &file, &format!("After={}", listed[..position].join(" ")));
+                let earlier = listed[..position].join(" ");
+                self.add(unit, &guard_file(name), &format!("After={earlier}"));
             }
         }
         seen
@@ -197,31 +142,37 @@ impl Output<'_> {
 
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,
     /// fsck would write to a disk that the active host has mounted.
-    fn guard_fsck(&mut self, unit: &str, file: &str, owner: Owner<'_>) {
+    fn guard_fsck(&mut self, unit: &str, service: &str) {
         for fsck in fsck_units(self.units, unit) {
-            self.guard(fsck, file, Start::Skipped, owner);
+            self.guard(fsck, service);
         }
     }
 
-    fn dependents(&self, unit: &str) -> BTreeSet<Dependent> {
+    /// Fails every start of a unit, with a reason that `systemctl status` shows.
+    fn refuse(&mut self, unit: &str, removed: &str) {
+        let line = format!(
+            "AssertPathExists=/{removed} no longer exists: replace it with a service file, and \
+             remove it from this host"
+        );
+        for refused in fsck_units(self.units, unit).chain([unit]) {
+            self.add(refused, "quorumd-leftover", &line);
+        }
+    }
+
+    fn dependents(&self, unit: &str) -> BTreeSet<String> {
         let mut dependents = self.units.dependents(unit);
-        dependents.retain(|found| !SUPERVISORS.iter().any(|own| found.unit.starts_with(own)));
+        dependents.retain(|found| !SUPERVISORS.iter().any(|own| found.starts_with(own)));
         dependents
     }
 
-    fn guard(&mut self, unit: &str, file: &str, start: Start, Owner { kind, name }: Owner<'_>) {
-        let command = match kind {
-            "service" => format!("services {name}"),
-            _ => format!("{kind} {name} --list"),
-        };
-        let key = match start {
-            Start::Fails => "AssertPathExists",
-            Start::Skipped => "ConditionPathExists",
-        };
-
-        self.add(unit, file, &format!("# Only on the active host: see \"quorumctl {command}\"."));
-        self.add(unit, file, &format!("{key}=/run/quorumd-{kind}/{name}/environment"));
-        self.add(unit, file, &format!("{key}=!/run/quorumd-{kind}/{name}/stopping"));
+    fn guard(&mut self, unit: &str, service: &str) {
+        for line in [
+            format!("# Only on the active host: see \"quorumctl services {service}\"."),
+            format!("ConditionPathExists=/run/quorumd-service/{service}/environment"),
+            format!("ConditionPathExists=!/run/quorumd-service/{service}/stopping"),
+        ] {
+            self.add(unit, &guard_file(service), &line);
+        }
     }
 
     /// Adds a line to a drop-in, unless the drop-in has that line already.
@@ -232,6 +183,28 @@ impl Output<'_> {
             text.extend([line, "\n"]);
         }
     }
+}
+
+/// Returns the units that still rely on a removed unit, each with its name. Nothing else would keep
+/// them from starting on every host, because an upgrade from the archive checks nothing.
+fn leftovers(files: &UnitFiles, units: &Units) -> Vec<(String, &'static str)> {
+    const ELECT: &str = "quorumd-elect@";
+    const LOCK: &str = "quorumd-lock@";
+
+    let enabled = files.links.keys().filter_map(|path| path.split_once('/')?.1.strip_prefix(ELECT));
+    let mut leftovers: Vec<_> = enabled.map(|unit| (unit.to_owned(), ELECT)).collect();
+
+    for (unit, settings) in &units.settings {
+        let lists = settings.values(&["After", "BindsTo", "PartOf", "Requires", "Requisite"]);
+        if !unit.starts_with("quorumd-lock") && lists.iter().any(|list| list.contains(LOCK)) {
+            leftovers.push((unit.clone(), LOCK));
+        }
+    }
+    leftovers
+}
+
+fn guard_file(service: &str) -> String {
+    format!("quorumd-service-{service}")
 }
 
 fn fsck_units<'a>(units: &'a Units, mount: &str) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -247,63 +220,4 @@ fn may_remain_after_exit(units: &Units, unit: &str) -> bool {
 
 fn is_storage(unit: &str) -> bool {
     matches!(unit_type(unit), "automount" | "mount" | "swap")
-}
-
-/// Returns the units that are bound to a lock, each with the name of the lock.
-fn locked_units<'a>(units: &'a Units, fstab: &'a str) -> BTreeSet<(String, &'a str)> {
-    let mut locked = BTreeSet::new();
-    for (unit, settings) in &units.settings {
-        if unit.starts_with("quorumd-lock-keeper@") {
-            continue;
-        }
-        // After= counts too: it asks to wait for the lock, and a skipped start would end the wait.
-        let lists = settings.values(&["After", "BindsTo", "PartOf", "Requires", "Requisite"]);
-        for name in lists.into_iter().flat_map(lock_names) {
-            locked.insert((unit.clone(), name));
-            locked.extend(triggered_unit(unit, settings).map(|triggered| (triggered, name)));
-        }
-    }
-
-    for (mount_point, options) in mount_table(fstab) {
-        if let Some(unit) = mounts_for(&mount_point).pop() {
-            locked.extend(lock_names(options).map(|name| (unit.clone(), name)));
-        }
-    }
-    locked
-}
-
-/// Returns the locks in a list of units or of mount options.
-fn lock_names(list: &str) -> impl Iterator<Item = &str> {
-    let words = list.split([' ', '\t', ',', '"', '\'', '=']);
-    let units = words.filter(|word| !is_template(word));
-    units.filter_map(|unit| unit.strip_prefix("quorumd-lock@")?.strip_suffix(".service"))
-}
-
-/// Returns the unit that a path, socket or timer starts.
-fn triggered_unit(unit: &str, settings: &Settings) -> Option<String> {
-    if !matches!(unit_type(unit), "path" | "socket" | "timer") {
-        return None;
-    }
-
-    // systemd ignores an invalid name, and a slash would lead out of the generator's directory.
-    let mut names = settings.values(&["Service", "Unit"]).into_iter();
-    let named = names.rfind(|name| !name.is_empty() && !name.contains('/'));
-    Some(named.map_or_else(|| format!("{}.service", stem(unit)), str::to_owned))
-}
-
-/// Operators edit `quorumd-lock@`, but `quorumctl` runs in `quorumd-lock-keeper@`.
-fn keeper_settings(files: &UnitFiles) -> BTreeMap<String, String> {
-    let mut copies = BTreeMap::new();
-    for (path, text) in files.texts.iter().filter(|(path, _)| path.contains(".service.d/")) {
-        let Some(rest) = path.strip_prefix("quorumd-lock@") else { continue };
-        let mut settings = Settings::default();
-        settings.read(text);
-
-        let mut copy = "[Service]\n".to_owned();
-        for (key, value) in settings.entries(&["Environment", "EnvironmentFile", "WatchdogSec"]) {
-            copy.extend([key, "=", value, "\n"]);
-        }
-        copies.insert(format!("quorumd-lock-keeper@{rest}"), copy);
-    }
-    copies
 }

@@ -1,5 +1,5 @@
-//! The systemd generator, which keeps units from starting on a host that does not hold their
-//! election or lock.
+//! The systemd generator, which keeps units from starting on a host that does not run their
+//! service.
 //!
 //! systemd runs `systemd/quorumd-generator` at boot before it starts any unit, and at each
 //! `daemon-reload`. `command.rs` reads and writes the files, and `drop_ins.rs` decides without I/O.

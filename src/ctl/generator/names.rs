@@ -97,13 +97,10 @@ pub(super) fn unescape(name: &str) -> String {
     decode(&name.replace('-', "/"), "\\x", 16)
 }
 
-/// Returns the mount point and the options of each line of a table in the format of fstab(5).
-pub(super) fn mount_table(text: &str) -> impl Iterator<Item = (String, &str)> {
-    text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
-        let mut fields = line.split_ascii_whitespace();
-        let mount_point = decode(fields.nth(1)?, "\\", 8);
-        Some((mount_point, fields.nth(1).unwrap_or_default()))
-    })
+/// Returns the mount point of each line of a table in the format of fstab(5).
+pub(super) fn mount_points(text: &str) -> impl Iterator<Item = String> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines.filter_map(|line| Some(decode(line.split_ascii_whitespace().nth(1)?, "\\", 8)))
 }
 
 /// Decodes escape sequences of four characters, such as `\x20` or `\040`.
@@ -122,4 +119,16 @@ fn decode(text: &str, marker: &str, radix: u32) -> String {
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_read_as_in_fstab() {
+        let table =
+            "/dev/a /my\\040data ext4 ro 0 0\n/dev/b\t/var\text4\n  # /dev/c /c\nincomplete";
+        assert_eq!(Vec::from_iter(mount_points(table)), ["/my data", "/var"]);
+    }
 }

@@ -22,9 +22,7 @@ pub(super) enum Command {
         #[arg(pos)]
         target: String,
     },
-    /// Appends a line to `/etc/fstab`.
-    Fstab(String),
-    /// Starts a supervisor without enabling it.
+    /// Starts the supervisor of a service without enabling it.
     Start(String),
     /// Adds a service for which the host is or has been a candidate.
     Service {
@@ -55,8 +53,7 @@ impl goldenscript::Runner for Host {
             Command::Link { path, target } => {
                 self.files.links.insert(path.clone(), target.clone());
             }
-            Command::Fstab(line) => self.fstab.extend([line, "\n"]),
-            Command::Start(unit) => self.running.push(unit.clone()),
+            Command::Start(name) => self.running.push(name.clone()),
             Command::Service { name, units } => {
                 self.services.insert(name.clone(), units.clone());
             }

@@ -42,13 +42,10 @@ impl Settings {
         self.0.push((key.to_owned(), value.to_owned()));
     }
 
-    /// Returns the settings that have one of these keys.
-    pub(super) fn entries(&self, keys: &[&str]) -> impl Iterator<Item = &(String, String)> {
-        self.0.iter().filter(|(key, _)| keys.contains(&key.as_str()))
-    }
-
+    /// Returns the values of the settings that have one of these keys.
     pub(super) fn values(&self, keys: &[&str]) -> Vec<&str> {
-        self.entries(keys).map(|(_, value)| value.as_str()).collect()
+        let entries = self.0.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        entries.map(|(_, value)| value.as_str()).collect()
     }
 
     /// Returns the units that `unit` requires if it has these settings. Most of the mounts among

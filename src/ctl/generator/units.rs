@@ -18,14 +18,6 @@ pub(super) struct UnitFiles {
     pub(super) links: BTreeMap<String, String>,
 }
 
-/// A unit that requires another one.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Dependent {
-    pub(super) unit: String,
-    /// The name by which it does so, which may be an alias or an instance of the other unit.
-    pub(super) required: String,
-}
-
 /// The units of a host.
 #[derive(Debug, Default)]
 pub(super) struct Units {
@@ -70,27 +62,24 @@ impl Units {
 
     /// Returns the units that directly require `unit`, or any instance of it if it is a template.
     /// A template in the result stands for all its instances.
-    pub(super) fn dependents(&self, unit: &str) -> BTreeSet<Dependent> {
+    pub(super) fn dependents(&self, unit: &str) -> BTreeSet<String> {
         let names = self.names(unit);
         let is_unit = |name: &String| {
             names.contains(name.as_str())
                 || template(name).is_some_and(|template| names.contains(template.as_str()))
         };
-        let matches = |name: &str, settings: &Settings| -> Vec<Dependent> {
-            let required = settings.requirements(name).into_iter().filter(is_unit);
-            required.map(|required| Dependent { unit: name.to_owned(), required }).collect()
-        };
+        let requires_unit =
+            |name: &str, settings: &Settings| settings.requirements(name).iter().any(is_unit);
         let instances = self.instances_to_try(unit);
 
         let mut dependents = BTreeSet::new();
         for (name, settings) in &self.settings {
-            let found = matches(name, settings);
-            if found.is_empty() && is_template(name) {
-                for instance in &instances {
-                    dependents.extend(matches(&with_instance(name, instance), settings));
-                }
+            if requires_unit(name, settings) {
+                dependents.insert(name.clone());
+            } else if is_template(name) {
+                let candidates = instances.iter().map(|instance| with_instance(name, instance));
+                dependents.extend(candidates.filter(|name| requires_unit(name, settings)));
             }
-            dependents.extend(found);
         }
         dependents
     }

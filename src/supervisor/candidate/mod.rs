@@ -1,12 +1,11 @@
 //! A process that wants to acquire a lock or election, and what it observes for `policy/`.
 //!
-//! Only a *service* yields: work under an election, a unit, a command with `--restart` or one of
-//! the options here, and an address. Any other command under a lock is a job that runs once.
+//! Only a *service* yields: that of a service file, a command under an election, and a command with
+//! `--restart` or one of the options here. Any other command under a lock is a job that runs once.
 
 pub(crate) mod behind;
 pub mod pause;
 pub mod queue;
-pub mod replaced;
 pub mod request;
 pub mod requirement;
 
@@ -94,19 +93,6 @@ impl Candidate {
             // A move to another host would be an obstacle.
             was_moved_here: moving.is_some(),
         })
-    }
-
-    /// Enters the replaced queues, and returns false if one has a rival. Waiting for one queue
-    /// while holding another could stop the users of both.
-    pub(crate) async fn claim(&self, client: &Client, lease: HexId) -> Result<bool, Error> {
-        for requirement in &self.requirements {
-            if let Requirement::NoRival(replaced) = requirement
-                && !replaced.claim(client, lease).await?
-            {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Waits until `lease`, under which nothing runs, should leave the queue.

@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use super::behind;
 use super::pause::{Paused, pause_key};
 use super::queue::{Queue, RETRY_PAUSE, watch_drains_until, watch_until};
-use super::replaced::Replaced;
 use crate::address::{Interface, LinkChanges, interface_with};
 use crate::policy::{Obstacle, ObstacleKind, Placement};
 
@@ -39,8 +38,6 @@ pub enum Requirement {
     NotDrained,
     /// Nobody moves this service to another host.
     NotMovedAway(ServiceId),
-    /// No older unit can get this queue before the service.
-    NoRival(Replaced),
 }
 
 /// Returns the key that exists while a service is moved.
@@ -65,11 +62,9 @@ impl Requirement {
             Self::NotPaused(_) | Self::NotMovedAway(_) => ObstacleKind::Suspended,
             Self::HeldHere(_) | Self::KeyIs { .. } => ObstacleKind::Following,
             Self::Carrier(name) if Interface::exists(name) => ObstacleKind::NoCarrier,
-            Self::AddressAbsent(_)
-            | Self::Carrier(_)
-            | Self::Current
-            | Self::Healthy(_)
-            | Self::NoRival(_) => ObstacleKind::Unfit,
+            Self::AddressAbsent(_) | Self::Carrier(_) | Self::Current | Self::Healthy(_) => {
+                ObstacleKind::Unfit
+            }
         };
         Obstacle { kind, reason: reason.to_owned() }
     }
@@ -123,7 +118,6 @@ impl Requirement {
                 }
                 None => None,
             },
-            Self::NoRival(replaced) => replaced.obstacle(client).await?,
         })
     }
 
@@ -157,7 +151,7 @@ impl Requirement {
                 let changed = verdict.wait_for(|unmet| unmet.as_deref() != known).await;
                 return changed.expect("the check runs as long as its service").clone();
             }
-            Self::HeldHere(queue) | Self::NoRival(Replaced { queue, .. }) => queue.keys(),
+            Self::HeldHere(queue) => queue.keys(),
             Self::NotDrained => return watch_drains_until(client, check).await,
             Self::NotMovedAway(id) => Target::Key(move_key(id)),
             Self::KeyIs { key, .. } => Target::Key(key.clone()),

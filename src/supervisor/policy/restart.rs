@@ -32,15 +32,11 @@ pub enum Restart {
     OnFailure,
     /// Virtual IPs: at once, unless the kernel has refused them.
     AtOnce,
-    /// A unit: after this pause, unless it has yielded.
-    After(Duration),
     /// The units of a service: after a growing pause, unless they have yielded.
     WithBackoff {
         /// How long they may run without being healthy.
         grace: Duration,
     },
-    /// Units that are bound to the supervisor's own: when systemd has restarted the supervisor.
-    BySystemd,
 }
 
 impl Restart {
@@ -48,8 +44,7 @@ impl Restart {
         match self {
             Self::Never | Self::OnFailure => COMMAND_PAUSES,
             Self::AtOnce => Backoff::new(REFUSED_PAUSE, REFUSED_PAUSE),
-            Self::After(pause) => Backoff::new(pause, pause),
-            Self::WithBackoff { .. } | Self::BySystemd => SERVICE_PAUSES,
+            Self::WithBackoff { .. } => SERVICE_PAUSES,
         }
     }
 
@@ -89,10 +84,9 @@ impl Restarts {
         match self.restart {
             Restart::Never | Restart::OnFailure => self.after_command(outcome),
             _ if outcome.signal.is_some() => vec![Step::Say(Notice::Stopped), Step::Exit(SUCCESS)],
-            Restart::BySystemd => vec![Step::Exit(HOLD_LOST)],
             Restart::AtOnce if outcome.status == SUCCESS => Vec::new(),
-            Restart::After(_) | Restart::WithBackoff { .. } if outcome.has_yielded => Vec::new(),
-            Restart::AtOnce | Restart::After(_) | Restart::WithBackoff { .. } => {
+            Restart::WithBackoff { .. } if outcome.has_yielded => Vec::new(),
+            Restart::AtOnce | Restart::WithBackoff { .. } => {
                 let pause = self.pauses.pause();
                 vec![Step::Say(Notice::Yielding(pause)), Step::Sleep(pause)]
             }
@@ -127,9 +121,7 @@ impl Restarts {
             Restart::Never => return vec![Step::Fail],
             Restart::OnFailure => return self.restart_command(message),
             Restart::AtOnce => RETRY_PAUSE,
-            Restart::After(_) | Restart::WithBackoff { .. } | Restart::BySystemd => {
-                UNITS_RETRY_PAUSE
-            }
+            Restart::WithBackoff { .. } => UNITS_RETRY_PAUSE,
         };
         vec![Step::Say(Notice::Waiting(message)), Step::Sleep(pause)]
     }

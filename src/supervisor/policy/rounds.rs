@@ -60,8 +60,6 @@ pub enum Step {
     AwaitTurn,
     /// Query the cluster, because a watch may be late. Results in `Surveyed` or `Declined`.
     Survey,
-    /// Acquire the further queues that the work needs. Results in `Declined` if one is held.
-    Claim,
     /// Start the work. Results in `Started` or `TooLate`.
     Start,
     /// Supervise the work, and stop it when the tenure says so. Results in `Ended`.
@@ -248,7 +246,7 @@ impl Rounds {
             Input::Surveyed(survey) if survey.has_obstacle || survey.is_outranked => vec![leave()],
             Input::Surveyed(survey) => {
                 self.wait.survey = survey;
-                vec![Step::Claim, list(CandidateState::Starting), Step::Start]
+                vec![list(CandidateState::Starting), Step::Start]
             }
             Input::Started => {
                 self.started_at = now;

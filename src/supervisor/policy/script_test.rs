@@ -104,7 +104,7 @@ impl Host {
             Step::Supervise(tenure) => return self.supervise(world, tenure),
             Step::Release(cause) => self.release(world, cause.take()),
             Step::List(state, detail) => self.list(world, &format!("{state}: {detail}")),
-            Step::Say(Notice::Waiting(_)) | Step::ListFailure(_) | Step::Claim => {}
+            Step::Say(Notice::Waiting(_)) | Step::ListFailure(_) => {}
             Step::Say(notice) => world.print(&self.name, &format!("says {notice:?}")),
             _ if std::mem::take(&mut self.faults.is_signalled) => return Some(Input::Signalled(0)),
             Step::Sleep(pause) => return (took >= *pause).then_some(Input::Done),
@@ -248,11 +248,9 @@ fn start(name: &str, now: BootInstant, option: impl Fn(&str) -> Option<String>) 
     let units = WorkKind::Units(Duration::from_secs(3));
     let (kind, restart, ttl) = match option("work").as_deref().unwrap_or("service") {
         "address" => (WorkKind::Address, Restart::AtOnce, "2800ms"),
-        "as_unit" => (units, Restart::BySystemd, "8s"),
         "command" => (WorkKind::Command, Restart::Never, "6s"),
         "restarted_command" => (WorkKind::Command, Restart::OnFailure, "6s"),
         "service" => (units, Restart::WithBackoff { grace: Duration::ZERO }, "8s"),
-        "unit" => (units, Restart::After(Duration::from_secs(10)), "8s"),
         other => panic!("unknown work: {other}"),
     };
     let preference = Preference {

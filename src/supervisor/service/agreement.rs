@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use quorumd_client::messages::FileReport;
-use quorumd_client::{Client, ServiceFailure, ServiceId, ServiceKind};
+use quorumd_client::{Client, ServiceFailure, ServiceId};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::watch;
 
@@ -36,10 +36,9 @@ pub(super) async fn report_file(
 
     // A pipe can be read only once. The thread keeps a hung disk from delaying renewals.
     if options.path.is_file() {
-        let kind = id.kind;
         let running = options.clone();
         let listing = listing.clone();
-        std::thread::spawn(move || report_edits(kind, &running, file, &listing));
+        std::thread::spawn(move || report_edits(&running, file, &listing));
     }
 
     if options.has_work() {
@@ -48,27 +47,22 @@ pub(super) async fn report_file(
     Some(listing.compare_file(client, id).await)
 }
 
-fn report_edits(
-    kind: ServiceKind,
-    running: &ServiceOptions,
-    mut file: FileReport,
-    listing: &Listing,
-) {
+fn report_edits(running: &ServiceOptions, mut file: FileReport, listing: &Listing) {
     loop {
         std::thread::sleep(REREAD_EVERY);
 
         // Further edits do not make the first one any younger.
         let now_ms = millis_since_1970(SystemTime::now());
         let at_ms = file.edit.as_ref().map_or(now_ms, |edit| edit.at_ms);
-        file.edit = edit(kind, running).map(|detail| ServiceFailure { at_ms, detail });
+        file.edit = edit(running).map(|detail| ServiceFailure { at_ms, detail });
         listing.set_file(file.clone());
     }
 }
 
 /// Says how the file on disk differs from `running`. Comments and layout do not count.
-fn edit(kind: ServiceKind, running: &ServiceOptions) -> Option<String> {
+fn edit(running: &ServiceOptions) -> Option<String> {
     // An error would quote the file, whose check may have a password.
-    let text = match load(&running.path, kind) {
+    let text = match load(&running.path) {
         Ok((on_disk, _)) if on_disk == *running => return None,
         Ok(_) => "was edited: restart its supervisor to apply it",
         Err(_) => "is missing or invalid, so its supervisor could not start again",
@@ -80,11 +74,8 @@ fn edit(kind: ServiceKind, running: &ServiceOptions) -> Option<String> {
 /// timings, the command of its check, its means of fencing, and the value that stands for it.
 fn shared_settings(options: &ServiceOptions) -> BTreeMap<String, String> {
     let list = |items: &[String]| format!("[{}]", items.join(", "));
-    let set = |mut items: Vec<String>| {
-        items.sort();
-        items.dedup();
-        list(&items)
-    };
+    let mut ips: Vec<String> = options.addresses.iter().map(|it| it.ip.to_string()).collect();
+    ips.sort();
     let presence = |is_set| if is_set { "set" } else { "none" }.to_owned();
     let follows = match &options.follows {
         None => "none".to_owned(),
@@ -94,11 +85,10 @@ fn shared_settings(options: &ServiceOptions) -> BTreeMap<String, String> {
     };
 
     let settings = [
-        ("addresses", set(options.addresses.iter().map(|it| it.ip.to_string()).collect())),
+        ("addresses", list(&ips)),
         ("check", presence(options.check.is_some())),
         ("fence", presence(options.fence != Fence::None)),
         ("follows", follows),
-        ("replaces", set(options.replaces.iter().map(ToString::to_string).collect())),
         ("units", list(&options.units)),
     ];
     settings.into_iter().map(|(name, text)| (name.to_owned(), bounded(text))).collect()
@@ -120,7 +110,7 @@ mod tests {
     fn settings(text: &str) -> BTreeMap<String, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), text).unwrap();
-        shared_settings(&load(file.path(), ServiceKind::Service).unwrap().0)
+        shared_settings(&load(file.path()).unwrap().0)
     }
 
     /// Supervisors of different versions compare these texts, so the texts must never change.
@@ -128,14 +118,14 @@ mod tests {
     fn what_depends_on_the_host_is_not_compared() {
         let one = "units: [b, a]\naddresses: [10.0.0.2/24, 10.0.0.1]\ninterface: eth0\n\
                    fence: reboot\nfollows: {key: k, value: one}\ncheck: {command: [one]}\n\
-                   replaces: [quorumd-lock@l]\npriority: 9\npreempt: true";
+                   priority: 9\npreempt: true";
         let two = "units: [b.service, a]\naddresses: [10.0.0.1, 10.0.0.2]\ninterface: bond0\n\
                    fence: watchdog\nfollows: {key: k}\ncheck: {command: [two]}\n\
-                   replaces: [quorumd-lock@l.service]\nttl: 20s";
+                   ttl: 20s";
         assert_eq!(settings(one), settings(two));
         assert_eq!(
             settings(one).into_values().collect::<Vec<_>>().join("; "),
-            r#"[10.0.0.1, 10.0.0.2]; set; set; the key "k"; [the lock "l"]; [b.service, a.service]"#
+            r#"[10.0.0.1, 10.0.0.2]; set; set; the key "k"; [b.service, a.service]"#
         );
     }
 
@@ -150,10 +140,10 @@ mod tests {
     fn a_comment_is_no_edit() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "units: [a]").unwrap();
-        let (running, _) = load(file.path(), ServiceKind::Service).unwrap();
+        let (running, _) = load(file.path()).unwrap();
         let after = |text| {
             fs::write(file.path(), text).unwrap();
-            edit(ServiceKind::Service, &running)
+            edit(&running)
         };
 
         assert_eq!(after("# why\nunits:\n  - a.service"), None);

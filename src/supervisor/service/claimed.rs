@@ -6,7 +6,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorumd_client::ServiceKind;
 use quorumd_support::os::replace_file;
 
 use super::file::{load, units_despite_errors};
@@ -63,7 +62,7 @@ impl<'a> Claims<'a> {
     /// Returns the units that may start only where this service runs, whatever its file is like.
     pub fn guarded_units(&self, file: &Path) -> Vec<String> {
         let mut units = units_despite_errors(file);
-        if load(file, ServiceKind::Service).is_err() {
+        if load(file).is_err() {
             let missing: Vec<String> =
                 self.last(self.name).into_iter().filter(|it| !units.contains(it)).collect();
             units.extend(missing);

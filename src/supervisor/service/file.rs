@@ -1,22 +1,22 @@
-//! Reads the file of a service, or the few keys of it that an address file has. Every error is
-//! reported with its line.
+//! Reads the file of a service. Every error is reported with its line.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorumd_base::{Span, limits};
-use quorumd_client::{DurationText, ServiceKind};
+use quorumd_client::DurationText;
 use quorumd_support::yaml::{
     self, ConfigError, Finding, Node, NodeIndex, Report, Section, Setting, read_texts,
 };
 
-use crate::Queue;
 use crate::address::{Address, TTL_MIN, address, interface_name};
 use crate::fence::{Fence, WATCHDOG_TTL};
 
 const HOUR_MS: u64 = 3_600_000;
 const UNIT_TYPES: [&str; 8] =
     ["automount", "mount", "path", "service", "socket", "swap", "target", "timer"];
+const REPLACES_IS_GONE: &str =
+    "no longer exists: disable the units that it names on all hosts, and then delete this setting";
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,8 +32,6 @@ pub struct ServiceOptions {
     pub follows: Option<Followed>,
     pub check: Option<CheckOptions>,
     pub fence: Fence,
-    /// The queues of the units `quorumd-elect@`, `-lock@` and `-address@` that the file names.
-    pub(crate) replaces: Vec<Queue>,
     /// `None`: it depends on how long the units take to stop.
     pub ttl: Option<Duration>,
     pub priority: u16,
@@ -72,10 +70,10 @@ pub enum Followed {
     Lock(String),
 }
 
-/// Returns the content of the file of a service or an address, and warnings.
-pub fn load(path: &Path, kind: ServiceKind) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
+/// Returns the content of the file of a service, and warnings.
+pub fn load(path: &Path) -> Result<(ServiceOptions, Vec<Finding>), ConfigError> {
     yaml::load(path, |root, _, report| {
-        Some(ServiceOptions { path: path.to_owned(), ..read(root, kind, report) })
+        Some(ServiceOptions { path: path.to_owned(), ..read(root, report) })
     })
 }
 
@@ -83,13 +81,13 @@ pub fn load(path: &Path, kind: ServiceKind) -> Result<(ServiceOptions, Vec<Findi
 pub(super) fn units_despite_errors(path: &Path) -> Vec<String> {
     let mut units = Vec::new();
     let _ = yaml::load(path, |root, _, report| {
-        units = read(root, ServiceKind::Service, report).units;
+        units = read(root, report).units;
         Some(())
     });
     units
 }
 
-fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
+fn read(root: &Node, report: &mut Report) -> ServiceOptions {
     let mut top = Section::open("", Some(root), report);
     let single = top.text("address", report, address);
     let interface = top.text("interface", report, interface_name);
@@ -97,7 +95,7 @@ fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
     let priority = top.number("priority", report, (0, u16::MAX.into())).or(0);
     let preempts = top.flag("preempt", report);
     let mut options = ServiceOptions {
-        addresses: given(single.clone()).into_iter().collect(),
+        addresses: given(single).into_iter().collect(),
         interface: given(interface.clone()),
         follows: top.take("follows").and_then(|node| followed(node, report)),
         ttl: given(ttl).map(Span::as_duration),
@@ -106,23 +104,16 @@ fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
         ..ServiceOptions::default()
     };
 
-    if kind == ServiceKind::Service {
-        read_service(&mut top, root.at, &mut options, report);
-    }
+    read_parts(&mut top, root.at, &mut options, report);
+    top.refuse("replaces", REPLACES_IS_GONE, report);
     top.close(report);
 
     if let (Setting::Given(at, true), 0, []) = (&preempts, priority, &report.errors[..]) {
         report.errors.push((*at, "`preempt` needs a `priority` above 0".to_owned()));
     }
 
-    let mut missing = |line| report.errors.push((root.at, format!("add a line like `{line}`")));
-    if kind == ServiceKind::Address && single == Setting::Absent {
-        missing("address: 10.0.0.100");
-    }
-    if (kind == ServiceKind::Address || !options.addresses.is_empty())
-        && interface == Setting::Absent
-    {
-        missing("interface: eth0");
+    if !options.addresses.is_empty() && interface == Setting::Absent {
+        report.errors.push((root.at, "add a line like `interface: eth0`".to_owned()));
     }
 
     if options.units.is_empty() {
@@ -131,8 +122,8 @@ fn read(root: &Node, kind: ServiceKind, report: &mut Report) -> ServiceOptions {
     options
 }
 
-/// Reads the keys that an address file does not have.
-fn read_service(
+/// Reads the units, the list of addresses, the check and the fence.
+fn read_parts(
     top: &mut Section<'_>,
     root: NodeIndex,
     options: &mut ServiceOptions,
@@ -142,7 +133,6 @@ fn read_service(
     options.units = list(top, "units", report, unit_name);
     let has_valid_units = report.errors.len() == errors_before;
     options.addresses.extend(list(top, "addresses", report, address));
-    options.replaces = list(top, "replaces", report, replaced_queue);
     options.check = top.take("check").and_then(|node| check(node, &options.units, report));
 
     let fence = top.text("fence", report, |text| {
@@ -250,16 +240,6 @@ fn unit_name(text: &str) -> Result<String, String> {
     Ok(name)
 }
 
-fn replaced_queue(text: &str) -> Result<Queue, String> {
-    let unit = text.strip_suffix(".service").unwrap_or(text);
-    match unit.split_once('@').filter(|(_, name)| (1..256).contains(&name.len())) {
-        Some(("quorumd-address", name)) => Ok(Queue::Election(format!("address/{name}").into())),
-        Some(("quorumd-elect", name)) => Ok(Queue::Election(name.to_owned().into())),
-        Some(("quorumd-lock", name)) => Ok(Queue::Lock(name.to_owned().into())),
-        _ => Err("quorumd-address@NAME, quorumd-elect@NAME or quorumd-lock@NAME".to_owned()),
-    }
-}
-
 /// An empty section is an error, because the address would go to a host without the service.
 fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
     let before = report.errors.len();
@@ -273,7 +253,14 @@ fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
     section.close(report);
     match found {
         _ if report.errors.len() > before => None,
-        [Some(name), None, None, None] => Some(Followed::Election(name)),
+        [Some(name), None, None, None] => match name.strip_prefix("address/") {
+            Some(service) => {
+                let text = format!("no host leads {name:?}: write `election: service/{service}`");
+                report.errors.push((node.at, text));
+                None
+            }
+            None => Some(Followed::Election(name)),
+        },
         [None, Some(name), None, None] => Some(Followed::Lock(name)),
         [None, None, Some(key), value] => Some(Followed::Key { key, value }),
         _ => {
@@ -289,51 +276,50 @@ fn followed(node: &Node, report: &mut Report) -> Option<Followed> {
 mod tests {
     use super::*;
 
-    fn parse(kind: ServiceKind, text: &str) -> Result<ServiceOptions, String> {
+    fn parse(text: &str) -> Result<ServiceOptions, String> {
         let path = Path::new("f");
-        let read = |root: &Node, _: &Path, report: &mut Report| Some(read(root, kind, report));
+        let read = |root: &Node, _: &Path, report: &mut Report| Some(read(root, report));
         let parsed = yaml::parse(text.as_bytes(), path, path, read);
         parsed.map(|(options, _)| options).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn an_address_file_is_a_service_file() {
+    fn a_single_address_needs_no_list() {
         let text = "\u{feff}address: FD00::0100\r\ninterface: bond0.7";
-        let options = parse(ServiceKind::Address, text).unwrap();
+        let options = parse(text).unwrap();
         assert_eq!(options.addresses[0].to_string(), "fd00::100/128");
         assert_eq!(options.ttl, Some(Duration::from_millis(2_800)));
-        assert_eq!(parse(ServiceKind::Service, text), Ok(options));
+        assert_eq!(parse("addresses: [fd00::100]\ninterface: bond0.7"), Ok(options));
     }
 
     #[test]
     fn every_part_of_a_service_is_optional() {
-        assert!(parse(ServiceKind::Service, "# nothing").is_ok());
+        assert!(parse("# nothing").is_ok());
         let text = "units: [srv-data.mount, postgresql@15-main, php8.2-fpm]\nfence: none\n\
                     check: {command: [sleep, 1]}";
-        let options = parse(ServiceKind::Service, text).unwrap();
+        let options = parse(text).unwrap();
         let units = ["srv-data.mount", "postgresql@15-main.service", "php8.2-fpm.service"];
         assert_eq!((options.units, options.ttl), (units.map(str::to_owned).to_vec(), None));
         assert_eq!(options.check.unwrap().command, ["sleep", "1"]);
     }
 
     #[test]
-    fn errors_of_an_address_have_their_line() {
+    fn errors_have_their_line() {
         for (line, wanted) in [
             ("follows: {}", "needs one of"),
             ("follows: {lock: a, election: a}", "needs one of"),
             ("follows: {lock: a, value: b}", "goes with `key`"),
             ("follows: nginx", "must be a section"),
+            ("follows: {election: address/web}", "write `election: service/web`"),
             ("ttl: 2s", "between"),
             ("preempt: true", "needs a `priority`"),
             ("priority: -1", "between 0 and 65535"),
-            ("units: [nginx]", "units"),
+            ("replaces: [quorumd-lock@data]", "delete this setting"),
         ] {
             let text = format!("address: 10.0.0.9\ninterface: e\n{line}");
-            let error = parse(ServiceKind::Address, &text).unwrap_err();
+            let error = parse(&text).unwrap_err();
             assert!(error.starts_with("f:3:") && error.contains(wanted), "{error}");
         }
-        let error = parse(ServiceKind::Address, "# nothing").unwrap_err();
-        assert_eq!(error.matches("add a line").count(), 2);
     }
 
     #[test]
@@ -352,9 +338,8 @@ mod tests {
             ("addresses: [10.0.0.9]", "interface: eth0"),
             ("check: {interval: 1s}", "needs a line like `command"),
             ("check: {command: pg_isready -q}", "must be a list"),
-            ("replaces: [data]", "quorumd-lock@NAME"),
         ] {
-            let error = parse(ServiceKind::Service, text).unwrap_err();
+            let error = parse(text).unwrap_err();
             assert!(error.contains(wanted), "{text}: {error}");
         }
     }

@@ -1,12 +1,7 @@
 //! A service: units, virtual IPs and a health check under one lease, in the election
 //! `service/NAME`.
 //!
-//! This folder only puts the parts together. An address file is a service with one virtual IP, in
-//! the election `address/NAME`.
-//!
-//! A service excludes the units `quorumd-elect@`, `quorumd-lock@` and `quorumd-address@` that it
-//! replaces. It is a candidate only while none of them runs, and enters all their queues under
-//! its own lease before it starts anything.
+//! This folder only puts the parts together.
 
 mod agreement;
 pub mod check;
@@ -16,11 +11,9 @@ pub(super) mod guard;
 pub(super) mod health;
 pub(super) mod lease_note;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use quorumd_client::{CampaignOptions, Client, ServiceId, ServiceKind};
+use quorumd_client::{CampaignOptions, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
 
 use self::check::Check;
@@ -29,13 +22,12 @@ use self::lease_note::LeaseRecorder;
 use super::Queue;
 use super::address::work::AddressTask;
 use super::candidate::Candidate;
-use super::candidate::replaced::{Replaced, Rivals};
 use super::candidate::request::HoldRequest;
 use super::candidate::requirement::Requirement;
 use super::exit::{Failure, SUCCESS, USAGE};
 use super::fence::{self, Fence, WATCHDOG_TTL};
 use super::management::Management;
-use super::policy::{Preference, Restart};
+use super::policy::Preference;
 use super::reporter::Reporter;
 use super::rounds::Ending;
 use super::runner::Runner;
@@ -63,10 +55,9 @@ pub async fn run_service(
     if !options.units.is_empty() && systemctl::is_missing(&options.units).await {
         return Err(invalid(NO_SYSTEMD.to_owned()));
     }
-    if id.kind == ServiceKind::Service {
-        // This refuses units that another service of this host already runs.
-        claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
-    }
+    // This refuses units that another service of this host already runs.
+    claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
+
     let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
     let notes = RuntimeDir::new(notes);
@@ -138,9 +129,7 @@ impl<'a> Service<'a> {
         if !options.units.is_empty() {
             let job = Job::Service { units: options.units.clone(), fence: options.fence };
             let addresses = options.addresses.first().map(|_| addresses);
-            let restart =
-                Restart::WithBackoff { grace: check.as_ref().map_or(Duration::ZERO, Check::grace) };
-            let units = UnitOptions { job, restart, addresses, check };
+            let units = UnitOptions { job, addresses, check };
             return run_units(runner, candidate, self.notes, units).await;
         }
 
@@ -160,15 +149,10 @@ impl<'a> Service<'a> {
 
 fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let interface = options.interface.as_deref().unwrap_or_default();
-    // `quorumctl address --list` shows this value.
-    let address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
-    let info = id.supervisor_info();
-    let listed_address = if info.is_none() { address.clone() } else { None };
     let request = HoldRequest::Election(CampaignOptions {
-        value: listed_address.unwrap_or(host.clone()).into(),
+        value: host.into(),
         ttl: options.ttl,
-        info: info.clone(),
+        info: id.supervisor_info(),
         ..CampaignOptions::default()
     });
 
@@ -180,42 +164,10 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     let requirements = &mut candidate.requirements;
     requirements.extend(options.interface.clone().map(Requirement::Carrier));
     requirements.extend(options.addresses.iter().map(|it| Requirement::AddressAbsent(it.ip)));
-    let follows = options.follows.clone().map(|followed| match followed {
+    requirements.extend(options.follows.clone().map(|followed| match followed {
         Followed::Election(name) => Requirement::HeldHere(Queue::Election(name.into())),
         Followed::Key { key, value } => Requirement::KeyIs { key: key.into(), value },
         Followed::Lock(name) => Requirement::HeldHere(Queue::Lock(name.into())),
-    });
-
-    if let Some(info) = info {
-        let value = |queue: &Queue| match (queue, &address) {
-            (Queue::Election(name), Some(address)) if name.starts_with(b"address/") => {
-                address.clone()
-            }
-            _ => host.clone(),
-        };
-        let is_followed =
-            |queue: &Queue| matches!(&follows, Some(Requirement::HeldHere(it)) if it == queue);
-        let replaced = replaced_queues(&id.name, options).filter(|queue| !is_followed(queue));
-        for queue in BTreeSet::from_iter(replaced) {
-            let is_named = options.replaces.contains(&queue);
-            requirements.push(Requirement::NoRival(Replaced {
-                rivals: if is_named { Rivals::All } else { Rivals::Untimed },
-                info: info.clone(),
-                value: value(&queue),
-                queue,
-            }));
-        }
-    }
-
-    candidate.requirements.extend(follows);
+    }));
     candidate
-}
-
-/// Returns the queues of the released units that could run a part of this service.
-fn replaced_queues(name: &str, options: &ServiceOptions) -> impl Iterator<Item = Queue> {
-    let election = |name: &str| Queue::Election(name.to_owned().into());
-    let own = options.units.first().map(|_| [election(name), Queue::Lock(name.to_owned().into())]);
-    let of_units = options.units.iter().filter_map(|it| it.strip_suffix(".service")).map(election);
-    let address = options.addresses.first().map(|_| election(&format!("address/{name}")));
-    own.into_iter().flatten().chain(of_units).chain(address).chain(options.replaces.clone())
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::footprint::{Footprint, Sweeps};
 use super::killer::kill_users;
-use super::lifecycle::{CleanEnd, SILENCE, essential};
+use super::lifecycle::{SILENCE, essential};
 use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
@@ -51,60 +51,19 @@ pub const BOOT_TARGETS: [&str; 15] = [
     "timers.target",
 ];
 
-/// The units that the command line or the service file names, as `held.json` stores them. Decisions
-/// use the `JobPolicy`.
+/// The units that the command line or the service file names, as `held.json` stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {
-    /// `quorumctl` is the main process of this unit, and systemd starts those that are bound to it.
-    Is(String),
-    /// `quorumctl` starts and stops this unit.
+    /// `quorumctl once` runs this unit to its end.
     Runs(String),
     /// `quorumctl` starts these units in their order, and stops them in the reverse one.
     Service { units: Vec<String>, fence: Fence },
 }
 
-/// All that differs between the kinds of [`Job`].
-pub(crate) struct JobPolicy {
-    /// In the order of their start.
-    pub(super) named: Vec<String>,
-    /// The named unit, if this process runs in it. systemd then starts and watches the others.
-    pub(crate) own_unit: Option<String>,
-    pub(super) clean_end: CleanEnd,
-    busy_mounts: BusyMounts,
-    pub(super) fence: Fence,
-    ttl_setting: &'static str,
-}
-
-impl JobPolicy {
-    fn of(job: &Job) -> Self {
-        let single = |unit: &String| Self {
-            named: vec![unit.clone()],
-            own_unit: None,
-            clean_end: CleanEnd::Allowed,
-            busy_mounts: BusyMounts::Awaited,
-            fence: Fence::None,
-            ttl_setting: "TTL=",
-        };
-        match job {
-            Job::Is(unit) => Self { own_unit: Some(unit.clone()), ..single(unit) },
-            Job::Runs(unit) => single(unit),
-            Job::Service { units, fence } => Self {
-                named: units.clone(),
-                own_unit: None,
-                clean_end: CleanEnd::Fails,
-                busy_mounts: BusyMounts::Freed,
-                fence: *fence,
-                ttl_setting: "ttl: ",
-            },
-        }
-    }
-}
-
 /// The units of a [`Job`] and all their direct and indirect followers, except this process's unit.
 pub(crate) struct UnitGroup {
     pub(crate) job: Job,
-    pub(crate) policy: JobPolicy,
     /// Their entry in the list of services.
     pub(super) id: Option<ServiceId>,
     /// Present while this host has the lease.
@@ -125,7 +84,6 @@ pub(crate) struct UnitGroup {
 impl UnitGroup {
     pub(crate) fn new(job: Job) -> Self {
         Self {
-            policy: JobPolicy::of(&job),
             job,
             id: None,
             footprint: RefCell::default(),
@@ -147,7 +105,7 @@ impl UnitGroup {
 
     fn why_unfit(&self) -> Option<String> {
         // A holder is judged by whether its units work.
-        if self.footprint().is_some() || self.policy.own_unit.is_some() {
+        if self.footprint().is_some() {
             return None;
         }
         if let Some(reason) = self.why_unresponsive() {
@@ -252,8 +210,12 @@ impl UnitGroup {
         self.footprint()?.leftover().or(mounted)
     }
 
-    fn named(&self) -> &[String] {
-        &self.policy.named
+    /// Returns the units of the job, in the order of their start.
+    pub(super) fn named(&self) -> &[String] {
+        match &self.job {
+            Job::Runs(unit) => std::slice::from_ref(unit),
+            Job::Service { units, .. } => units,
+        }
     }
 
     /// Returns what messages call the units.
@@ -264,13 +226,11 @@ impl UnitGroup {
         }
     }
 
-    /// Returns how operators begin the line that sets the time to live of these units.
-    pub(crate) fn ttl_setting(&self) -> &'static str {
-        self.policy.ttl_setting
-    }
-
     pub(crate) fn fence(&self) -> Fence {
-        self.policy.fence
+        match self.job {
+            Job::Runs(_) => Fence::None,
+            Job::Service { fence, .. } => fence,
+        }
     }
 
     pub(crate) fn kind(&self) -> WorkKind {
@@ -353,7 +313,10 @@ impl UnitGroup {
     /// Under a lease, this returns only when the kernel confirms that nothing is left of them.
     pub(crate) async fn stop(&self) {
         let mut sweeps = Sweeps::default();
-        let mut order = StopOrder::new(self.policy.busy_mounts);
+        let mut order = StopOrder::new(match self.job {
+            Job::Runs(_) => BusyMounts::Awaited,
+            Job::Service { .. } => BusyMounts::Freed,
+        });
         loop {
             let Some(units) = self.read_states().await else {
                 sleep(STOP_AGAIN_AFTER).await;
@@ -410,8 +373,7 @@ impl UnitGroup {
         let mut found: Vec<UnitState> = Vec::new();
         while found.len() < wanted.len() {
             let states = systemctl::show(&wanted[found.len()..]).await?;
-            let is_first = found.is_empty();
-            for state in states.iter().filter(|state| is_first || !state.is_own) {
+            for state in states.iter().filter(|state| !state.is_own) {
                 for follower in &state.followers {
                     if !wanted.contains(follower) && !BOOT_TARGETS.contains(&follower.as_str()) {
                         wanted.push(follower.clone());
@@ -428,9 +390,6 @@ impl UnitGroup {
         }
 
         // This process must not stop its own unit.
-        if self.policy.own_unit.is_some() {
-            found.remove(0);
-        }
         found.retain(|state| !state.is_own);
 
         if let Some(footprint) = self.footprint() {

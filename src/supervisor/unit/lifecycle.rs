@@ -32,15 +32,6 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) const SILENCE: &str = "systemd does not respond";
 
-/// What it means if a named unit ends without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CleanEnd {
-    /// The unit has done its work.
-    Allowed,
-    /// The unit should have kept running.
-    Fails,
-}
-
 /// When a health check runs, and when its failures count.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckPolicy {
@@ -114,7 +105,6 @@ struct History {
 #[derive(Clone, Debug)]
 pub struct Lifecycle {
     named: Vec<String>,
-    clean_end: CleanEnd,
     /// The position in `named` that the start has reached.
     current: usize,
     phase: Phase,
@@ -137,10 +127,9 @@ pub struct Lifecycle {
 
 impl Lifecycle {
     /// Returns the lifecycle of at least one unit. The units start in this order.
-    pub fn new(named: Vec<String>, clean_end: CleanEnd, check: Option<CheckPolicy>) -> Self {
+    pub fn new(named: Vec<String>, check: Option<CheckPolicy>) -> Self {
         Self {
             named,
-            clean_end,
             current: 0,
             phase: Phase::StartDue,
             look_at: BootInstant::default(),
@@ -307,19 +296,12 @@ impl Lifecycle {
     fn ended_unit(&self, units: &[UnitState]) -> Option<StopCause> {
         let position = units[..self.started_count()].iter().position(UnitState::is_at_rest)?;
         let unit = &units[position];
-        let has_failed = self.is_failure_if_ended(unit);
 
-        Some(match self.phase {
-            Phase::StartReturned(start) if position == self.current => StopCause {
-                text: unit.end(start.is_ok()),
-                has_failed: has_failed || start.is_err(),
-            },
-            _ => StopCause { text: unit.end_of_run(), has_failed },
-        })
-    }
-
-    fn is_failure_if_ended(&self, unit: &UnitState) -> bool {
-        !unit.has_succeeded() || self.clean_end == CleanEnd::Fails
+        // A unit must keep running, so even a clean end is a failure.
+        Some(failed(match self.phase {
+            Phase::StartReturned(start) if position == self.current => unit.end(start.is_ok()),
+            _ => unit.end_of_run(),
+        }))
     }
 
     /// Says why another host should take over, although no named unit is at rest.
@@ -331,7 +313,7 @@ impl Lifecycle {
                 Some(format!("{id} was restarted {} times", unit.restarts))
             } else if restarts >= RESTARTS_MAX {
                 Some(format!("{id} was restarted {restarts} times in quick succession"))
-            } else if unit.has_died() && self.is_failure_if_ended(unit) {
+            } else if unit.has_died() {
                 self.overdue_crash(now).map(|_| unit.death())
             } else {
                 // The result of a pending start gives the better reason.

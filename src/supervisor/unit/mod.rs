@@ -1,9 +1,8 @@
-//! A systemd unit as the work under a lock or election, and what `systemctl status` says about it.
+//! Systemd units as the work under a lock or election, and what `systemctl status` says about them.
 //!
-//! `lock NAME --unit UNIT` and `elect NAME --unit UNIT` start and stop UNIT, and `service` does so
-//! with several units, between adding and removing its virtual IPs. With `--as-unit`,
-//! `quorumctl` is the unit that others are bound to, and stops these. Whatever ends `quorumctl`,
-//! systemd then runs its guard `unit-stop` as `ExecStopPost=`.
+//! `service` starts and stops several units, between adding and removing its virtual IPs, and
+//! `once --unit` runs one to its end. Whatever ends `quorumctl`, systemd then runs its guard
+//! `unit-stop` as `ExecStopPost=`.
 
 pub(super) mod changes;
 pub mod end_record;
@@ -31,7 +30,6 @@ use std::future::pending;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::time::Duration;
 
 use quorumd_client::{BootInstant, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
@@ -46,56 +44,19 @@ use super::candidate::Candidate;
 use super::exit::{Failure, SUCCESS, UNAVAILABLE};
 use super::kernel::process::Process;
 use super::machine::{Event, Supervisor};
-use super::policy::Restart;
 use super::reporter::Reporter;
 use super::rounds::Ending;
 use super::runner::Runner;
 use super::service::check::Check;
 use super::service::guard::{Handover, prepare_handover, release_leftover};
-use super::watchdog::Watchdog;
-
-/// Pause before this host waits for the lock again after its unit has ended.
-const PAUSE_DEFAULT: Duration = Duration::from_secs(10);
 
 type Activity<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Units, and what goes with them.
 pub(super) struct UnitOptions<'a> {
     pub(super) job: Job,
-    pub(super) restart: Restart,
     pub(super) addresses: Option<AddressTask<'a>>,
     pub(super) check: Option<Check>,
-}
-
-/// Acquires the lock and runs the unit again and again, until a signal requests termination.
-/// Returns the exit status. `pause` is how long this host yields to the others after the unit has
-/// ended.
-pub async fn run_unit(
-    client: &Client,
-    candidate: Candidate,
-    job: Job,
-    notes: Option<PathBuf>,
-    pause: Option<Duration>,
-) -> Result<u8, Failure> {
-    let reporter = &Reporter::start();
-    let restart = match job {
-        Job::Is(_) => Restart::BySystemd,
-        _ => Restart::After(pause.unwrap_or(PAUSE_DEFAULT)),
-    };
-
-    let mut runner = Runner::new(client, reporter)?;
-    let notes = RuntimeDir::new(notes);
-    announce_start(reporter, &notes);
-    runner.watchdog = Watchdog::start(candidate.request.ttl());
-    if stop_leftovers(&mut runner, &notes).await?.is_some() {
-        return Ok(SUCCESS);
-    }
-    if !matches!(job, Job::Is(_)) {
-        notify(&[NotifyState::Ready]);
-    }
-
-    let options = UnitOptions { job, restart, addresses: None, check: None };
-    Ok(run_units(&mut runner, candidate, &notes, options).await?.status())
 }
 
 pub(super) fn announce_start(reporter: &Reporter, notes: &RuntimeDir) {
@@ -109,7 +70,7 @@ pub(super) async fn run_units(
     runner: &mut Runner<'_>,
     mut candidate: Candidate,
     notes: &RuntimeDir,
-    UnitOptions { job, restart, addresses, check }: UnitOptions<'_>,
+    UnitOptions { job, addresses, check }: UnitOptions<'_>,
 ) -> Result<Ending, Failure> {
     let mut units = UnitGroup::new(job);
     units.id.clone_from(&candidate.id);
@@ -122,11 +83,11 @@ pub(super) async fn run_units(
         candidate.requirements.insert(0, requirement);
     }
 
-    for warning in failed_start::warnings(&states, units.policy.fence).await {
+    for warning in failed_start::warnings(&states, units.fence()).await {
         runner.reporter.print_warning(&warning);
     }
 
-    let mut task = UnitTask::new(&units, notes, runner, restart);
+    let mut task = UnitTask::new(&units, notes, runner);
     task.addresses = addresses;
     task.check = check;
     if let Some((hold, _)) = &runner.resumed {
@@ -135,7 +96,6 @@ pub(super) async fn run_units(
         units.read_stop_time().await;
         task.resume(hold).await?;
     }
-    candidate.make_service();
     runner.run_rounds(candidate, &mut task).await
 }
 
@@ -205,8 +165,7 @@ pub(super) async fn stop_leftovers(
     let _publisher = units.id.clone().map(|id| runner.listing.publish(runner.client, id));
 
     let hold = runner.client.adopt_hold(note.hold);
-    let mut task =
-        UnitTask::new(&units, notes, runner, Restart::BySystemd).already_running(hold.lease());
+    let mut task = UnitTask::new(&units, notes, runner).already_running(hold.lease());
     let mut supervisor = Supervisor::new(units.kind());
     supervisor.handle(BootInstant::now(), Event::SupervisorEnded);
     let outcome = runner.adopt(supervisor, hold, &mut task, pending()).await?;

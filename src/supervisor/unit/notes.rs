@@ -33,7 +33,7 @@ pub(super) const ENDS: &str = "ends";
 pub(crate) struct UnitNote {
     pub(crate) job: Job,
     pub(crate) hold: HoldNote,
-    /// `KIND/NAME` in the list of services. The notes of released versions lack it.
+    /// `KIND/NAME` in the list of services. The unit of a job has none.
     pub(crate) service: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl RuntimeDir {
 
     pub(crate) fn allow_starts(&self, token: u64, lease: HexId) -> io::Result<()> {
         if let Some(directory) = &self.0 {
-            // A lock unit makes this file whenever it stops. It is usually missing.
+            // It is usually missing.
             let _ = fs::remove_file(directory.join(STOPPING));
             // The earlier runs have been judged.
             let _ = fs::remove_dir_all(directory.join(ENDS));

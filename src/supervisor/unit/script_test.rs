@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorumd_client::BootInstant;
 use quorumd_testkit::scripts::run_all;
 
-use super::lifecycle::{CheckPolicy, CleanEnd, Lifecycle, UnitStep};
+use super::lifecycle::{CheckPolicy, Lifecycle, UnitStep};
 use super::state::UnitState;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep};
 
@@ -18,8 +18,8 @@ pub(super) enum Command {
         #[arg(pos, many)]
         units: Vec<String>,
     },
-    /// Begins a lease with the unit of `quorumd-elect@` or `quorumd-lock@`.
-    Elect(String),
+    /// Begins a lease with the unit of `quorumctl once`, of which only the stop is decided here.
+    Job(String),
     /// Sets the `STATE` or `STATE/SUBSTATE` of a unit, and other properties.
     Unit {
         #[arg(pos)]
@@ -65,7 +65,7 @@ struct Host {
 }
 
 impl Host {
-    fn begin(&mut self, named: &[String], clean_end: CleanEnd, busy_mounts: BusyMounts) {
+    fn begin(&mut self, named: &[String], busy_mounts: BusyMounts) {
         let policy = self.check.as_ref().map(|_| CheckPolicy {
             interval: Duration::from_secs(2),
             failures: 3,
@@ -73,7 +73,7 @@ impl Host {
         });
         *self = Self {
             check: self.check.take(),
-            lifecycle: Some(Lifecycle::new(named.to_vec(), clean_end, policy)),
+            lifecycle: Some(Lifecycle::new(named.to_vec(), policy)),
             stop: Some(StopOrder::new(busy_mounts)),
             ..Self::default()
         };
@@ -166,10 +166,8 @@ impl goldenscript::Runner for Host {
         _: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
         match command {
-            Command::Service { units } => self.begin(units, CleanEnd::Fails, BusyMounts::Freed),
-            Command::Elect(unit) => {
-                self.begin(std::slice::from_ref(unit), CleanEnd::Allowed, BusyMounts::Awaited);
-            }
+            Command::Service { units } => self.begin(units, BusyMounts::Freed),
+            Command::Job(unit) => self.begin(std::slice::from_ref(unit), BusyMounts::Awaited),
             Command::Unit { name, state, properties } => {
                 let (state, sub_state) = state.split_once('/').unwrap_or((state.as_str(), ""));
                 self.set(name, &format!("ActiveState={state}\nSubState={sub_state}\nJob="));

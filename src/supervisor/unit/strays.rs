@@ -57,10 +57,6 @@ impl UnitGroup {
     pub(crate) async fn stop_strays(&self) -> Option<String> {
         self.learn_default_stop_timeout().await;
         let units = self.read_states().await?;
-        if self.policy.own_unit.is_some() {
-            // A stop would also cancel the starts that wait for this process to be ready.
-            return None;
-        }
 
         let stray = units.iter().find(|unit| unit.runs() && unit.kind() != "target");
         if stray.is_some() {

@@ -4,7 +4,6 @@ use std::future::pending;
 use std::io;
 
 use quorumd_client::{BootInstant, CandidateState, ServiceReport, StopCause};
-use quorumd_support::systemd::{NotifyState, notify};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -32,13 +31,6 @@ impl Supervision<'_> {
     /// Starts the units unless they run, calls `on_running` when they first work, and returns when
     /// they have ended or failed. If this future is dropped, the units keep running.
     pub(super) async fn run(self, on_running: impl FnOnce()) -> StopCause {
-        if self.units.policy.own_unit.is_some() {
-            notify(&[NotifyState::Ready, NotifyState::Status(self.held)]);
-            self.publish(&UnitCondition::Running);
-            on_running();
-            return pending().await;
-        }
-
         self.units.forget_failures().await;
         let cause = tokio::select! {
             cause = self.take_steps(on_running) => cause,
@@ -49,9 +41,8 @@ impl Supervision<'_> {
     }
 
     async fn take_steps(&self, on_running: impl FnOnce()) -> StopCause {
-        let policy = &self.units.policy;
         let check = self.check.as_ref().map(Check::policy);
-        let mut lifecycle = Lifecycle::new(policy.named.clone(), policy.clean_end, check);
+        let mut lifecycle = Lifecycle::new(self.units.named().to_vec(), check);
 
         let mut changes = UnitChanges::new();
         let mut start: Activity<'_, io::Result<bool>> = Box::pin(pending());

@@ -54,11 +54,6 @@ pub(crate) async fn stop(units: &[&UnitState], order: Order) -> bool {
     child.wait().await.is_ok_and(|status| status.success())
 }
 
-/// Requests the restart of a unit, and does not wait for it.
-pub(crate) async fn queue_restart(unit: &str) {
-    output_of(systemctl(&["restart", "--no-block", "--", unit])).await;
-}
-
 /// Lets systemd forget the failures and restarts of units.
 pub(crate) async fn reset_failed(units: &[String]) {
     output_of(on_units(&["reset-failed", "--"], units)).await;

@@ -13,7 +13,7 @@ use super::killer::Killer;
 use super::notes::RuntimeDir;
 use super::stop_monitor::StopMonitor;
 use super::supervision::Supervision;
-use super::{Activity, stale_mounts, systemctl};
+use super::{Activity, stale_mounts};
 use crate::address::SUCCESSOR_WAITS;
 use crate::address::work::AddressTask;
 use crate::exit::{Failure, SUCCESS, UNAVAILABLE};
@@ -50,7 +50,6 @@ pub(super) struct UnitTask<'a> {
     /// Added before the units start, and removed after they have stopped.
     pub(super) addresses: Option<AddressTask<'a>>,
     pub(super) check: Option<Check>,
-    restart: Restart,
     phase: Phase<'a>,
     killer: Killer,
     /// Why the units have ended under this lease, unless they were stopped.
@@ -65,7 +64,6 @@ impl<'a> UnitTask<'a> {
         units: &'a UnitGroup,
         notes: &'a RuntimeDir,
         runner: &Runner<'r>,
-        restart: Restart,
     ) -> Self {
         units.strays.reset(notes, units.fence());
         Self {
@@ -77,7 +75,6 @@ impl<'a> UnitTask<'a> {
             listing: runner.listing.clone(),
             addresses: None,
             check: None,
-            restart,
             phase: Phase::Idle(Box::pin(units.keep_stopped())),
             killer: Killer::default(),
             own_end: None,
@@ -183,7 +180,7 @@ impl<'a> UnitTask<'a> {
                 Some(Err(error)) => Err(format!("cannot reach quorumd-fence.service: {error}")),
             };
             match armed {
-                // The units of released versions have no fencer, and must keep working.
+                // A missing fencer must not stop the service. The supervisor can reset the host.
                 Err(reason) if fence == Fence::Reboot => {
                     reporter.print_note(&format!("{reason}; a hung disk can delay the fence"));
                     Ok(())
@@ -228,22 +225,7 @@ impl Work for UnitTask<'_> {
     }
 
     fn terminate(&mut self, cause: Cause) -> io::Result<()> {
-        let units = self.units;
-        let was_running = matches!(self.phase, Phase::Running(_));
         self.stop(cause.to_string());
-
-        let will_return = matches!(cause, Cause::LeaseEnding | Cause::Yield(_));
-        if was_running
-            && will_return
-            && let Some(own) = &units.policy.own_unit
-        {
-            // systemd then starts the bound units again when this host holds the next time.
-            let monitor = self.monitor();
-            self.phase = Phase::Stopping(Box::pin(async move {
-                systemctl::queue_restart(own).await;
-                monitor.stop(cause.to_string()).await;
-            }));
-        }
         Ok(())
     }
 
@@ -306,7 +288,7 @@ impl Work for UnitTask<'_> {
 
 impl Task for UnitTask<'_> {
     fn restart(&self) -> Restart {
-        self.restart
+        Restart::WithBackoff { grace: self.check.as_ref().map_or(Duration::ZERO, Check::grace) }
     }
 
     fn has_addresses(&self) -> bool {
@@ -426,7 +408,7 @@ async fn prepare_units(
     if let Some(line) = units.stop_strays_before_start().await? {
         reporter.print_note(&line);
     }
-    if let Some(advice) = stop_time_advice(&units.name(), units.kind(), ttl, units.ttl_setting()) {
+    if let Some(advice) = stop_time_advice(&units.name(), units.kind(), ttl) {
         reporter.print_note(&advice);
     }
     stale_mounts::find(&units.mount_sources()).await.map_or(Ok(()), Err)
@@ -443,7 +425,7 @@ fn allow_next_reset(client: &Client, units: &UnitGroup) {
 }
 
 /// Says what to set, unless the units get all the time to stop that they have asked for.
-fn stop_time_advice(unit: &str, kind: WorkKind, ttl: Duration, setting: &str) -> Option<String> {
+fn stop_time_advice(unit: &str, kind: WorkKind, ttl: Duration) -> Option<String> {
     let (wanted, factor, times) = match kind {
         WorkKind::Units(wanted) => (wanted, 2, "twice"),
         WorkKind::FencedUnits(wanted) => (wanted, 3, "three times"),
@@ -452,12 +434,11 @@ fn stop_time_advice(unit: &str, kind: WorkKind, ttl: Duration, setting: &str) ->
     let given = kind.stop_time(ttl);
     let remedy = match wanted.checked_mul(factor) {
         Some(Duration::ZERO) | None => format!(
-            "if that is too short, set TimeoutStopSec= in the service, and {} to {times} as much",
-            setting.trim_end_matches([' ', ':', '='])
+            "if that is too short, set TimeoutStopSec= in the service, and ttl to {times} as much"
         ),
         Some(_) if wanted <= given => return None,
         Some(enough) => format!(
-            "TimeoutStopSec= requires {}, so lower it or set {setting}{}",
+            "TimeoutStopSec= requires {}, so lower it or set ttl: {}",
             DurationText(wanted),
             DurationText(enough)
         ),
@@ -475,12 +456,12 @@ mod tests {
     #[test]
     fn a_unit_that_needs_longer_to_stop_is_told_the_time_to_live() {
         let ttl = Duration::from_secs(20);
-        let advice = |wanted| stop_time_advice("db", WorkKind::Units(wanted), ttl, "TTL=");
+        let advice = |wanted| stop_time_advice("db", WorkKind::Units(wanted), ttl);
         assert_eq!(advice(Duration::from_secs(10)), None);
-        assert!(advice(Duration::from_secs(11)).unwrap().ends_with("set TTL=22s"));
+        assert!(advice(Duration::from_secs(11)).unwrap().ends_with("set ttl: 22s"));
         assert!(advice(Duration::ZERO).unwrap().contains("db gets 4s to stop"));
         assert!(advice(Duration::MAX).unwrap().contains("db gets 10s to stop"));
         let fenced = WorkKind::FencedUnits(Duration::from_secs(10));
-        assert!(stop_time_advice("db", fenced, ttl, "ttl: ").unwrap().ends_with("set ttl: 30s"));
+        assert!(stop_time_advice("db", fenced, ttl).unwrap().ends_with("set ttl: 30s"));
     }
 }

@@ -195,7 +195,6 @@ fn commands_for_members_name_the_alternative() {
     for line in [
         &*service,
         &*backup,
-        "address --list",
         "reboot begin -- echo rebooted",
         "status --cluster",
         "members",

@@ -152,11 +152,9 @@ fn a_terminal_says_who_holds_the_name_and_how_to_only_look() {
     if differs("administration") {
         return;
     }
-    for verb in ["service", "address"] {
-        let line = format!("quorumctl {verb} db --config /nonexistent");
-        let (_, shown) = on_terminal(node, &line, "/nonexistent", "");
-        assert!(shown.contains(&format!("`quorumctl services {verb}/db` only shows")), "{shown}");
-    }
+    let line = "quorumctl service db --config /nonexistent";
+    let (_, shown) = on_terminal(node, line, "/nonexistent", "");
+    assert!(shown.contains("`quorumctl services service/db` only shows"), "{shown}");
 }
 
 #[test]

@@ -70,6 +70,20 @@ fn a_supervisor_that_has_crashed_does_not_begin_a_new_rollout() {
 }
 
 #[test]
+fn the_report_of_an_address_file_is_listed_and_can_be_removed() {
+    let site = Site::start();
+    let file = json!({"settings": {"addresses": "[10.0.0.9]"}, "since_ms": 1, "has_work": true});
+    let report = json!({"state": "running", "since_ms": 1, "file": file});
+    put(site.cluster.socket(2), "/v1/reports/address/web", &report.to_string()).expect(200);
+
+    let entry = site.until("web", "down [] [] down");
+    assert_eq!((&entry["kind"], &entry["address"]), (&json!("address"), &json!("10.0.0.9")));
+    assert!(site.expect(0, "status").contains("web      no host"));
+    site.expect(0, "services remove address/web");
+    site.expect(3, "services web");
+}
+
+#[test]
 #[ignore = "slow"]
 fn doctor_says_which_ttl_outlasts_an_election() {
     let mut site = Site::start();

@@ -4,7 +4,7 @@
 
 mod failed_start;
 mod health;
-mod taken_names;
+mod names;
 mod unmanaged;
 
 use std::fs;
@@ -17,7 +17,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::harness::{
-    Cluster, Process, has, in_namespaces, leave_to_root, program, signal, wait_until,
+    Cluster, Process, has, in_namespaces, leave_to_root, program, released_quorumctl, signal,
+    wait_until,
 };
 
 /// A unit runs while the file `HOST.UNIT` exists. With the file `HOST.stuck`, nothing stops it.
@@ -336,26 +337,22 @@ fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_service_and_the_units_that_it_replaces_exclude_each_other() {
+fn supervisors_of_two_versions_run_a_service_once_and_hand_it_over_in_both_directions() {
     let site = Site::start();
-    for line in ["elect a", "lock db", "lock data"] {
-        let mut old = site.spawn(0, &format!("{line} --unit a.service"));
-        wait_until("the old unit runs", || site.path("n1.a.service").exists().then_some(()));
-        let mut new = site.serve(1, "units: [a]\nreplaces: [quorumd-lock@data]");
-        let entry = wait_until("the service waits", || {
-            Some(site.run(2, "services service/db"))
-                .filter(|it| String::from_utf8_lossy(&it.stdout).contains("is still held on n1"))
-        });
-        assert!(!site.path("n2.a.service").exists(), "{entry:?}");
-        signal(old.0.id(), Signal::TERM);
-        old.until_ended();
-        site.until("db", "running [n2] []");
-        site.expect(4, &format!("{line} --wait 0s -- true"));
-        signal(new.0.id(), Signal::TERM);
-        new.until_ended();
-    }
-    assert_eq!(site.log(), "n1 +a, n1 -a, n2 +a, n2 -a, ".repeat(3));
+    let line = site.configure(0, "units: [a]\nttl: 1m");
+    let mut released = Process::spawn(site.command(0, &released_quorumctl()).args(line.split(' ')));
+    site.until("db", "running [n1] []");
+    let _current = site.serve(1, "units: [a]\nttl: 1m");
+    assert_eq!(site.until("db", "running [n1] [n2]")["note"], Value::Null);
+
+    fs::remove_file(site.path("n1.a.service")).unwrap();
+    site.until("db", "running [n2] [n1]");
+    fs::remove_file(site.path("n2.a.service")).unwrap();
+    site.until("db", "running [n1] [n2]");
+    signal(released.0.id(), Signal::TERM);
+    assert!(released.until_ended().success());
+    site.until("db", "running [n2] []");
+    assert_eq!(site.log(), "n1 +a, n2 +a, n1 +a, n1 -a, n2 +a, ");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests `quorumctl elect --unit`: the unit never runs on two hosts, even if `quorumctl` or the
+//! Tests that the unit of a service never runs on two hosts, even if `quorumctl` or the
 //! daemon dies. The test has its own `systemctl`, which represents running units by files.
 //! `.ci/systemd` tests the same with a real systemd.
 
@@ -51,13 +51,20 @@ impl Fixture {
         let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
         let mut command = quorumctl(&node.socket);
         command.env("PATH", path).env("UNITS", &self.units).env("HOST", &node.name);
-        command.env("RUNTIME_DIRECTORY", notes);
+        command.env("RUNTIME_DIRECTORY", notes).env("STATE_DIRECTORY", &node.home);
         command
     }
 
-    fn elect(&self, host: usize, ttl: &str) -> Process {
-        let options = ["elect", "e", "--unit", "u.service", "--pause", "1s", "--ttl", ttl];
-        Process::spawn(self.command(host).args(options))
+    /// Writes the service file of a host. `more` has further lines.
+    fn configure(&self, host: usize, more: &str) -> PathBuf {
+        let file = self.cluster.nodes[host].home.join("e.yaml");
+        fs::write(&file, format!("units: [u]\n{more}")).unwrap();
+        file
+    }
+
+    fn serve(&self, host: usize, more: &str) -> Process {
+        let file = self.configure(host, more);
+        Process::spawn(self.command(host).args(["service", "e", "--config"]).arg(file))
     }
 
     fn runs(&self, host: usize) -> bool {
@@ -79,11 +86,11 @@ impl Fixture {
 #[test]
 fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
     let fixture = Fixture::new();
-    let mut first = fixture.elect(0, "10s");
+    let mut first = fixture.serve(0, "ttl: 10s");
     wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
     let environment = fixture.cluster.nodes[0].home.join("notes/environment");
     assert!(fs::read_to_string(environment).unwrap().starts_with("QUORUMD_TOKEN="));
-    let mut second = fixture.elect(1, "10s");
+    let mut second = fixture.serve(1, "ttl: 10s");
 
     first.0.kill().unwrap();
     first.0.wait().unwrap();
@@ -100,14 +107,14 @@ fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
     let mut stop = Process::spawn(fixture.command(0).arg("unit-stop"));
     fixture.until_runs(1, 0);
     assert!(stop.until_ended().success());
-    let history = &fixture.cluster.nodes[1].get("/v1/elections/e").json()["history"];
+    let history = &fixture.cluster.nodes[1].get("/v1/elections/service/e").json()["history"];
     assert_eq!(history[0]["end"], "failed", "{history}");
     let mut again = Process::spawn(fixture.command(0).arg("unit-stop"));
     assert!(again.until_ended().success(), "a second `unit-stop` must do nothing");
 
-    // If the unit fails on one host, the other host runs it. After its pause, the first one
+    // If the unit fails on one host, the other host runs it. After its backoff, the first one
     // campaigns again.
-    let mut first = fixture.elect(0, "10s");
+    let mut first = fixture.serve(0, "ttl: 10s");
     fs::remove_file(fixture.units.join("n2")).unwrap();
     fixture.until_runs(0, 1);
     crate::support::harness::signal(first.0.id(), Signal::TERM);
@@ -121,9 +128,9 @@ fn unit_stops_before_its_lease_is_released_even_if_quorumctl_is_killed() {
 #[test]
 fn unit_survives_a_daemon_restart() {
     let mut fixture = Fixture::new();
-    let _first = fixture.elect(0, "60s");
+    let _first = fixture.serve(0, "ttl: 60s");
     wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
-    let _second = fixture.elect(1, "60s");
+    let _second = fixture.serve(1, "ttl: 60s");
 
     fixture.cluster.nodes[0].kill();
     fixture.cluster.restart_node(0);
@@ -140,9 +147,9 @@ fn unit_survives_a_daemon_restart() {
 #[ignore = "slow"]
 fn unit_stops_if_the_daemon_hangs() {
     let fixture = Fixture::new();
-    let _first = fixture.elect(0, "auto");
+    let _first = fixture.serve(0, "");
     wait_until("the first host runs the unit", || fixture.runs(0).then_some(()));
-    let _second = fixture.elect(1, "auto");
+    let _second = fixture.serve(1, "");
     let calls = fixture.units.join("said");
 
     fixture.cluster.nodes[0].signal(Signal::STOP);
@@ -155,28 +162,22 @@ fn unit_stops_if_the_daemon_hangs() {
     fixture.cluster.nodes[0].signal(Signal::CONT);
 }
 
-/// `quorumctl` once refused `PAUSE=1min` as a usage error, and systemd repeated the command every
-/// second.
 #[test]
-fn the_command_of_the_elect_unit_accepts_the_times_of_a_drop_in() {
+fn the_command_of_the_supervisors_unit_runs_and_an_invalid_file_is_not_retried() {
     let fixture = Fixture::new();
-    let unit = fs::read_to_string(repository("systemd/quorumd-elect@.service")).unwrap();
-    // The drop-in sets no options, and systemd makes no argument of an empty `$NAME`.
-    let unit = unit.replace(" \\\n    $OPTIONS", "");
+    let unit = fs::read_to_string(repository("systemd/quorumd-service@.service")).unwrap();
     let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    let mut command = setting("ExecStart=/usr/bin/quorumctl ").replace("%i", "backup");
-    command = command.replace("%H", "web1");
-    for (name, value) in [("TTL", "30s"), ("PAUSE", "1min")] {
-        command = command.replace(&format!("${{{name}}}"), value);
-    }
-    assert!(!command.contains(['$', '%']), "the drop-in must set every variable: {command}");
-    let mut elected = Process::spawn(fixture.command(0).args(command.split(' ')));
-    wait_until("the unit runs", || fixture.runs(0).then_some(()));
-    crate::support::harness::signal(elected.0.id(), Signal::TERM);
-    assert!(elected.until_ended().success());
+    let line = setting("ExecStart=/usr/bin/quorumctl ").replace("%i", "backup");
+    let start = |more: &str| {
+        let file = fixture.configure(0, more);
+        Process::spawn(fixture.command(0).args(line.split(' ')).arg("--config").arg(file))
+    };
 
-    let wrong = command.replace("--ttl ", "--ttl soon");
-    let status = fixture.command(0).args(wrong.split(' ')).status().unwrap();
-    let code = status.code().unwrap().to_string();
+    let mut supervisor = start("ttl: 1min");
+    wait_until("the unit runs", || fixture.runs(0).then_some(()));
+    crate::support::harness::signal(supervisor.0.id(), Signal::TERM);
+    assert!(supervisor.until_ended().success());
+
+    let code = start("ttl: soon").until_ended().code().unwrap().to_string();
     assert_eq!(setting("RestartPreventExitStatus="), code, "systemd must not repeat a usage error");
 }

@@ -347,7 +347,7 @@ fn units_are_valid_and_expect_the_exit_status_of_elect() {
     }
     let cluster = start_host();
     let [unit] = blocks(PAGE, "ini").try_into().unwrap();
-    let [replacement] = blocks("docs/guides/locks.md", "ini").try_into().unwrap();
+    let [replacement, _] = blocks("docs/guides/locks.md", "ini").try_into().unwrap();
     let start = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
     verify_unit(cluster.directory.path(), &unit);
     verify_unit(cluster.directory.path(), &unit.replace(start, &replacement));
@@ -358,6 +358,36 @@ fn units_are_valid_and_expect_the_exit_status_of_elect() {
     wait_until("the program runs", || elect.said().find("working"));
     let status = elect.terminate().code().unwrap();
     assert!(replacement.contains(&format!("SuccessExitStatus={status}\n")), "{status}");
+}
+
+#[test]
+fn the_commands_of_units_fill_their_slots_and_a_standby_takes_over() {
+    let cluster = start_host();
+    let units = blocks("docs/guides/locks.md", "ini");
+    for (unit, verb, name, slots) in
+        [(&units[0], "elect", "reports", 1), (&units[1], "lock", "encoders", 2)]
+    {
+        let start = || {
+            let arguments = unit.split(' ').skip(1).take_while(|word| *word != "--");
+            let work = ["--", "sh", "-c", "echo working; exec sleep 600"];
+            Group::start(quorumctl(cluster.socket(0)).args(arguments).args(work))
+        };
+        let mut holders: Vec<Group> = (0..slots).map(|_| start()).collect();
+        for holder in &holders {
+            wait_until("the program runs", || holder.said().find("working"));
+        }
+
+        let standby = start();
+        wait_until("the standby has queued", || {
+            let list = run(quorumctl(cluster.socket(0)).args([verb, name, "--list"]));
+            (list.matches(" lease ").count() == slots + 1).then_some(())
+        });
+        assert!(!standby.said().contains("working"), "{}", standby.said());
+
+        let status = holders[0].terminate().code().unwrap();
+        assert!(unit.contains(&format!("SuccessExitStatus={status}\n")), "{status}");
+        wait_until("the standby takes over", || standby.said().find("working"));
+    }
 }
 
 fn verify_unit(directory: &Path, unit: &str) {

@@ -66,6 +66,12 @@ pub fn program(name: &str) -> PathBuf {
     path.expect("`cargo test` sets the paths of the programs").into()
 }
 
+/// Returns the `quorumctl` in the directory `QUORUMD_RELEASED`, and otherwise today's.
+pub fn released_quorumctl() -> PathBuf {
+    let directory = std::env::var_os("QUORUMD_RELEASED");
+    directory.map_or_else(|| program("quorumctl"), |it| PathBuf::from(it).join("quorumctl"))
+}
+
 /// Returns the path of a file or folder of the repository.
 pub fn repository(path: &str) -> PathBuf {
     let root = std::env::var_os("CARGO_MANIFEST_DIR");

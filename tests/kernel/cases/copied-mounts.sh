@@ -28,18 +28,6 @@ copied_mount() {
     leave_beside_bystanders ctl move db --wait 90s
 }
 
-copied_mount_under_lock() {
-    local lock=quorumd-lock@db.service
-    resume_cluster
-    put_file vm1 srv.mount.d/lock.conf '[Unit]' BindsTo=$lock After=$lock
-    put_file vm1 writer.service.d/lock.conf '[Unit]' RequiresMountsFor=/srv
-    put_file vm1 $lock.d/test.conf '[Unit]' 'Wants=srv.mount writer.service' '[Service]' "Environment=TTL=${TTL}s"
-    on vm1 "systemctl daemon-reload; systemctl start $lock"
-    await_running vm1
-    add_standby lock db
-    leave_beside_bystanders on vm1 "systemctl stop $lock"
-}
-
 # A new mount would share the caches of the old one, although another host may have written since.
 stale_mount() {
     resume_cluster

@@ -1,5 +1,6 @@
 //! Carries out the steps of the real policy, as `supervisor/rounds.rs` does.
 
+use quorumd_client::CandidateState;
 use quorumd_supervisor::policy::{
     Input, Observation, Obstacle, ObstacleKind, Step, Survey, better_behind, preempting,
 };
@@ -61,7 +62,7 @@ impl Cluster {
             Step::Survey => {
                 return Some(self.survey(node).map_or(Input::Declined, Input::Surveyed));
             }
-            Step::Claim => self.maybe_pause_before_start(node),
+            Step::List(CandidateState::Starting, _) => self.maybe_pause_before_start(node),
             Step::Start => return Some(self.start_unless_late(node)),
             Step::Supervise(tenure) => {
                 if let Some(outcome) = host.outcome.take() {

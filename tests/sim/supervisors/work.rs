@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quorumd_supervisor::{
-    Action, CheckPolicy, CleanEnd, Event, Lifecycle, Renewal, Supervisor, UnitState, UnitStep,
-    WorkKind,
+    Action, CheckPolicy, Event, Lifecycle, Renewal, Supervisor, UnitState, UnitStep, WorkKind,
 };
 
 use super::{Host, MILLISECOND, NEVER, Process, Role, Work};
@@ -42,7 +41,7 @@ impl Host {
         let interval = self.service.check_interval;
         let check = CheckPolicy { interval, failures: CHECK_FAILURES, grace: Duration::ZERO };
         let units = vec!["app.service".to_owned()];
-        self.lifecycle = Some(Lifecycle::new(units, CleanEnd::Fails, Some(check)));
+        self.lifecycle = Some(Lifecycle::new(units, Some(check)));
     }
 
     pub(super) fn inform_guard(&mut self) {

@@ -48,9 +48,6 @@ pub(crate) struct Service {
     /// Validate the file, print a summary, and exit
     #[arg(long)]
     pub(crate) check: bool,
-    /// Print the units that the file lists, for the quorumd-generator of 0.2.0
-    #[arg(long, hide = true, conflicts_with = "check")]
-    pub(crate) units: bool,
     #[command(flatten)]
     notes: NotesOption,
 }
@@ -59,47 +56,30 @@ impl Service {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let Self { name, config, .. } = self;
         let path = config.unwrap_or_else(|| Path::new(FILES).join(format!("{name}.yaml")));
-        let id = ServiceId { kind: ServiceKind::Service, name };
-        if self.units {
-            let units = Claims::new(&id.name).guarded_units(&path);
-            session.output.print_pages(&units, units.iter().cloned())?;
-            Ok(SUCCESS)
-        } else if self.check {
-            let units = load(&path, id.kind).map(|(options, _)| options.units).unwrap_or_default();
-            match units.iter().find_map(|unit| Claims::new(&id.name).conflict(unit)) {
-                Some(conflict) => Err(Failure::new(USAGE, conflict)),
-                None => check_file(session, id.kind, &path).await,
-            }
-        } else {
-            run_file(session, id, &path, self.notes.notes).await
+        if self.check {
+            return check_file(session, &name, &path).await;
         }
+
+        let id = ServiceId { kind: ServiceKind::Service, name };
+        hint_at_supervision(&id);
+        let result = match read_file(&id.name, &path) {
+            Ok(options) => run_service(&session.client, &id, &options, self.notes.notes).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(Failure { status: USAGE, message, .. }) = &result {
+            report_invalid(&session.client, id, message).await;
+        }
+        result
     }
 }
 
-/// Runs the file of a service or an address.
-pub(crate) async fn run_file(
-    session: &Session,
-    id: ServiceId,
-    path: &Path,
-    notes: Option<PathBuf>,
-) -> Result<u8, Failure> {
-    hint_at_supervision(&id);
-    let result =
-        async { run_service(&session.client, &id, &read_file(id.kind, path)?, notes).await };
-    let result = result.await;
-    if let Err(Failure { status: USAGE, message, .. }) = &result {
-        report_invalid(&session.client, id, message).await;
+/// Checks the file of the service `name`, and prints what it says.
+async fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Failure> {
+    let options = read_file(name, path)?;
+    if let Some(conflict) = options.units.iter().find_map(|unit| Claims::new(name).conflict(unit)) {
+        return Err(Failure::new(USAGE, conflict));
     }
-    result
-}
 
-/// Checks the file of a service or an address, and prints what it says.
-pub(crate) async fn check_file(
-    session: &Session,
-    kind: ServiceKind,
-    path: &Path,
-) -> Result<u8, Failure> {
-    let options = read_file(kind, path)?;
     let interface = options.interface.as_deref().and_then(|it| Interface::working(it).err());
     let check = options.check.as_ref().and_then(|check| match Check::new(check) {
         Ok(check) => check.obstacle(),
@@ -118,12 +98,32 @@ pub(crate) async fn check_file(
     Ok(SUCCESS)
 }
 
-fn read_file(kind: ServiceKind, path: &Path) -> Result<ServiceOptions, Failure> {
-    let (options, warnings) = load(path, kind).map_err(|it| Failure::new(USAGE, it.to_string()))?;
+fn read_file(name: &str, path: &Path) -> Result<ServiceOptions, Failure> {
+    let (options, warnings) = load(path).map_err(|it| Failure::new(USAGE, it.to_string()))?;
     for warning in warnings {
         print_note(&format!("{warning} (warning)"));
     }
+    if let Some(Followed::Election(followed) | Followed::Lock(followed)) = &options.follows
+        && let Some(other) = service_called(followed).filter(|other| other != name)
+    {
+        print_note(&format!(
+            "the service {other} does not hold {followed:?}: to follow that service, write \
+             `follows: {{election: service/{other}}}` (warning)"
+        ));
+    }
     Ok(options)
+}
+
+/// Returns the service of this host whose name or unit `followed` may mean.
+fn service_called(followed: &str) -> Option<String> {
+    let unit = format!("{followed}.service");
+    let mut files = std::fs::read_dir(FILES).ok()?.flatten();
+    files.find_map(|file| {
+        let name = file.file_name().to_str()?.strip_suffix(".yaml")?.to_owned();
+        let is_meant = name == followed
+            || load(&file.path()).is_ok_and(|(options, _)| options.units.contains(&unit));
+        is_meant.then_some(name)
+    })
 }
 
 fn summary(options: &ServiceOptions) -> String {

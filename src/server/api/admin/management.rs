@@ -44,8 +44,8 @@ pub(crate) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
     }
     if !matches!(id.kind, ServiceKind::Service | ServiceKind::Address) {
         return Err(ApiError::precondition_unmet(
-            "only a service with a service file or an address file can be unmanaged: write such a \
-             file, or stop the work with `quorumctl pause`",
+            "only a service with a service file can be unmanaged: write such a file, or stop the \
+             work with `quorumctl pause`",
         ));
     }
     if !Feature::Unmanaged.is_in(context.node.view().machine.format()) {

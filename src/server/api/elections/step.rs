@@ -20,7 +20,6 @@ use crate::api::context::Context;
 use crate::api::context::views::entry_view;
 use crate::api::queues::agent_grants::owner_of;
 use crate::api::queues::new_lease::listed_pid;
-use crate::api::queues::taken_names::name_service;
 use crate::api::rights::permit::{AccessPermit, use_queue};
 use crate::api::rights::split::check_not_split;
 use crate::api::services::agent_reports::OwnRecord;
@@ -413,7 +412,7 @@ impl Campaign<'_> {
         if are_processes && host == node.status().name && uid == Some(self.uid) {
             detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
         }
-        name_service(node, &self.candidate.queue, ApiError::step_refused(detail))
+        ApiError::step_refused(detail)
     }
 }
 

@@ -10,8 +10,7 @@ use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 
 /// How the units begin that run on standbys too.
-const SUPERVISORS: [&str; 4] =
-    ["quorumd-address@", "quorumd-elect@", "quorumd-files.", "quorumd-service@"];
+const SUPERVISORS: [&str; 2] = ["quorumd-files.", "quorumd-service@"];
 /// At boot, systemd starts the supervisors after the daemon.
 const STARTED_WITHIN: Span = Span::from_secs(15);
 

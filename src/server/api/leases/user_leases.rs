@@ -24,7 +24,7 @@ const AGE_MIN: Duration = Duration::from_secs(2);
 /// Begins the keys and locks of jobs, reboots and the nightly backup.
 const OWN_PREFIX: &[u8] = b"quorumd-";
 /// Begin the names of queues that are supervised even if their reports are missing.
-const SUPERVISED_PREFIXES: [&[u8]; 3] = [OWN_PREFIX, b"service/", b"address/"];
+const SUPERVISED_PREFIXES: [&[u8]; 2] = [OWN_PREFIX, b"service/"];
 
 /// `DELETE /v1/users/{uid}/leases`
 pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {

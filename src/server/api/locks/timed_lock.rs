@@ -20,7 +20,6 @@ use crate::api::queues::agent_grants::{
     entry_gone, owner_of, refuse_pid, with_agent_headers, worker_of,
 };
 use crate::api::queues::new_lease::{listed_pid, new_lease};
-use crate::api::queues::taken_names::name_service;
 use crate::api::rights::permit::{Requester, use_queue};
 use crate::api::rights::split::check_not_split;
 use crate::host::Caller;
@@ -76,8 +75,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
         pid = NamedPid::Ignored("a lock ends with its process once all members are upgraded");
     }
 
-    let granted = serve(context, timed, pid.clone(), permit, timeout).await;
-    let granted = granted.map_err(|error| name_service(&context.node, &queue, error))?;
+    let granted = serve(context, timed, pid.clone(), permit, timeout).await?;
     let Some((token, until, leeway)) = granted else {
         return entry_gone(context, gone(extended, idempotency.as_ref()));
     };

@@ -7,7 +7,6 @@ pub(super) mod agent_grants;
 pub(super) mod changes;
 pub(super) mod new_lease;
 pub(super) mod queue;
-pub(super) mod taken_names;
 pub(super) mod validity;
 pub(super) mod waiter;
 mod waiter_stream;

@@ -28,7 +28,6 @@ use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::new_lease::{bind, follow_process, new_lease, target};
-use super::taken_names::name_service;
 use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::entry_view;
@@ -252,8 +251,7 @@ async fn enter(
     {
         return Err(ApiError::barrier_incomplete(holders.len() as u64, request.slots));
     }
-    let explain = |error| name_service(&context.node, &request.queue, error);
-    let (lease, token, revision) = match context.accepted_outcome(outcome).map_err(explain)? {
+    let (lease, token, revision) = match context.accepted_outcome(outcome)? {
         Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
         other => return Err(idempotency_conflict(&other)),
     };
@@ -520,9 +518,7 @@ impl Waiting {
         // If the outcome is unknown, the guard of the queue entry makes sure that it leaves the
         // queue.
         match self.context.node.submit(operation, None, self.timeout).await? {
-            Outcome::Released { .. } => {
-                Err(name_service(&self.context.node, &self.waiter.queue, timed_out))
-            }
+            Outcome::Released { .. } => Err(timed_out),
             _ => Ok(()),
         }
     }

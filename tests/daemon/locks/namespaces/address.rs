@@ -1,4 +1,4 @@
-//! Tests `quorumctl address` on three hosts with the default times. Each host has the interface `e`
+//! Tests virtual IPs on three hosts with the default times. Each host has the interface `e`
 //! for the cluster and `s` for the service, on whose network the test itself is a neighbour.
 //! Every wait also checks that no address is on two hosts.
 //!
@@ -19,7 +19,9 @@ use rustix::process::Signal;
 
 use super::{Net, TestHosts, VOTERS, ip, within};
 use crate::support::harness::{CLUSTER, Process, TEST_CONFIG, WAIT_TIMEOUT};
-use crate::support::harness::{has, in_namespaces, quorumctl, signal, wait_until};
+use crate::support::harness::{
+    has, in_namespaces, quorumctl, released_quorumctl, signal, wait_until,
+};
 
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 78, 0, 100));
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 0x100));
@@ -97,7 +99,7 @@ impl Site {
         let text = format!("address: {address}/{length}\ninterface: s\n{more}");
         fs::write(home.join(name), text).unwrap();
         let log = File::options().create(true).append(true).open(home.join("address.log"));
-        let mut command = self.quorumctl(host, &format!("address {name} --config"));
+        let mut command = self.quorumctl(host, &format!("service {name} --config"));
         Process::spawn(command.arg(home.join(name)).stderr(log.unwrap()))
     }
 
@@ -213,6 +215,39 @@ fn an_address_moves_to_the_best_host_and_is_never_on_two() {
 }
 
 #[test]
+fn an_address_is_listed_and_moves_between_supervisors_of_two_versions() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    let site = Site::start();
+    let until_listed = |holder: usize, next: &str| {
+        site.until("the status shows the address", |[owner, _]| {
+            let status = printed(&mut site.quorumctl(2, "status"));
+            let row = format!("four     n{}  {V4}", holder + 1);
+            owner == Some(holder)
+                && status.lines().any(|it| it.starts_with(&row) && it.ends_with(next))
+        });
+    };
+
+    let host = &site.cluster.hosts[0];
+    fs::write(host.home.join("four"), format!("address: {V4}/24\ninterface: s")).unwrap();
+    let mut released = Command::new(released_quorumctl());
+    released.env("QUORUMD_SOCKET", &host.socket);
+    released.args(["service", "four", "--config"]).arg(host.home.join("four"));
+    let _released = Process::spawn(&mut within(0, &released));
+    until_listed(0, "");
+    let current = site.serve(1, V4, "");
+    until_listed(0, "n2");
+
+    ip("link set s0 down");
+    until_listed(1, "");
+    ip("link set s0 up");
+    until_listed(1, "n1");
+    drop(current);
+    until_listed(0, "");
+}
+
+#[test]
 fn an_address_follows_a_key_or_a_service_and_leaves_a_foreign_one_alone() {
     if !has(&["ip"]) || !in_namespaces(&["--net"]) {
         return;
@@ -238,7 +273,7 @@ fn an_address_follows_a_key_or_a_service_and_leaves_a_foreign_one_alone() {
     let _second = service(1);
     ip("link set s0 down");
     site.until("the service moves with its address", |owners| owners == [Some(1), Some(1)]);
-    run("pause address/six");
+    run("pause six");
     assert_eq!(site.owner(V6), None);
     run("delete /db/leader");
     site.until("no host has an address", |owners| owners == [None, None]);

@@ -22,7 +22,7 @@ const LEARNER: usize = VOTERS;
 const MIB: usize = 1024 * 1024;
 
 struct Site {
-    /// The `quorumctl address` of each host.
+    /// The supervisor of each host's virtual IP.
     holders: Vec<Process>,
     cluster: TestHosts,
     leader: usize,
@@ -118,7 +118,7 @@ fn hold_address(cluster: &TestHosts, host: usize) -> Process {
     let (home, socket) = (&cluster.hosts[host].home, &cluster.hosts[host].socket);
     fs::write(home.join("address"), format!("address: {}\ninterface: e\n", address(host))).unwrap();
     let mut command = quorumctl(socket);
-    command.args(["address", &format!("of{host}"), "--config"]).arg(home.join("address"));
+    command.args(["service", &format!("of{host}"), "--config"]).arg(home.join("address"));
     let log = File::create(home.join("address.log")).unwrap();
     Process::spawn(within(host, &command).stderr(log))
 }
