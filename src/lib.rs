@@ -28,26 +28,10 @@
 pub use quorumd_client::{self as client, messages};
 
 #[doc(hidden)]
-pub use quorumd_base as base;
+pub use {quorumd_base as base, quorumd_support as support};
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub use {
     quorumd_ctl as ctl, quorumd_engine as engine, quorumd_server as server,
     quorumd_supervisor as supervisor,
 };
-
-// The paths that released programs import.
-#[doc(hidden)]
-pub use quorumd_support::os;
-#[cfg(feature = "daemon")]
-#[doc(hidden)]
-pub use {
-    ctl as cli,
-    engine::{raft, replica, state, storage, watch, wire},
-    server::{api, config, daemon, enroll, host, node, peer, pki, telemetry},
-};
-#[cfg(not(feature = "daemon"))]
-#[doc(hidden)]
-pub mod api {
-    pub use crate::messages as types;
-}

@@ -76,7 +76,7 @@ pub async fn run(voters: &mut Voters, agents: usize, column: &mut Column) -> Res
 
 /// Writes a key of the prefix, and returns the revision.
 async fn change(host: &Host, key: usize) -> Result<u64> {
-    let value = format!("{:VALUE_BYTES$}", quorumd::os::random_u64());
+    let value = format!("{:VALUE_BYTES$}", quorumd::support::os::random_u64());
     let written: Value = host.api().json("PUT", &format!("/v1/kv/{PREFIX}{key}"), &value).await?;
     written["revision"].as_u64().context("the response has no revision")
 }

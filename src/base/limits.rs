@@ -355,9 +355,6 @@ pub const HELLO_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of frames in the queue of a connected peer. When the queue is full, newer frames
 /// are dropped, and Raft sends them again.
 pub const PEER_QUEUE_FRAMES_MAX: usize = 4_096;
-/// Nothing is kept for a peer that is not connected. Released programs can import this name.
-#[doc(hidden)]
-pub const PEER_QUEUE_UNLINKED_FRAMES_MAX: usize = 0;
 /// Maximum number of refused connections that are remembered, by reason and source. When all of
 /// them are recent, further ones are neither listed nor logged: connections from many addresses
 /// must fill neither the memory nor the log.

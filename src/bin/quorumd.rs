@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         Err(code) => return code.into(),
     };
     match command {
-        Command::Run(options) => daemon::run_with(&options),
+        Command::Run(options) => daemon::run(&options),
         Command::Agent(options) => daemon::agent(&options),
         Command::Secret(options) => daemon::secret(&options),
         Command::AgentToken(options) => daemon::agent_token(&options),

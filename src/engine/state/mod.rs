@@ -115,5 +115,3 @@ pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey};
 pub use unsaved::UnsavedRows;
 pub use usage::{UserTotals, stored_bytes};
-/// The released name of [`QueuePosition`].
-pub type Place = QueuePosition;

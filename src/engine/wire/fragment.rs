@@ -5,16 +5,12 @@
 
 use bytes::{Bytes, BytesMut};
 use quorumd_base::limits::FRAME_BYTES_MAX;
-use quorumd_base::{Feature, mutant};
+use quorumd_base::mutant;
 
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::peer::read_peer;
 use super::{PeerMessage, SnapshotMessage, WireError};
 use crate::raft::{Body, Message};
-
-/// The first format that has these frames. They leave nothing on a disk, so a connection uses them
-/// as soon as the hello has shown that both nodes can read them.
-pub const FRAGMENTS_FORMAT: u32 = Feature::Fragments.first_format();
 
 const FRAGMENT: u8 = 0x05;
 const RECEIPT_REQUEST: u8 = 0x06;

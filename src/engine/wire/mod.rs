@@ -77,8 +77,7 @@ pub use forward::{
     LeaseAge, PeerMessage, QuorumLatency, Unfitness,
 };
 pub use fragment::{
-    FRAGMENTS_FORMAT, LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into,
-    encode_receipt_request_into,
+    LinkDecoder, LinkFrame, encode_fragment_into, encode_receipt_into, encode_receipt_request_into,
 };
 pub use frame::{
     FrameDecoder, decode_hello, decode_hello_answer, encode_frame, encode_frame_into, encode_hello,

@@ -44,6 +44,3 @@ pub use listeners::server::{Listeners, serve};
 pub use listeners::starting::{answer_not_ready, fail_health_checks};
 pub use tables::options::Options;
 pub use tables::roster::Roster;
-
-/// Another path to [`quorumd_client::messages`], which released programs import.
-pub use quorumd_client::messages as types;

@@ -43,5 +43,5 @@ pub use new_authority::new_authority;
 pub use process::arguments::parse_arguments;
 pub use process::exit::{ExitCode, version, write_manual};
 pub use recover::{RecoverOptions, recover};
-pub use run::{run, run_with};
+pub use run::run;
 pub use secret::{SecretOptions, secret};

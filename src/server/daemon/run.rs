@@ -46,15 +46,8 @@ const RUNTIME_THREADS_MAX: usize = 4;
 /// Time that the node's threads have to end after `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
 
-/// Runs one node until SIGINT or SIGTERM arrives or the node fails. If `parent` is given, the node
-/// also ends when the process with this id ends.
-pub fn run(config: &Path, parent: Option<u32>) -> ExitCode {
-    let config = Some(config.to_owned());
-    run_with(&RunOptions { config, exit_with_parent: parent, ..RunOptions::default() })
-}
-
-/// Like [`run`], for a whole command line.
-pub fn run_with(options: &RunOptions) -> ExitCode {
+/// Runs one node until SIGINT or SIGTERM arrives or the node fails.
+pub fn run(options: &RunOptions) -> ExitCode {
     let result = start(options);
     telemetry::flush_log();
     report_result(result)

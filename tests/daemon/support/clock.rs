@@ -22,7 +22,7 @@ pub fn make_settable(command: &mut Command, node: &Node) {
 
 /// Sets the offset of a node's clock. A running daemon sees it within two seconds.
 pub fn set(node: &Node, offset: &str) {
-    quorumd::os::replace_file(&offset_file(node), 0o644, format!("{offset}\n")).unwrap();
+    quorumd::support::os::replace_file(&offset_file(node), 0o644, format!("{offset}\n")).unwrap();
 }
 
 fn offset_file(node: &Node) -> PathBuf {

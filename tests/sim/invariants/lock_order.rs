@@ -250,7 +250,7 @@ impl LockOrder {
             for &SeenPlace { token, lease, released, .. } in &queue.places {
                 let place = machine.place(name, token);
                 let ahead = queue.ahead(name.kind, token);
-                let as_seen = |it: quorumd_engine::state::Place| {
+                let as_seen = |it: quorumd_engine::state::QueuePosition| {
                     Some(it.ahead) == ahead && it.lease == lease && it.released == released
                 };
                 crate::ensure!(

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use quorumd_base::{
-    Index, Instant, LeaseId, NodeId, Priority, Revision, Span, Token, limits, lock, read_lock,
+    Index, Instant, LeaseId, NodeId, Priority, Revision, Span, limits, lock, read_lock,
 };
 use quorumd_engine::replica::{
     Event, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
 };
-use quorumd_engine::state::{Fence, IdempotencyKey, Operation, Outcome, QueueName, Refusal};
+use quorumd_engine::state::{Fence, IdempotencyKey, Operation, Outcome, Refusal};
 use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
 use quorumd_engine::wire::{MembersAction, MembersReply};
 use tokio::sync::{oneshot, watch};
@@ -360,11 +360,6 @@ impl Node {
     /// Never renews a bound lease again, because its holder is told that it is lost.
     pub fn abandon_lease(&self, lease: LeaseId) {
         self.send_reliably(Event::AbandonLease(lease));
-    }
-
-    /// Leaves a queue in the background. Retries until that is done.
-    pub fn leave_queue(&self, queue: QueueName, token: Token) {
-        self.send_reliably(Event::LeaveQueue { queue, token });
     }
 
     /// Returns the cache of encoded watch messages that several watchers share.

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use quorumd::os::replace_file;
+use quorumd::support::os::replace_file;
 use rustix::process::Signal;
 
 use super::Site;

@@ -56,7 +56,7 @@ fn rebuild(format: u32) -> (Fleet, Fleet) {
     new.run_all();
     ask(&new.voters[0].socket, "PUT /v1/backup", &[], &backup).expect(200);
     wait_until("a jump to the clock would pass the new cluster", || {
-        let now = WallMillis(quorumd::os::millis_since_1970(SystemTime::now()));
+        let now = WallMillis(quorumd::support::os::millis_since_1970(SystemTime::now()));
         (EpochStart::draw(now, 0).revision.get() > revision(&new.voters[0]) + 1_000).then_some(())
     });
     (old, new)

@@ -173,5 +173,5 @@ pub fn until_problem(node: &Node, code: &str, words: &str) -> String {
 pub fn configure(node: &Node, old: &str, new: &str) {
     let text = fs::read_to_string(&node.config).unwrap();
     assert!(text.contains(old), "{old:?} is not in: {text}");
-    quorumd::os::replace_file(&node.config, 0o644, text.replace(old, new)).unwrap();
+    quorumd::support::os::replace_file(&node.config, 0o644, text.replace(old, new)).unwrap();
 }

@@ -302,7 +302,8 @@ fn daemon_waits_until_its_clock_reaches_its_certificate() {
         let not_before = SystemTime::now() + early;
         let issued = authority.issue("web2", Validity { not_before, not_after: not_before + DAY });
         let pair = issued.map(|it| it.certificate_pem + &it.key_pem).unwrap();
-        quorumd::os::replace_file(&node.home.join("etc/tls/node.pem"), 0o600, pair).unwrap();
+        quorumd::support::os::replace_file(&node.home.join("etc/tls/node.pem"), 0o600, pair)
+            .unwrap();
     };
     certify(node, DAY);
     until_problem(node, "reload_failed", "is not valid yet");

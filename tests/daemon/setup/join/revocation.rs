@@ -126,7 +126,7 @@ fn a_cancelled_host_can_use_neither_its_token_nor_the_join_of_its_successor() {
     let tls = hosts.nodes[again].home.join("etc/tls");
     fs::create_dir_all(&tls).unwrap();
     let key = &pair[pair.find("-----BEGIN PRIVATE").unwrap()..];
-    quorumd::os::replace_file(&tls.join("join.key"), 0o600, key).unwrap();
+    quorumd::support::os::replace_file(&tls.join("join.key"), 0o600, key).unwrap();
     hosts.join_must_fail(again, &token, &[], "the join token has been used");
 
     // The successor gets the name and the address, at which the cancelled host still runs.
