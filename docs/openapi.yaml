@@ -2883,9 +2883,9 @@ components:
       description: "The response to `DELETE /v1/log`."
       properties:
         compact_revision: {"description":"The oldest revision that can still be read.","format":"int64","type":"integer"}
-        matched: {"description":"False if no such key was remembered, so that nothing was forgotten. Older daemons leave it out.","type":"boolean"}
+        matched: {"description":"False if no such key was remembered, so that nothing was forgotten.","type":"boolean"}
         revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
-      required: ["compact_revision","revision"]
+      required: ["compact_revision","revision","matched"]
       type: "object"
     GrantLeaseRequest:
       additionalProperties: false

@@ -46,7 +46,7 @@ const ANSWERS: &[Root] = roots! {
     BarriersAnswer CaAnswer ChangeDone CompactAnswer DeleteAnswer ElectionMessage
     AgentsAnswer ClusterAnswer
     ElectionView ElectionsAnswer HeldAnswer KeepaliveAnswer LeadAnswer LeaderAnswer LeaseAnswer
-    LeaseMessage LeaveAnswer PrefixAnswer Timed TimedLockAnswer
+    LeaseMessage LeaveAnswer ListAnswer Timed TimedLockAnswer
     LeaseView LeasesAnswer LockView LocksAnswer MembersAnswer MembersMessage PlaceMessage
     Problem PutAnswer Record ReleaseAnswer ReloadAnswer RestoreAnswer RevokeAnswer StatusAnswer
     JoinView JoinsAnswer

@@ -7,8 +7,8 @@ use super::call::{Call, Client, ReadOptions, WriteOptions};
 use super::error::Error;
 use super::kv::{DeleteOptions, PutCondition, PutOptions};
 use super::messages::{
-    CompactAnswer, DiffAnswer, ForgetAnswer, JumpsAnswer, KeyChange, KeyChangeKind, LogAnswer,
-    PrefixLogAnswer, Target,
+    DiffAnswer, ForgetAnswer, JumpsAnswer, KeyChange, KeyChangeKind, LogAnswer, PrefixLogAnswer,
+    Target,
 };
 
 /// The options for reading the log of a key.
@@ -153,17 +153,6 @@ impl Client {
     /// Removes the former values of keys from the store; an empty prefix means all keys. This
     /// compacts the history of other keys too, and is only for administrators.
     pub async fn forget(
-        &self,
-        keys: &Target,
-        options: &WriteOptions,
-    ) -> Result<CompactAnswer, Error> {
-        let ForgetAnswer { compact_revision, revision, .. } =
-            self.forget_matching(keys, options).await?;
-        Ok(CompactAnswer { compact_revision, revision })
-    }
-
-    /// Like [`forget`](Self::forget), and also reports whether the history contained any such key.
-    pub async fn forget_matching(
         &self,
         keys: &Target,
         options: &WriteOptions,

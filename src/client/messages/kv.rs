@@ -34,9 +34,10 @@ pub struct Record {
     pub lease: Option<HexId>,
 }
 
-/// The response to `GET /v1/kv?prefix=`.
+/// The response to `GET /v1/kv`, which has an epoch if it was a long poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct ListAnswer {
     /// The revision that was read. Pass it as `revision` to read the next page of the same state.
     pub revision: u64,
@@ -48,25 +49,15 @@ pub struct ListAnswer {
     /// True if more keys follow after the last one of this page.
     #[serde(default)]
     pub more: bool,
-}
-
-/// The response to `GET /v1/kv`, which has an epoch if it was a long poll.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ListAnswer"))]
-#[non_exhaustive]
-pub struct PrefixAnswer {
-    /// The keys.
-    #[serde(flatten)]
-    pub list: ListAnswer,
     /// Only with `wait_after`: the epoch of `revision`. Pass both to the next request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
 }
 
-impl PrefixAnswer {
+impl ListAnswer {
     #[doc(hidden)]
-    pub fn new(list: ListAnswer, epoch: Option<u64>) -> Self {
-        Self { list, epoch }
+    pub fn new(revision: u64, count: u64, keys: Vec<Record>, more: bool) -> Self {
+        Self { revision, count, keys, more, epoch: None }
     }
 }
 
@@ -120,15 +111,21 @@ pub struct CompactAnswer {
 /// The response to `DELETE /v1/log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
 pub struct ForgetAnswer {
     /// The oldest revision that can still be read.
     pub compact_revision: u64,
     /// The store's newest revision.
     pub revision: u64,
-    /// False if no such key was remembered, so that nothing was forgotten. Older daemons leave it
-    /// out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub matched: Option<bool>,
+    /// False if no such key was remembered, so that nothing was forgotten.
+    pub matched: bool,
+}
+
+impl ForgetAnswer {
+    #[doc(hidden)]
+    pub fn new(compact_revision: u64, revision: u64, matched: bool) -> Self {
+        Self { compact_revision, revision, matched }
+    }
 }
 
 /// The response to `PUT /v1/backup`.

@@ -55,8 +55,8 @@ pub use key_log::{ChangedKey, DiffAnswer, Jump, JumpsAnswer, PrefixChange, Prefi
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ForgetAnswer,
-    ListAnswer, Operand, PrefixAnswer, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer,
-    TxnOperation, TxnRequest, TxnResult,
+    ListAnswer, Operand, PutAnswer, Record, RestoreAnswer, Target, TxnAnswer, TxnOperation,
+    TxnRequest, TxnResult,
 };
 pub use lead::{LeadAnswer, LeaveAnswer};
 pub use line::write_json_line;

@@ -269,16 +269,13 @@ impl Forget {
             return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
         }
 
-        let response = session.client.forget_matching(&keys, &self.write_args.options()).await?;
+        let response = session.client.forget(&keys, &self.write_args.options()).await?;
         if let Target::Prefix(prefix) = &keys
             && !prefix.is_empty()
+            && !response.matched
         {
             let subject = format!("no key that begins with \"{}\"", escaped(prefix));
-            match response.matched {
-                Some(true) => {}
-                Some(false) => return Err(nothing_to_forget(subject, prefix)),
-                None => print_note("this daemon is too old to say if the prefix matched any key"),
-            }
+            return Err(nothing_to_forget(subject, prefix));
         }
 
         let text = format!("former values are forgotten, revision {}", response.revision);

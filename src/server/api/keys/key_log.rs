@@ -253,7 +253,7 @@ pub(crate) async fn forget_prefix(context: &Context, request: ApiRequest) -> Api
 async fn forget(context: &Context, uid: u32, selection: Selection, timeout: Span) -> ApiResult {
     let node = &context.node;
     node.barrier(Consistency::Linearizable, timeout).await?;
-    let matched = Some(node.view().machine.remembers(&selection));
+    let matched = node.view().machine.remembers(&selection);
     let revision = last_change(context, &selection);
     // The journal has no keys.
     let keys = if matches!(selection, Selection::Key(_)) { "a key" } else { "a prefix" };
@@ -277,10 +277,9 @@ async fn forget(context: &Context, uid: u32, selection: Selection, timeout: Span
 
     context.accepted_outcome(result.await.unwrap_or(Err(RequestError::OutcomeUnknown))?)?;
     context.node.audit(uid, action).await;
-    Ok(context.render(|view, _| ForgetAnswer {
-        matched,
-        compact_revision: view.machine.compact_revision().get(),
-        revision: view.machine.revision().get(),
+    Ok(context.render(|view, _| {
+        let machine = &view.machine;
+        ForgetAnswer::new(machine.compact_revision().get(), machine.revision().get(), matched)
     }))
 }
 

@@ -4,7 +4,7 @@ use std::slice;
 
 use http::StatusCode;
 use quorumd_base::limits;
-use quorumd_client::messages::{ListAnswer, PrefixAnswer, Record as RecordView};
+use quorumd_client::messages::{ListAnswer, Record as RecordView};
 use quorumd_engine::state::{Page, RangeContent, RangeQuery, Record, Selection};
 
 use super::kv::check_prefix;
@@ -72,7 +72,7 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     drop(turn);
 
     let estimate = json_bytes(&page.records);
-    let response = PrefixAnswer::new(list_view(page, content), None);
+    let response = list_view(page, content);
     Ok(fit(&account, estimate, || json(StatusCode::OK, &response, version)).await?)
 }
 
@@ -110,7 +110,8 @@ async fn respond_to_poll(
     }
 
     let estimate = json_bytes(&page.records);
-    let response = PrefixAnswer::new(list_view(page, query.content), Some(version.epoch.get()));
+    let mut response = list_view(page, query.content);
+    response.epoch = Some(version.epoch.get());
     let encode_and_keep = || {
         let encoded = Encoded { body: encode(&response), version };
         cache.keep(&polled, &encoded);
@@ -144,10 +145,6 @@ fn list_view(page: Page, content: RangeContent) -> ListAnswer {
         RangeContent::Records => record_view(record),
         _ => RecordView { value: None, ..record_view(record) },
     };
-    ListAnswer {
-        revision: page.revision.get(),
-        count: page.count,
-        keys: page.records.iter().map(view).collect(),
-        more: page.more,
-    }
+    let keys = page.records.iter().map(view).collect();
+    ListAnswer::new(page.revision.get(), page.count, keys, page.more)
 }
