@@ -2417,7 +2417,7 @@ components:
         outdated_ca: {"description":"True if its token names another CA than the one that has signed the member's certificate.","type":"boolean"}
         refusals: {"description":"The number of requests on this connection that got 429 or 507.","format":"int64","type":"integer"}
         rule: {"description":"The name of its rule, without `@`.","type":"string"}
-        version: {"description":"The version that it reports. Absent for 0.5.0.","type":"string"}
+        version: {"description":"The version that it reports. Absent until its first request.","type":"string"}
       required: ["rule","key","member","address","connected_ms","open_requests","refusals","outdated_ca"]
       type: "object"
     AgentsAnswer:
@@ -3589,9 +3589,9 @@ components:
         conflict: {"description":"Describes another machine that answers for a virtual IP of the service.","type":["string","null"]}
         detail: {"description":"The reason for the state.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure. If it is missing, that of the previous report is kept."}
-        file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file that the supervisor runs. Ignored before format 4."}
+        file: {"anyOf":[{"$ref":"#/components/schemas/FileReport"},{"type":"null"}],"description":"The service file that the supervisor runs."}
         follows: {"description":"The lock or election that the service follows, and whose pause therefore stops it.","type":["string","null"]}
-        needed_ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The time to live that the service needs on this host, if its own is too short for the `renewal_delay_ms` of the last response. Ignored before format 4."}
+        needed_ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The time to live that the service needs on this host, if its own is too short for the `renewal_delay_ms` of the last response."}
         overdue_at_ms: {"description":"When a job is overdue unless it has run again, or when the last step of an application ends, in milliseconds since 1970.","format":"int64","minimum":0,"type":["integer","null"]}
         since_ms: {"description":"Since when, in milliseconds since 1970.","format":"int64","minimum":0,"type":"integer"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What this host does."}
@@ -3712,7 +3712,7 @@ components:
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
       type: "object"
     Timed:
-      description: "When a timed lock ends, unless it is extended or released. The times are for people: they are milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before format 6."
+      description: "When a timed lock ends, unless it is extended or released. The times are for people: they are milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter."
       properties:
         ends_at_ms: {"description":"When the granted time is over, to within a second.","format":"int64","type":"integer"}
         expires_at_ms: {"description":"When the lock expires instead, if the daemon that granted it fails or restarts.","format":"int64","type":"integer"}

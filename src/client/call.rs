@@ -20,7 +20,7 @@ use super::clock::BootInstant;
 use super::connection::{Connections, Lines, RawResponse, RequestBody};
 use super::error::Error;
 use super::fence::Fence;
-use super::messages::{Applied, Code, DurationText, Problem};
+use super::messages::{Applied, DurationText, Problem};
 use super::retry::{REPEAT_WITHIN, Retries};
 
 /// The bytes of names and values that are percent-encoded in a path or a query.
@@ -359,7 +359,8 @@ impl Client {
     }
 
     /// Returns a client whose puts, deletes and transactions are applied only while `fence` holds.
-    /// Otherwise they fail with [`Code::LockNotHeld`]. It deletes a prefix only in a transaction.
+    /// Otherwise they fail with [`Code::LockNotHeld`](crate::Code::LockNotHeld). It deletes a
+    /// prefix only in a transaction.
     #[must_use]
     pub fn with_fence(&self, fence: Fence) -> Self {
         Self { fence: Some(Arc::new(fence)), ..self.clone() }
@@ -433,11 +434,7 @@ impl Client {
     /// Requests a step or a timed lock, with `pid` if this client sends it.
     pub(super) async fn grant<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
         if self.sends_pid {
-            match self.json(&call.clone().query("pid", std::process::id().to_string())).await {
-                // An older daemon refuses the parameter. Any other invalid request fails again.
-                Err(error) if error.code() == Some(Code::InvalidRequest) => {}
-                response => return response,
-            }
+            return self.json(&call.clone().query("pid", std::process::id().to_string())).await;
         }
         self.json(call).await
     }

@@ -583,27 +583,32 @@ async fn a_lock_that_is_not_free_in_time_is_an_error_with_its_holders() {
 }
 
 #[tokio::test]
-async fn the_pid_is_sent_only_on_request_and_omitted_if_the_daemon_refuses_it() {
-    let pid = format!("&pid={}", std::process::id());
+async fn the_pid_is_sent_only_on_request() {
     let (length, options) = (Duration::from_secs(5), super::TimedLockOptions::default());
-    for (is_old, wanted) in [(false, "pid pid pid - -"), (true, "pid - pid - pid - - -")] {
-        let daemon = ScriptedDaemon::start(move |seen| {
-            let grant = r#""name":"a","token":7,"until_ms":5000,"revision":7"#;
-            match seen.target.contains("pid=") {
-                true if is_old => Reply::problem(400, "invalid_request", "no"),
-                true => Reply::json(200, format!(r#"{{{grant},"watches_pid":true}}"#)),
-                false => Reply::json(200, format!("{{{grant}}}")),
-            }
-        });
-        let client = Client::new(&daemon.socket);
-        let step = client.with_pid().candidate("a").step(length, Duration::ZERO).await.unwrap();
-        let mut lock = client.with_pid().lock_for("a", length, &options).await.unwrap();
-        lock.extend(length).await.unwrap();
-        assert_eq!([step.unwrap().watches_pid, lock.watches_pid()], [!is_old; 2]);
+    let daemon = ScriptedDaemon::start(|seen| {
+        let grant = r#""name":"a","token":7,"until_ms":5000,"revision":7"#;
+        match seen.target.contains("pid=") {
+            true => Reply::json(200, format!(r#"{{{grant},"watches_pid":true}}"#)),
+            false => Reply::json(200, format!("{{{grant}}}")),
+        }
+    });
+    let client = Client::new(&daemon.socket);
+    let step = client.with_pid().candidate("a").step(length, Duration::ZERO).await.unwrap();
+    let mut lock = client.with_pid().lock_for("a", length, &options).await.unwrap();
+    lock.extend(length).await.unwrap();
+    assert!(step.unwrap().watches_pid && lock.watches_pid());
 
-        lock.release().await.unwrap();
-        assert!(!client.lock_for("a", length, &options).await.unwrap().watches_pid());
-        let sent = |seen: &Seen| if seen.target.ends_with(&pid) { "pid" } else { "-" };
-        assert_eq!(Vec::from_iter(daemon.seen().iter().map(sent)).join(" "), wanted);
-    }
+    lock.release().await.unwrap();
+    assert!(!client.lock_for("a", length, &options).await.unwrap().watches_pid());
+    let pid = format!("&pid={}", std::process::id());
+    let has_pid = Vec::from_iter(daemon.seen().iter().map(|seen| seen.target.ends_with(&pid)));
+    assert_eq!(has_pid, [true, true, true, false, false]);
+}
+
+#[tokio::test]
+async fn an_invalid_request_is_not_repeated_without_the_pid() {
+    let daemon = ScriptedDaemon::start(|_| Reply::problem(400, "invalid_request", "no"));
+    let mut candidate = Client::new(&daemon.socket).with_pid().candidate("a");
+    let error = candidate.step(Duration::from_secs(5), Duration::ZERO).await.unwrap_err();
+    assert_eq!((error.code(), daemon.seen().len()), (Some(Code::InvalidRequest), 1));
 }

@@ -60,7 +60,6 @@ impl Client {
 
     /// Returns a page of the changes below a prefix, the newest first. `start_after` is empty for
     /// the first page. For the next, pass the last change's key, and its revision in `options`.
-    /// A daemon before 0.5.0 fails with `method_not_allowed` or `no_such_route`.
     pub async fn log_prefix(
         &self,
         prefix: impl AsRef<[u8]>,

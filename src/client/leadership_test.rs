@@ -7,7 +7,7 @@ use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
 use tokio::time::{sleep, timeout};
 
 use super::timing::RENEW_WITHIN;
-use super::{BootInstant, Candidate, Client, Code, Error, Fence, Leadership, Loss};
+use super::{BootInstant, Candidate, Client, Error, Fence, Leadership, Loss};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Long enough for two more renewals, if there were any.
@@ -142,32 +142,6 @@ async fn a_ttl_that_is_too_short_is_not_sent() {
     let (daemon, mut candidate) = start(Vec::new());
     let error = candidate.lead_with_ttl(TTL, TTL, PATIENCE).await.unwrap_err();
     assert!(matches!(error, Error::Invalid { .. }) && daemon.seen().is_empty(), "{error}");
-}
-
-#[tokio::test]
-async fn the_refusal_of_a_released_sidecar_names_the_upgrade() {
-    let daemon = ScriptedDaemon::start(|_| {
-        let detail = r#"a step needs no "ttl": give its length, as in ?for=5s"#;
-        let problem = serde_json::json!({
-            "type": "", "title": "", "status": 400, "code": "invalid_request", "detail": detail,
-        });
-        Reply::json(400, problem)
-    });
-    let mut candidate = Client::new(&daemon.socket).with_pid().candidate("e");
-    let error = candidate.lead_with_ttl(GRACE, TTL, PATIENCE).await.unwrap_err();
-    assert_eq!(error.code(), Some(Code::InvalidRequest));
-    assert!(error.to_string().contains("upgrade quorumd"), "{error}");
-    assert!(daemon.seen().iter().all(|request| request.target.contains("&ttl=3s")));
-}
-
-#[tokio::test]
-async fn with_a_ttl_a_standby_does_not_wait_for_a_status_that_is_held() {
-    let replies = vec![Reply::problem(503, "unavailable", "no"), Reply::Silence, granted(7)];
-    let (_daemon, mut candidate) = start(replies);
-    // This is less than the time limit of a request.
-    let wait = Duration::from_secs(5);
-    let leadership = candidate.lead_with_ttl(GRACE, 2 * PATIENCE, wait).await.unwrap();
-    assert_eq!(leadership.unwrap().token(), 7);
 }
 
 #[tokio::test]

@@ -104,7 +104,7 @@ impl Client {
         self.json(&call.write(options)).await
     }
 
-    /// Revokes a lease, and records the cause if all members can store it.
+    /// Revokes a lease, and records the cause in the history.
     #[doc(hidden)]
     pub async fn revoke_lease_for(
         &self,
@@ -116,7 +116,7 @@ impl Client {
         if let Some(StopCause { text, has_failed }) = cause {
             let with_cause = call.clone().query("cause", text).query_if("failed", *has_failed);
             match self.json(&with_cause).await {
-                // An older daemon refuses the cause.
+                // The revocation must not fail because the daemon refuses its cause.
                 Err(error) if error.code() == Some(Code::InvalidRequest) => {}
                 response => return response,
             }

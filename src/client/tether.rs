@@ -74,7 +74,7 @@ impl Connector {
         let mut query = "?consistency=local";
         loop {
             match self.request(query).await.as_ref().map(|start| &start[..]) {
-                // The lease has ended, or the daemon is too old for this request.
+                // The lease has ended.
                 Ok(b"HTTP/1.1 404") => return,
                 Ok(b"HTTP/1.1 200") | Err(_) => pauses = PAUSES,
                 Ok(_) => {}

@@ -208,9 +208,6 @@ fn each_kind_of_failure_has_its_exit_status() {
         ("put k v", 503, "no_leader", "no", UNAVAILABLE),
         ("get k", 504, "timeout", "maybe", UNAVAILABLE),
         ("put k v", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
-        // An older daemon must not seem to have no changes.
-        ("log --prefix p", 405, "method_not_allowed", "no", FAILED),
-        ("undo --prefix p --to 1", 404, "no_such_route", "no", FAILED),
         ("put k v", 403, "forbidden", "no", FAILED),
         ("put k v", 400, "invalid_request", "no", FAILED),
     ] {

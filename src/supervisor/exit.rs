@@ -63,6 +63,11 @@ impl Failure {
         self.code == Some(Code::Forbidden)
     }
 
+    /// Converts the error of a request that only reads.
+    pub fn of_read(error: Error) -> Self {
+        Self::from(error).into_read_failure()
+    }
+
     /// Returns the failure of a request that only reads: its outcome is never unknown.
     pub fn into_read_failure(mut self) -> Self {
         self.applied = None;

@@ -227,8 +227,7 @@ pub(crate) fn clipped(text: &str) -> String {
     if end < line.len() { format!("{}...", &line[..end]) } else { line }
 }
 
-/// Returns true if a rule or a limit keeps the report out of the list. An outage, or a cluster that
-/// is too old to have the list, is visible anyway.
+/// Returns true if a rule or a limit keeps the report out of the list. An outage is visible anyway.
 fn is_refusal(error: &Error) -> bool {
     error.problem().is_some_and(|problem| matches!(problem.status, 403 | 413 | 429 | 507))
 }

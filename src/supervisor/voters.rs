@@ -61,9 +61,7 @@ pub async fn survey(client: &Client, status: &StatusAnswer) -> Result<Vec<Voter>
     // A voter that hangs keeps its connections, so each one must say that it is ready. Only an
     // administrator may request that.
     let mut hanging = match client.cluster().await {
-        Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
-            Vec::new()
-        }
+        Err(error) if error.code() == Some(Code::Forbidden) => Vec::new(),
         cluster => cluster?.members,
     };
     hanging.retain(|member| !member.status.as_ref().is_some_and(|status| status.ready));

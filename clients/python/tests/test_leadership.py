@@ -16,7 +16,7 @@ from pathlib import Path
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, Case, Node, document, refusal, serve, some, until
+from harness import PATIENCE, Case, document, refusal, serve, some, until
 from quorumd._timing import Timing
 
 REPOSITORY = Path(__file__).parents[3]
@@ -163,13 +163,6 @@ class WithScript(unittest.TestCase):
     def test_an_invalid_ttl_is_not_sent(self) -> None:
         for grace, ttl in (2, 3), (0, 0), (1, -3), (1, float("inf")), (float("inf"), 3):
             self.assertRaises(quorumd.Invalid, self.candidate().lead, grace=grace, ttl=ttl)
-
-    def test_the_refusal_of_a_released_sidecar_names_the_upgrade(self) -> None:
-        detail = 'a step needs no "ttl": give its length, as in ?for=5s'
-        response = refusal(400, "invalid_request", detail)
-        leadership = self.candidate(response, response).lead(grace=0.5, ttl=3)
-        self.assertRaisesRegex(quorumd.Problem, "upgrade quorumd", leadership.__enter__)
-        self.assertIn(b"&ttl=3000ms&", self.last_of(2))
 
     def test_with_a_ttl_a_standby_still_waits_through_an_outage(self) -> None:
         outage = refusal(503, "unavailable")
@@ -364,14 +357,6 @@ class WithDaemon(Case):
                 candidate.lead(grace=2, ttl=90000)
             with candidate.lead(grace=2, ttl=51840) as leadership:
                 self.assertEqual(self.leader(), leadership.token)
-
-    def test_a_ttl_is_an_error_until_the_upgrade(self) -> None:
-        with mock.patch.dict(os.environ, QUORUMD_FORMAT="7"):
-            node = Node("old", "init")
-        self.addCleanup(node.daemon.kill)
-        self.addCleanup(node.process.kill)
-        leadership = node.client.candidate("a").lead(grace=0.5, ttl=3)
-        self.assertRaisesRegex(quorumd.Problem, "upgraded", leadership.__enter__)
 
     def test_an_exception_hands_over(self) -> None:
         candidate = self.client.candidate(self.name)

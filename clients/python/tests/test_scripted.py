@@ -44,15 +44,10 @@ class Scripted(unittest.TestCase):
             keys = re.findall(rb"idempotency-key: (\w+)", b"".join(self.requests))
             self.assertEqual([keys.index(key) for key in keys], [0, 1, 2, 2, 4])
 
-    def test_a_daemon_that_refuses_the_pid_grants_without_it(self) -> None:
-        invalid = refusal(400, "invalid_request")
-        client = self.client(*[invalid, GRANT] * 3, invalid, invalid).with_pid()
-        self.assertFalse(some(client.candidate("a").step(5)).watches_pid)
-        lock = client.lock_for("a", 5)
-        lock.extend(5)
-        self.assertFalse(lock.watches_pid)
-        self.assertRaises(quorumd.Problem, lock.extend, 0)
-        self.assertEqual([b"pid=" in request for request in self.requests], [True, False] * 4)
+    def test_an_invalid_request_is_not_repeated_without_the_pid(self) -> None:
+        client = self.client(refusal(400, "invalid_request"), GRANT).with_pid()
+        self.assertRaises(quorumd.Problem, client.lock_for, "a", 5)
+        self.assertEqual([b"pid=" in request for request in self.requests], [True])
 
     def test_a_standby_that_is_woken_requests_its_step_without_a_pause(self) -> None:
         held = refusal(409, "lock_held")

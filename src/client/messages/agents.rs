@@ -28,7 +28,7 @@ pub struct AgentView {
     pub rule: String,
     /// The key of its token.
     pub key: String,
-    /// The version that it reports. Absent for 0.5.0.
+    /// The version that it reports. Absent until its first request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The name of its member.

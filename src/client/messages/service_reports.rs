@@ -32,11 +32,11 @@ pub struct ServiceReport {
     /// ends, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overdue_at_ms: Option<u64>,
-    /// The service file that the supervisor runs. Ignored before format 4.
+    /// The service file that the supervisor runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<FileReport>,
     /// The time to live that the service needs on this host, if its own is too short for the
-    /// `renewal_delay_ms` of the last response. Ignored before format 4.
+    /// `renewal_delay_ms` of the last response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_ttl: Option<DurationText>,
 }

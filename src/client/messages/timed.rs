@@ -36,8 +36,7 @@ impl TimedLockAnswer {
 }
 
 /// When a timed lock ends, unless it is extended or released. The times are for people: they are
-/// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter, and before
-/// format 6.
+/// milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

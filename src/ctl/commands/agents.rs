@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use clap::Args;
 use quorumd_base::AgentName;
-use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer, Code};
+use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer};
 use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::terminal::escaped;
 
@@ -32,12 +31,7 @@ pub(crate) struct Agents {
 
 impl Agents {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let mut all = session.client.agents().await.map_err(|error| match error.code() {
-            Some(Code::NoSuchRoute) => {
-                anyhow!("this daemon is too old to list agents: upgrade it").into()
-            }
-            _ => Failure::from(error),
-        })?;
+        let mut all = session.client.agents().await?;
         if let Some(name) = &self.name {
             select(&mut all, name);
 

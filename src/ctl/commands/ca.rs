@@ -6,7 +6,7 @@ use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
 use quorumd_support::terminal::{escaped, print_note};
 
-use super::members::{note_cancelled_joins, pending_joins};
+use super::members::note_cancelled_joins;
 use crate::output::table;
 use crate::session::Session;
 
@@ -66,7 +66,7 @@ async fn rotate(
     start: impl Future<Output = Result<CaAnswer, quorumd_client::Error>>,
 ) -> Result<CaAnswer, Failure> {
     // The lists only serve the notes, so their failure must not prevent a rotation.
-    let joins = pending_joins(session).await.unwrap_or_default();
+    let joins = session.client.joins().await.map(|it| it.joins).unwrap_or_default();
     let tokens = session.client.tokens().await.map(|it| it.tokens).unwrap_or_default();
     let response = start.await?;
 

@@ -15,7 +15,7 @@ use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 
-use super::transfer::undo::{UndoPrefix, no_changes, read_failure};
+use super::transfer::undo::{UndoPrefix, no_changes};
 use crate::hints::glob_advice;
 use crate::output::{Output, bytes_of, table};
 use crate::session::{Session, WriteArgs};
@@ -85,7 +85,7 @@ async fn log_prefix(
     let oldest = loop {
         options.limit = Some((limit - log.changes.len() as u64).min(limits::LIST_KEYS_MAX as u64));
         let page = session.client.log_prefix(prefix, &start_after, &options).await;
-        let newer = std::mem::replace(&mut log, page.map_err(read_failure)?).changes;
+        let newer = std::mem::replace(&mut log, page.map_err(Failure::of_read)?).changes;
         log.changes.splice(..0, newer);
         let Some(last) = log.changes.last() else { return Err(no_changes(prefix)) };
         if !log.more || log.changes.len() as u64 >= limit {

@@ -171,19 +171,10 @@ async fn list(session: &Session) -> Result<u8, Failure> {
         text.push('\n');
         text.push_str(&newcomer_line(newcomer));
     }
-    let joins = pending_joins(session).await?;
+    let joins = session.client.joins().await?.joins;
     text.push_str(&join_lines(&joins));
     session.output.print(&Listing { members: response, joins }, text)?;
     Ok(SUCCESS)
-}
-
-/// Returns the pending joins, or none if the daemon is too old to list them.
-pub(super) async fn pending_joins(session: &Session) -> Result<Vec<JoinView>, Failure> {
-    match session.client.joins().await {
-        Ok(response) => Ok(response.joins),
-        Err(error) if error.code() == Some(Code::NoSuchRoute) => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Returns a line for each pending join, to append to a table.
@@ -208,7 +199,7 @@ pub(super) fn note_cancelled_joins<'a>(cause: &str, joins: impl IntoIterator<Ite
 /// Cancels the joins of the named hosts that are not members yet, and removes the other hosts.
 async fn remove(session: &Session, named: NamedMembers) -> Result<u8, Failure> {
     // In this order, a host that is just being added is in at least one of the two lists.
-    let joins = pending_joins(session).await?;
+    let joins = session.client.joins().await?.joins;
     let members = session.client.members().await?.members;
     let is_member = |name: &String| members.iter().any(|member| member.name == *name);
     let (names, joining): (Vec<_>, Vec<_>) = named.names.into_iter().partition(is_member);

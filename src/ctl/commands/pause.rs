@@ -96,8 +96,8 @@ impl Pause {
             }
             let message = format!(
                 "\"{name}\" is paused, but {} still holds it: the holder is slow to stop, a job \
-                 that runs to completion, an API client, or an older quorumctl; `quorumctl \
-                 services` shows whether its stop has failed",
+                 that runs to completion, or an API client; `quorumctl services` shows whether its \
+                 stop has failed",
                 entry_line(&place)
             );
             return Err(Failure::new(CONDITION_FAILED, message));

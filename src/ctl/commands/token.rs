@@ -10,7 +10,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use quorumd_support::terminal::{escaped, print_note};
 use quorumd_support::yaml::values::duration_text;
 
-use super::members::{join_lines, note_cancelled_joins, pending_joins};
+use super::members::{join_lines, note_cancelled_joins};
 use crate::output::table;
 use crate::session::{Session, duration};
 
@@ -93,15 +93,14 @@ impl TokenCommand {
                 Ok(SUCCESS)
             }
             Self::List => {
-                let response = session.client.tokens().await.map_err(Failure::from);
-                let response = response.map_err(Failure::into_read_failure)?;
-                let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
+                let response = session.client.tokens().await.map_err(Failure::of_read)?;
+                let joins = session.client.joins().await.map_err(Failure::of_read)?.joins;
                 let text = tokens_table(&response.tokens) + &join_lines(&joins);
                 session.output.print(&response, text)?;
                 Ok(SUCCESS)
             }
             Self::Revoke { id } => {
-                let joins = pending_joins(session).await.map_err(Failure::into_read_failure)?;
+                let joins = session.client.joins().await.map_err(Failure::of_read)?.joins;
                 let seen = session.client.revoke_token(&id).await?;
                 session.output.print(&seen, tokens_table(std::slice::from_ref(&seen)))?;
                 note_cancelled_joins("the revocation", joins.iter().filter(|it| it.token == id));

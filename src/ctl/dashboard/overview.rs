@@ -34,7 +34,7 @@ pub struct Responses {
     pub locks: Result<LocksAnswer, Error>,
     pub elections: Result<ElectionsAnswer, Error>,
     pub leases: Result<LeasesAnswer, Error>,
-    /// `None` if the daemon is of an older version, or refuses.
+    /// `None` if the daemon refuses.
     pub services: Option<ServicesAnswer>,
 }
 

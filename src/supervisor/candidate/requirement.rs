@@ -45,8 +45,8 @@ pub fn move_key(id: &ServiceId) -> Bytes {
     format!("{MOVE_PREFIX}{}", id.queue_name().unwrap_or_default()).into()
 }
 
-/// Reads a key with an operator's instruction. An older daemon shows it only to administrators, and
-/// a key that is too long cannot exist.
+/// Reads a key with an operator's instruction. The user may lack the right to read it, and a key
+/// that is too long cannot exist.
 pub(crate) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Record>, Error> {
     match client.get(key).await {
         Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::TooLarge)) => Ok(None),

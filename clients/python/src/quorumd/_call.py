@@ -164,13 +164,6 @@ class Call:
         """Requests a step or a timed lock, with `pid` if the client sends it."""
         if self._daemon.sends_pid:
             self._query["pid"] = os.getpid()
-            try:
-                return await self.answer(kind)
-            except Error as error:
-                # An older daemon refuses the parameter. Any other invalid request fails again.
-                if error.code != "invalid_request":
-                    raise
-            del self._query["pid"]
         return await self.answer(kind)
 
     async def with_validity(self, kind: type[T], deadline: float = NEVER) -> T:

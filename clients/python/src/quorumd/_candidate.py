@@ -9,19 +9,19 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
-from ._errors import Connect, Error, LockHeld, Problem
+from ._errors import Connect, Error, LockHeld
 from ._fence import Fence
 from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
 from ._threads import native_thread
 from ._timing import Timing
 from ._wait import NEVER, now, sleep_until
-from .messages import LeadAnswer, StatusAnswer
+from .messages import LeadAnswer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -32,12 +32,6 @@ _log = logging.getLogger("quorumd")
 _REQUEST_WAIT_MAX = 30.0
 # The shortest time from one request to its repetition, because a request can fail at once.
 _REPEAT_AFTER = 0.2
-# An agent without a member holds a request for the status, which must not use up the `wait`.
-_STATUS_WITHIN = 1.0
-_FORMAT_WITH_TTL = 8
-# What releases up to 0.6.0 say to `ttl`. Their advice does not suit the callers of this package.
-_RELEASED_REFUSAL = 'a step needs no "ttl"'
-_TOO_OLD = 'the sidecar or its member is too old for "ttl": upgrade quorumd, or lead without a ttl'
 
 
 @dataclass
@@ -215,27 +209,9 @@ class AsyncCandidate:
             if isinstance(error, Connect) and not self._has_warned:
                 self._has_warned = True
                 _log.warning("no step is granted until the daemon can be reached: %s", error)
-            if ttl is not None and isinstance(error, Problem):
-                await self._check_ttl_support(error)
             if error.is_transient or isinstance(error, LockHeld):
                 return error
             raise
-
-    async def _check_ttl_support(self, error: Problem) -> None:
-        """Raises the error if only an upgrade helps, so that no standby waits for that silently."""
-        if error.problem.detail.startswith(_RELEASED_REFUSAL):
-            raise Problem(replace(error.problem, detail=_TOO_OLD)) from None
-        if error.code != "unavailable":
-            return
-
-        # A cluster in an older format responds with the same code as in an outage.
-        call = self._daemon.call("GET", "/v1/status").within(retry_for=0)
-        try:
-            status = await call.answer(StatusAnswer, now() + _STATUS_WITHIN)
-        except Error:
-            return
-        if status.ready and status.format < _FORMAT_WITH_TTL:
-            raise error
 
     async def _leave_quietly(self, candidacy: _Candidacy | None) -> None:
         if call := self._end(candidacy):

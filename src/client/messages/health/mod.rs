@@ -1,7 +1,7 @@
 //! The verdict on health: the one list of problems that every view shows.
 //!
 //! The daemon calls [`problems`] for its metrics and its journal, and `quorumctl` for `status`,
-//! `doctor`, `top` and `ui`. The arguments are released responses, so older members are judged too.
+//! `doctor`, `top` and `ui`. Both pass it responses of the API.
 
 mod code;
 mod platform;

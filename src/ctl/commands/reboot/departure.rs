@@ -87,8 +87,8 @@ impl Departure {
 
         let node = client.status().await?.node;
         let services = match client.services(&ReadOptions::default()).await {
-            // The user may only have the right to take a slot, or the daemon is an older one.
-            Err(error) if matches!(error.code(), Some(Code::Forbidden | Code::NoSuchRoute)) => {
+            // The user may only have the right to take a slot.
+            Err(error) if error.code() == Some(Code::Forbidden) => {
                 print_note(&format!("not moving services, and not waiting for jobs: {error}"));
                 return Ok(Step::Done);
             }

@@ -73,8 +73,7 @@ impl Unmanage {
                 client.manage_step(&id, ManageStep::Manage, record).await?;
                 return refuse(format!(
                     "{name} stays managed, because the supervisor on {host} has not responded: it \
-                     is down or stopping, cannot write its state, or was not restarted since the \
-                     upgrade"
+                     is down or stopping, or cannot write its state"
                 ));
             }
             Some((Stage::Blocked, _)) => {
@@ -194,7 +193,7 @@ pub(crate) async fn obstacle(client: &Client, id: &ServiceId) -> Result<Option<S
         return Ok(None);
     }
     let record = match client.maintenance(id).await {
-        // An older daemon shows such keys only to administrators.
+        // The user may lack the right to read about this service.
         Err(error) if error.code() == Some(Code::Forbidden) => None,
         record => record?,
     };

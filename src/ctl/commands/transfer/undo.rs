@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorumd_base::{is_activity_record, is_reserved, limits};
 use quorumd_client::messages::{ChangedKey, DiffAnswer, PrefixChange};
-use quorumd_client::{Client, Code, Error, KeyChange, KeyChangeKind, LogOptions};
-use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_client::{Client, KeyChange, KeyChangeKind, LogOptions};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 use serde::Serialize;
 
@@ -58,7 +58,7 @@ impl UndoPrefix {
             }
         };
 
-        let diff = client.diff(&self.prefix, to).await.map_err(read_failure)?;
+        let diff = client.diff(&self.prefix, to).await.map_err(Failure::of_read)?;
         if to > diff.revision {
             return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
         }
@@ -143,18 +143,6 @@ fn before_epoch(diff: &DiffAnswer, to: u64) -> Option<String> {
              revision {first}"
         )
     })
-}
-
-/// Returns the failure of a request for the changes below a prefix.
-pub(crate) fn read_failure(error: Error) -> Failure {
-    match error.code() {
-        Some(Code::MethodNotAllowed | Code::NoSuchRoute) => Failure::new(
-            FAILED,
-            "this daemon is too old for --prefix: upgrade and restart quorumd on this host, or \
-             name a single key",
-        ),
-        _ => Failure::from(error).into_read_failure(),
-    }
 }
 
 pub(crate) fn no_changes(prefix: &[u8]) -> Failure {
@@ -322,7 +310,8 @@ async fn last_series(client: &Client, prefix: &[u8]) -> Result<Series, Failure> 
     let mut options = LogOptions::default();
     let mut start_after = Bytes::new();
     loop {
-        let page = client.log_prefix(prefix, &start_after, &options).await.map_err(read_failure)?;
+        let page =
+            client.log_prefix(prefix, &start_after, &options).await.map_err(Failure::of_read)?;
         changes_read += page.changes.len();
         scans += usize::from(page.compacted);
         for PrefixChange { key, change, .. } in page.changes {

@@ -26,7 +26,7 @@ class HoldState:
 class Timed:
     """When a timed lock ends, and when at the latest if its daemon fails, in ms since 1970.
 
-    Both are None for a waiter, and before format 6.
+    Both are None for a waiter.
     """
 
     ends_at_ms: int | None = None
