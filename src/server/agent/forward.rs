@@ -260,7 +260,7 @@ impl Uplink {
         Some(self.forward(&call).await.ok()?.0.status()).filter(|status| is_decided(*status))
     }
 
-    /// Lets a member serve a survey. One that refuses it is too old to know owners.
+    /// Lets a member serve a survey. After a refusal, the earlier grants expire by themselves.
     pub(super) async fn survey(self: Arc<Self>, survey: Survey) -> Option<Inheritance> {
         let mut call = Call::delete(format!("{GRANTS_PATH}/"));
         write_header(&mut call.headers, SURVEY_HEADER, &survey);

@@ -143,8 +143,6 @@ pub(super) async fn respond(
             return Err(ApiError::invalid("a DELETE request has no body"));
         }
         call.headers.clear();
-        // A released member would refuse this parameter, although the candidate leaves.
-        call.set_param("ttl", None);
         return candidates.leave(&local, call, patience).await;
     }
 

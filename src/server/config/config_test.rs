@@ -383,15 +383,6 @@ fn known_keys() -> Vec<String> {
 }
 
 #[test]
-fn a_section_that_moved_to_another_file_is_refused_with_the_new_place() {
-    check(
-        "publish: {a: {directory: /a, prefix: a/}}\n",
-        &["f:6:1: `publish` is not part of this file any more: move it to \
-           /etc/quorumd/files.yaml, and enable quorumd-files.service (docs/guides/files.md)"],
-    );
-}
-
-#[test]
 fn the_example_and_the_manual_have_every_key() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
     let manual = std::fs::read_to_string(path).expect("the manual is part of the repository");

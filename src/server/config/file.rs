@@ -101,10 +101,6 @@ pub(super) struct MemberSetting {
     pub role: MemberRole,
 }
 
-/// The message for sections that were part of this file in earlier versions.
-const MOVED_TO_FILES: &str = "is not part of this file any more: move it to \
-                              /etc/quorumd/files.yaml, and enable quorumd-files.service \
-                              (docs/guides/files.md)";
 /// Minimum and maximum lifetime of a certificate in milliseconds. Only tests need the minimum.
 const CERTIFICATE_LIFE: (u64, u64) = (5_000, 10 * 8_760 * 3_600_000);
 /// Maximum number of names in `metrics.elections`.
@@ -125,10 +121,6 @@ pub(super) fn read(root: &Node, report: &mut Report) -> File {
     let mut log = Section::open("log", top.take("log"), report);
     let members = top.take("members");
     let access = top.take("access");
-
-    for key in ["files", "files_directories", "publish"] {
-        top.refuse(key, MOVED_TO_FILES, report);
-    }
 
     let tls_at = tls.map(|node| node.at);
     let mut tls = Section::open("tls", tls, report);

@@ -257,7 +257,7 @@ fn listen(setting: &str, address: Option<SocketAddr>) -> anyhow::Result<Option<T
     listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
 }
 
-/// Older agents do not limit their segments, and neither do proxies.
+/// Agents limit their segments, but proxies do not.
 fn listen_for_agents(config: &Config) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = config.agents.listen else { return Ok(None) };
     let listener = peer::listen_with_small_segments(address);

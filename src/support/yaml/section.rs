@@ -182,7 +182,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// Reports `why` if the section has `key`, which was known to an earlier version.
+    /// Reports `why` if the section has `key`, which is not allowed here.
     pub fn refuse(&mut self, key: &'static str, why: &str, report: &mut Report) {
         self.refused.push(key);
         let found = self.pairs.iter().find(|(node, _)| is_text(node, key));

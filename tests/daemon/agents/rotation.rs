@@ -7,7 +7,7 @@ use quorumd::server::pki::{Authority, Validity};
 
 use super::roster::has_problem;
 use super::tokens::run;
-use crate::support::agents::{Agent, Direct};
+use crate::support::agents::Agent;
 use crate::support::harness::{Node, Port, ctl, expect_ctl, test_directory, wait_until};
 use crate::support::http::get;
 
@@ -76,17 +76,15 @@ fn check_change_of_ca(prepare: impl Fn(&Node) -> String, change: impl Fn(&Node))
     let (socket, token) = (home.join("agent/s"), home.join("token"));
     let mut agent = Agent { socket, token, arguments: vec!["--name=web".into()], process: None };
     agent.restart();
-    // Like an agent of 0.5.0, this one does not say which CA its token names.
-    let older = Direct::open(port.address, &agent.token).unwrap();
-    older.get("/v1/kv/a").expect(404);
+    get(&agent.socket, "/v1/kv/a").expect(404);
     assert!(!has_problem(&node, "agent_ca_outdated"));
 
     change(&node);
     assert!(
         expect_ctl(&node.socket, 4, "doctor").contains("agents of @shop have a token for a CA")
     );
-    let series = "agents_with_outdated_ca{rule=\"shop\"} 2";
-    wait_until("both are counted", || node.get("/metrics").text().find(series));
+    let series = "agents_with_outdated_ca{rule=\"shop\"} 1";
+    wait_until("the agent is counted", || node.get("/metrics").text().find(series));
 
     node.stop();
     node.run();

@@ -235,7 +235,7 @@ impl Drop for Client {
     }
 }
 
-fn unlisted(context: &Context, Handshake { key, ip, .. }: &Handshake) -> ApiError {
+fn unlisted(context: &Context, Handshake { key, ip }: &Handshake) -> ApiError {
     context.services.agents.note_rejection(Rejection::UnknownKey, *ip);
     context.metrics.count_agent_refusal("", "unknown key");
     ApiError::forbidden(format!(

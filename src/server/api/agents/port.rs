@@ -197,7 +197,7 @@ async fn admit(
     let key = agent_key(socket.get_ref().1.peer_certificates()?.first()?);
     let socket = MonitoredSocket::new(Box::new(socket), activity.clone());
 
-    let handshake = Handshake { ip, key, ca: settings.issuer.clone() };
+    let handshake = Handshake { ip, key };
     match Client::admit(context, shared, handshake, activity.clone()) {
         Ok(client) => return Some((socket, Arc::new(client))),
         Err(refusal) => timeout(limit, Box::pin(refuse(socket, refusal))).await.ok()?,

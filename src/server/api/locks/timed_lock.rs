@@ -49,7 +49,7 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     refuse_pid(context, &request)?;
     let agents_worker = worker_of(context, &request);
     let agents_owner = owner_of(context, &request);
-    // A released agent would pass that header on to its caller.
+    // Only an agent that requests the leeway removes that header before it responds.
     let wants_leeway = request.parts.headers.contains_key(LEEWAY_HEADER);
     let mut pid = context.workers.named_by(&request.caller, &params)?;
     let listed_pid = listed_pid(context, &request, &pid);

@@ -53,8 +53,6 @@ pub(crate) struct Handshake {
     pub ip: IpAddr,
     /// The key that the agent has proved.
     pub key: String,
-    /// The pin of the CA that the agent has accepted.
-    pub ca: Option<String>,
 }
 
 /// What an agent says about itself in its first request.
@@ -89,11 +87,10 @@ impl Greeting {
 }
 
 impl Connection {
-    /// Returns true if the agent's token does not name `current`. An agent that does not say which
-    /// CA its token names is of 0.5.0, and accepts no other one in a handshake.
+    /// Returns true if the agent's token does not name `current`.
     pub(crate) fn has_outdated_ca(&self, current: Option<&str>) -> bool {
         let stated = self.greeting.get().and_then(|greeting| greeting.token_ca.as_deref());
-        stated.or(self.handshake.ca.as_deref()) != current
+        stated.is_some() && stated != current
     }
 }
 
