@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorumd_base::lock;
+use quorumd_base::{LeaseId, lock};
 use quorumd_client::messages::HexId;
 use serde::Deserialize;
 use tokio::sync::{RwLock, watch};
@@ -28,9 +28,9 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Linger {
     has_begun: watch::Sender<bool>,
     /// Until when the caller of each lease needs the agent.
-    leases: Mutex<HashMap<u64, Instant>>,
+    leases: Mutex<HashMap<LeaseId, Instant>>,
     /// The leases whose revocation the agent is delivering.
-    revoking: Mutex<HashSet<u64>>,
+    revoking: Mutex<HashSet<LeaseId>>,
     /// Each open request of a holder has this for reading, because a release must not be cut off.
     holder_requests: RwLock<()>,
 }
@@ -116,31 +116,26 @@ impl Linger {
             leases.retain(|_, deadline| *deadline > now);
         }
         // A response may promise less than an earlier one. With `detach`, it promises nothing.
-        let deadline = leases.entry(lease.0).or_insert(now);
+        let deadline = leases.entry(LeaseId(lease.0)).or_insert(now);
         *deadline = (now + Duration::from_millis(valid_for_ms)).max(*deadline);
         true
     }
 
-    /// Notes that a lease has ended. `id` is as in a path.
-    pub(super) fn note_end(&self, id: &str) {
-        if let Ok(lease) = u64::from_str_radix(id, 16)
-            && let Some(deadline) = lock(&self.leases).get_mut(&lease)
-        {
+    /// Notes that a lease has ended.
+    pub(super) fn note_end(&self, lease: LeaseId) {
+        if let Some(deadline) = lock(&self.leases).get_mut(&lease) {
             *deadline = (Instant::now() + WITHDRAWAL_TIME).min(*deadline);
         }
     }
 
     /// Returns true if the agent must deliver the revocation of a lease: a caller was known to have
     /// it, and no delivery is under way. [`end_delivery`](Self::end_delivery) must follow then.
-    pub(super) fn begin_delivery(&self, id: &str) -> bool {
-        let Ok(lease) = u64::from_str_radix(id, 16) else { return false };
+    pub(super) fn begin_delivery(&self, lease: LeaseId) -> bool {
         lock(&self.leases).contains_key(&lease) && lock(&self.revoking).insert(lease)
     }
 
-    pub(super) fn end_delivery(&self, id: &str) {
-        if let Ok(lease) = u64::from_str_radix(id, 16) {
-            lock(&self.revoking).remove(&lease);
-        }
+    pub(super) fn end_delivery(&self, lease: LeaseId) {
+        lock(&self.revoking).remove(&lease);
     }
 
     /// Returns true if a lease is valid, or a renewal or release is open. After a restart, only

@@ -15,7 +15,7 @@ use hyper::body::{Body as HttpBody, Bytes, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use quorumd_base::{limits, log};
+use quorumd_base::{LeaseId, limits, log};
 use quorumd_support::accept::next_connection;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -31,7 +31,7 @@ use crate::host::{AccessRules, Caller, Subject};
 use crate::sidecar::http::body::{RequestBody, read as read_body};
 use crate::sidecar::http::connection::{Activity, MonitoredSocket, Phase};
 use crate::sidecar::http::loopback::LoopbackAuth;
-use crate::sidecar::http::params::Params;
+use crate::sidecar::http::params::{Params, lease_id, path_bytes};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::text;
 use crate::sidecar::http::stream::Body;
@@ -339,43 +339,55 @@ impl Agent {
             Relay::Lock | Relay::Unlock => {
                 locks::respond(grants, workers, caller, name, call).await
             }
-            Relay::Renew => {
-                let (reply, _) = uplink.forward(&call).await?;
-                match (reply.status(), reply.body()) {
-                    (StatusCode::OK, Either::Left(Body::Full(json))) => _ = linger.note_lease(json),
-                    (StatusCode::NOT_FOUND, _) => linger.note_end(name),
-                    _ => {}
-                }
-                Ok(reply)
-            }
-            Relay::Revoke => self.revoke(name, &call).await,
+            Relay::Renew | Relay::Revoke => match lease_in_path(name) {
+                Some(lease) if relay == Relay::Renew => self.renew(lease, &call).await,
+                Some(lease) => self.revoke(lease, &call).await,
+                // The member explains what is wrong with the id.
+                None => Ok(uplink.forward(&call).await?.0),
+            },
             Relay::Once | Relay::Again | Relay::Lease => Ok(uplink.forward(&call).await?.0),
         }
     }
 
+    /// `POST /v1/leases/{id}/keepalive`
+    async fn renew(&self, lease: LeaseId, call: &Call) -> Result<Reply, ApiError> {
+        let linger = &self.grants.linger;
+        let (reply, _) = self.uplink.forward(call).await?;
+        match (reply.status(), reply.body()) {
+            (StatusCode::OK, Either::Left(Body::Full(json))) => _ = linger.note_lease(json),
+            (StatusCode::NOT_FOUND, _) => linger.note_end(lease),
+            _ => {}
+        }
+        Ok(reply)
+    }
+
     /// `DELETE /v1/leases/{id}`
-    async fn revoke(&self, id: &str, call: &Call) -> Result<Reply, ApiError> {
+    async fn revoke(&self, lease: LeaseId, call: &Call) -> Result<Reply, ApiError> {
         let has_ended = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
         // No lease id is used twice, so a late revocation ends nothing else.
         let take_over = || {
-            if !self.grants.linger.begin_delivery(id) {
+            if !self.grants.linger.begin_delivery(lease) {
                 return;
             }
             let delivery = self.uplink.clone().release(call.clone(), limits::TTL_MAX);
-            let (grants, id) = (self.grants.clone(), id.to_owned());
+            let grants = self.grants.clone();
             self.uplink.owe(async move {
                 if delivery.await.is_some_and(has_ended) {
-                    grants.linger.note_end(&id);
+                    grants.linger.note_end(lease);
                 }
-                grants.linger.end_delivery(&id);
+                grants.linger.end_delivery(lease);
             });
         };
         let reply = self.uplink.forward_release(call, take_over).await?;
         if has_ended(reply.status()) {
-            self.grants.linger.note_end(id);
+            self.grants.linger.note_end(lease);
         }
         Ok(reply)
     }
+}
+
+fn lease_in_path(rest: &str) -> Option<LeaseId> {
+    lease_id(&path_bytes(rest, "lease").ok()?, "lease").ok()
 }
 
 fn not_admitted(uid: u32) -> ApiError {

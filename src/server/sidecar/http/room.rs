@@ -1,4 +1,4 @@
-//! Makes the body and the response of every request count against the memory (`shared/memory/`).
+//! Makes the body and the response of every request count against the memory (`memory.rs`).
 
 use http::{Method, Response};
 
