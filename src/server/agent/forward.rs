@@ -21,7 +21,7 @@ use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
 use crate::api::routes::route::{Relay, Usage, find as find_route};
 use crate::node::Clock;
-use crate::sidecar::http::params::Params;
+use crate::sidecar::http::params::{Params, find_param};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::encode;
 use crate::sidecar::http::stream::Body;
@@ -76,7 +76,7 @@ impl Call {
 
     /// Returns the part of the query that has this parameter.
     pub(super) fn param(&self, name: &str) -> Option<&str> {
-        self.query.split('&').find(|part| part.split('=').next() == Some(name))
+        find_param(&self.query, name)
     }
 
     /// Replaces or removes a parameter. The value must need no escapes.

@@ -302,11 +302,10 @@ impl Agent {
 
     fn intent(&self, caller: &Caller, call: &Call) -> Intent {
         let (relay, name) = call.relay();
+        let leads = || self.grants.candidates.leads(caller, name, call);
         match call.usage() {
-            Some(Usage::Hold | Usage::Report) => Intent::Hold,
-            Some(Usage::Step) if self.grants.candidates.leads(caller, name, call) => Intent::Hold,
+            Some(usage) if usage.is_for_holders(&call.query, leads) => Intent::Hold,
             Some(Usage::Step) => Intent::AcquireTimed,
-            Some(Usage::Lock) if call.param("token").is_some() => Intent::Hold,
             Some(Usage::Lock) if call.param("for").is_some() => Intent::AcquireTimed,
             Some(Usage::Lock | Usage::Enter) => Intent::AcquireLeased,
             _ if relay == Relay::Lease => Intent::AcquireLeased,

@@ -131,6 +131,7 @@ fn holders_extend_step_and_release_while_all_connections_of_their_user_wait() {
         call(&format!("POST {lock}&for=1h&wait=1m")).expect(200);
         call(&format!("DELETE {lock}")).expect(200);
         call(&format!("POST {lease}/keepalive")).expect(200);
+        call("DELETE /v1/reports/job/done").expect(200);
 
         let lead = format!("/v1/lead/job{number}?for=1h&wait=5m");
         call(&format!("POST {lead}&id=leader")).expect(200);

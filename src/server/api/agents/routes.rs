@@ -32,10 +32,9 @@ pub(super) enum Offer {
     Write,
     /// A write that adds a queue entry.
     Enter,
-    /// A renewal or a release.
+    /// A renewal, a release or a report.
     Hold,
     EndGrant,
-    Report,
     Status,
 }
 
@@ -51,24 +50,23 @@ impl Offer {
         let (route, rest) = route::find(method, path)?;
         request.rest = rest.to_owned();
 
+        let is_queued = || elections::is_queued(context, request);
+        let is_for_holders = route.usage.is_for_holders(request.query(), is_queued);
         Ok(match route.usage {
             Usage::Closed => return Err(closed(route)),
             Usage::Read if request.has_param("wait_after") => Self::Poll,
             Usage::Read => Self::Read,
             Usage::Write => Self::Write,
             Usage::Hold => Self::Hold,
-            Usage::Lock if request.has_param("token") => Self::Hold,
-            Usage::Step if elections::is_queued(context, request) => Self::Hold,
+            Usage::Lock | Usage::Step if is_for_holders => Self::Hold,
             Usage::Enter | Usage::Lock | Usage::Step => Self::Enter,
-            Usage::Report => Self::Report,
             Usage::Status => Self::Status,
         })
     }
 
     pub(super) fn class(self) -> Class {
         match self {
-            // A refused report would turn an orderly end into an alert.
-            Self::Hold | Self::EndGrant | Self::Report => Class::Holder,
+            Self::Hold | Self::EndGrant => Class::Holder,
             Self::Poll => Class::Poll,
             Self::Read | Self::Write | Self::Enter | Self::Status => Class::Ordinary,
         }
@@ -104,7 +102,7 @@ impl Offer {
             if self != Self::Hold {
                 return Err("idempotency keys");
             }
-            // Repeating a renewal or a release does no harm.
+            // Repeating a renewal, a release or a report does no harm.
             request.parts.headers.remove("idempotency-key");
         }
         Ok(())
@@ -118,7 +116,7 @@ impl Offer {
             Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
                 names::record(context).await?;
             }
-            Self::Read | Self::Poll | Self::Write | Self::Enter | Self::Hold | Self::Report => {}
+            Self::Read | Self::Poll | Self::Write | Self::Enter | Self::Hold => {}
         }
         Ok(route::respond(context, request).await)
     }

@@ -413,7 +413,7 @@ fn spare_context(
     entry: &ConnectionEntry,
     shortage: Shortage,
 ) -> Result<Arc<Context>, ApiError> {
-    if route::is_for_holders(request) && entry.take_spare() {
+    if route::may_use_spare_connection(request) && entry.take_spare() {
         Ok(context.with_shortage(shortage))
     } else {
         Err(ApiError::too_many(shortage.detail()).with_applied())

@@ -22,6 +22,7 @@ use crate::api::rights::{access, restore_wait};
 use crate::api::{backup, members, services};
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;
+use crate::sidecar::http::params::find_param;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::StoreVersion;
@@ -40,7 +41,7 @@ pub enum Access {
     Rules,
 }
 
-/// What a request counts as on a member's port for agents.
+/// What a request counts as for the limits of a sidecar, and of a member's port for agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
     /// Agents may not send it.
@@ -49,16 +50,30 @@ pub enum Usage {
     Write,
     /// A write that adds a queue entry.
     Enter,
-    /// A renewal or a release. On the unix socket, these may also use the spare connections.
+    /// A renewal, a release, or a supervisor's report. A refused report would turn an orderly end
+    /// into an alert.
     Hold,
     /// `Hold` with a `token`, and otherwise `Enter`.
     Lock,
-    /// `Hold` if the candidate is in the queue, and otherwise `Enter`.
+    /// `Hold` if the candidate has something to lose, and otherwise `Enter`.
     Step,
-    /// A supervisor's report, which may change a record of the rule.
-    Report,
     /// The status, without the member's own details.
     Status,
+}
+
+impl Usage {
+    /// Returns true if a request keeps or releases a lock, a leadership or a lease, or reports on
+    /// the work under one. Overload and shutdown must not keep such a request out.
+    ///
+    /// A first step looks like a renewal, so `is_renewal` decides for steps.
+    pub fn is_for_holders(self, query: &str, is_renewal: impl FnOnce() -> bool) -> bool {
+        match self {
+            Self::Hold => true,
+            Self::Lock => find_param(query, "token").is_some(),
+            Self::Step => is_renewal(),
+            Self::Closed | Self::Read | Self::Write | Self::Enter | Self::Status => false,
+        }
+    }
 }
 
 /// What an agent does with the request of a caller.
@@ -159,8 +174,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/services"                 Rules         Closed Again  services::list;
     DELETE "/v1/services/{*rest}"         Administrator Closed Once   services::remove;
     POST   "/v1/management/{*rest}"       Rules         Closed Once   management::take_step;
-    PUT    "/v1/reports/{*rest}"          Rules         Report Again  services::put_report;
-    DELETE "/v1/reports/{*rest}"          Rules         Report Again  services::delete_report;
+    PUT    "/v1/reports/{*rest}"          Rules         Hold   Again  services::put_report;
+    DELETE "/v1/reports/{*rest}"          Rules         Hold   Again  services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
     GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
     GET    "/v1/agents"                   Administrator Closed Again  health::agent_list::list;
@@ -231,13 +246,11 @@ pub fn priority_of(context: &Context, request: &ApiRequest) -> Priority {
     found.map_or(Priority::Application, |(route, _)| priority::of(context, request, route))
 }
 
-/// Returns true if a request keeps or releases a lock, a leadership or a lease.
-pub fn is_for_holders(request: &ApiRequest) -> bool {
-    let Ok((route, _)) = find(&request.parts.method, request.parts.uri.path()) else {
-        return false;
-    };
-    matches!(route.usage, Usage::Hold | Usage::Step)
-        || (route.usage == Usage::Lock && request.has_param("token"))
+/// Returns true if a request may use a spare connection. Every step may, because one that would
+/// have to wait there is refused.
+pub fn may_use_spare_connection(request: &ApiRequest) -> bool {
+    let found = find(&request.parts.method, request.parts.uri.path());
+    found.is_ok_and(|(route, _)| route.usage.is_for_holders(request.query(), || true))
 }
 
 /// Handles a request.

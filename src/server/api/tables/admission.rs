@@ -2,8 +2,8 @@
 //!
 //! Only a request shows whether its caller may use the reserve. A connection to the HTTP API
 //! beyond the limits of applications is therefore kept *on trial* until its first request. If that
-//! request keeps or releases a lock, it gets a *spare* connection, because the others may all be
-//! waiting for this lock.
+//! request is a holder's (`Usage::is_for_holders`), it gets a *spare* connection, because the
+//! others may all be waiting for the holder's lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -158,6 +158,11 @@ pub fn lease_id(raw: &[u8], name: &str) -> Result<LeaseId, ApiError> {
     Ok(LeaseId(id.0))
 }
 
+/// Returns the part of a query that sets the parameter `name`, without validating anything.
+pub fn find_param<'q>(query: &'q str, name: &str) -> Option<&'q str> {
+    query.split('&').find(|part| part.split('=').next() == Some(name))
+}
+
 /// Returns the name at the end of a path, percent-decoded once. `what` describes it in error
 /// messages.
 pub fn path_bytes(raw: &str, what: &str) -> Result<Bytes, ApiError> {

@@ -82,8 +82,12 @@ impl ApiRequest {
 
     /// Returns true if the query has this parameter, whether or not the handler accepts it.
     pub fn has_param(&self, name: &str) -> bool {
-        let mut parts = self.parts.uri.query().unwrap_or_default().split('&');
-        parts.any(|part| part.split('=').next() == Some(name))
+        params::find_param(self.query(), name).is_some()
+    }
+
+    /// Returns the query as it was sent. It is empty if there is none.
+    pub fn query(&self) -> &str {
+        self.parts.uri.query().unwrap_or_default()
     }
 
     /// Returns the user, if the caller says that it ends the lease or queue entry of another
