@@ -140,6 +140,7 @@ fn foreign_and_newer_files_are_refused() {
 #[test]
 fn damaged_backups_are_refused() {
     let whole = blocks().concat();
+    assert!(read(&whole, 100).is_ok(), "the sample is invalid");
     run_cases("damaged_backups_are_refused", 3_000, |rng| {
         let mut bytes = whole.clone();
         mutate(rng, &mut bytes, &whole);

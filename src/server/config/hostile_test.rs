@@ -39,6 +39,9 @@ fn whole_sample() -> String {
 #[test]
 fn damaged_file_is_read_or_refused() {
     let (plain, whole) = (SAMPLE.to_owned(), whole_sample());
+    for sample in [&plain, &whole] {
+        read(sample.as_bytes()).unwrap_or_else(|error| panic!("a sample is invalid: {error}"));
+    }
     let (mut good, mut bad) = (0, 0);
     run_cases("config", 300, |rng| {
         let (text, other) = if rng.chance(1, 2) { (&plain, &whole) } else { (&whole, &plain) };

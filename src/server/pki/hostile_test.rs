@@ -18,6 +18,7 @@ fn damaged_files_are_accepted_or_refused_without_a_panic() {
         issued.key_pem.clone(),
         authority.certificate_pem().to_owned(),
     ];
+    Credentials::from_pem(&whole[0], &whole[1], &whole[2], SystemTime::now()).unwrap();
     let (mut used, mut refused) = (0, 0);
     run_cases("pki files", 150, |rng| {
         let mut parts = whole.clone();
@@ -46,6 +47,7 @@ fn damaged_certificates_do_not_cause_a_panic() {
     let ders = pems.map(|issued| {
         CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap().to_vec()
     });
+    peer_identity(&[CertificateDer::from(ders[0].clone())]).unwrap();
     let (mut named, mut refused) = (0, 0);
     run_cases("pki certificates", 2_000, |rng| {
         let mut der = ders[0].clone();

@@ -183,8 +183,9 @@ fn checksum(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{ProptestConfig, any, proptest};
+    use quorumd_testkit::fuzz::{mutate_text, run_cases};
 
-    use super::{JoinToken, is_valid_proof};
+    use super::{JoinToken, checksum, is_valid_proof};
     use crate::pki::{Authority, TokenFault};
 
     fn token(cluster: &str, addresses: &[&str]) -> JoinToken {
@@ -228,6 +229,20 @@ mod tests {
         assert!(!is_valid_proof(&other.verifier(), b"message", &proof));
         assert!(!is_valid_proof(&one.verifier(), b"message", &[]));
         assert!(!is_valid_proof(&[], b"message", &proof));
+    }
+
+    /// Random text never has all parts of a token.
+    #[test]
+    fn a_damaged_token_with_a_correct_checksum_is_read_or_refused() {
+        let text = token("a.b", &["10.0.0.1:7400", "[fd00::1]:7400"]).reveal();
+        let (sample, _) = text.rsplit_once('.').unwrap();
+        let parse = |summed: &str| JoinToken::parse(&format!("{summed}.{}", checksum(summed)));
+        parse(sample).unwrap();
+        run_cases("join tokens", 1_000, |rng| {
+            if let Ok(token) = parse(&mutate_text(rng, sample, sample)) {
+                JoinToken::parse(&token.reveal()).unwrap();
+            }
+        });
     }
 
     proptest! {

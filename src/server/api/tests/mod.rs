@@ -7,6 +7,7 @@ mod load_test;
 mod openapi_test;
 mod permit_test;
 mod quota_test;
+mod samples_test;
 mod socket_test;
 mod turn_test;
 mod waiter_test;

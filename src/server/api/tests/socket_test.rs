@@ -12,7 +12,6 @@ use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use quorumd_engine::replica::Seed;
 use quorumd_engine::state::{QueueKind, QueueName};
-use quorumd_testkit::fuzz::{mutate, run_cases};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -80,7 +79,7 @@ fn services(node: &Node, directory: &Path) -> Services {
 pub(super) struct Server {
     pub(super) host: Host,
     node: Node,
-    socket: PathBuf,
+    pub(super) socket: PathBuf,
     port: u16,
     stop: Option<oneshot::Sender<()>>,
     task: Option<JoinHandle<()>>,
@@ -827,49 +826,4 @@ async fn a_stuck_reader_delays_nobody() {
         let message = reader.message().await;
         assert_eq!(message["events"][0]["key"], format!("k{number}"));
     }
-}
-
-/// Sends damaged requests, each on its own connection. After that, the server must still respond to
-/// a valid one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_requests_are_answered_or_closed() {
-    let samples: Vec<String> = [
-        ("GET", "/v1/kv?prefix=a%2F&limit=10&consistency=local", ""),
-        ("PUT", "/v1/kv/a%2fb?lease=1f&timeout=5s", "value"),
-        ("POST", "/v1/txn", r#"{"compare":[],"then":[{"put":{"key":"a","value":"b"}}]}"#),
-        ("POST", "/v1/locks/l?x=y", r#"{"ttl":"10s","wait":false}"#),
-        ("POST", "/v1/leases", r#"{"ttl":"10s","bind":"none"}"#),
-        ("DELETE", "/v1/kv?prefix=zz", ""),
-        ("GET", "/v1/status", ""),
-    ]
-    .iter()
-    .map(|(method, path, body)| {
-        let length = body.len();
-        format!(
-            "{method} {path} HTTP/1.1\r\nhost: q\r\nif-none-match: \"3\"\r\n\
-             idempotency-key: k\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-        )
-    })
-    .collect();
-    let server = Server::start(Options::default()).await;
-    let (mut requests, mut next) = (Vec::new(), samples.iter().cycle());
-    run_cases("api requests", 150, |rng| {
-        let (sample, other) = (next.next().unwrap(), next.clone().next().unwrap());
-        let mut bytes = sample.clone().into_bytes();
-        mutate(rng, &mut bytes, other.as_bytes());
-        requests.push(bytes);
-    });
-    for bytes in requests {
-        let mut socket = UnixStream::connect(&server.socket).await.unwrap();
-        // The server may close the connection before the whole request is written.
-        let _ = socket.write_all(&bytes).await;
-        let _ = socket.shutdown().await;
-        let mut response = vec![0; 4_096];
-        let read = tokio::time::timeout(Duration::from_secs(20), socket.read(&mut response));
-        let read = read.await.expect("neither an answer nor an end").unwrap_or(0);
-        let response = String::from_utf8_lossy(&response[..read]);
-        assert!(read == 0 || response.starts_with("HTTP/1.1 "), "{bytes:?} got {response:?}");
-        assert!(!response.starts_with("HTTP/1.1 500"), "{bytes:?} got {response:?}");
-    }
-    assert_eq!(server.get("/v1/status").await.status, 200);
 }
