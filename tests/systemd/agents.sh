@@ -1,7 +1,7 @@
 # The parts of `scenario` about hosts with an agent. web4 belongs to the rule `shop`.
 
 AGENT_TOKEN=/etc/quorumd/agent.token
-AGENT_USERS="billing quorumd-files quorumd-once@report quorumd-elect@orders quorumd-lock-keeper@order-1"
+AGENT_USERS="billing quorumd-files quorumd-once@report orders order-1"
 
 agent_run() { property web4 quorumd-agent.service InvocationID; }
 billed_tokens() { journal web4 -u billing | sed -n 's/^billing with token //p'; }
@@ -36,7 +36,7 @@ keeps_leaders() {
         MACHINES=web4 works $unit
         is 1 "starts $unit"
     done
-    shown "the leader keeps its token, and the job and the elected unit keep running: $1"
+    shown "the leader keeps its token, and the job and the elected command keep running: $1"
 }
 
 agent_host() {
@@ -104,11 +104,12 @@ units_behind_agent() {
     put_file /etc/quorumd/files.yaml "$(recipe guides/files.md /etc/quorumd/files.yaml)"
     put_file quorumd-once@report.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01 OnActiveSec=1s
     worker_unit report
-    worker_unit orders
+    command_unit orders elect
+    command_unit order-1 lock --slots 2
     ctl put app/motd hello >/dev/null
 
     start_billing
-    inside web4 systemctl enable --quiet --now quorumd-{files,once@report.timer,elect@orders,lock@order-1}
+    inside web4 systemctl enable --quiet --now quorumd-{files,once@report.timer} orders order-1
     agent_users_work
     fails_with 'Permission denied' inside web4 runuser -u shop quorumctl status
     shown "the guide's unit, files, a job, an election and a lock work behind the agent; other users cannot connect"
@@ -118,8 +119,8 @@ agent_users_work() {
     local MACHINES=web4
     until_so 30 "the file is written" is hello "inside web4 cat /run/quorumd-files/motd"
     until_so 30 "the job runs" works report
-    until_so 30 "the elected unit runs" works orders
-    until_so 30 "the lock is held" active web4 quorumd-lock@order-1
+    until_so 30 "the elected command runs" works orders
+    until_so 30 "the lock is held" works order-1
 }
 
 agent_restarts() {

@@ -1,4 +1,4 @@
-# The parts of `scenario` about units under elections and locks. Each service runs `worker`, which
+# The parts of `scenario` about the units of a service. Each unit runs `worker`, which
 # writes its times, and all machines have the same clock.
 
 holders() { machines_where '^active$' systemctl show --value --property=ActiveState "$1"; }
@@ -32,29 +32,29 @@ moves() {
     shown "$2: $1 moves from $former to $holder"
 }
 
-# refused MACHINE COMMAND...: succeeds if an assertion or a dependency fails `systemctl COMMAND...`.
-refused() { fails_with 'Assertion failed|A dependency job' inside "$1" systemctl "${@:2}"; }
-
 # skipped MACHINE COMMAND UNIT: fails unless `systemctl COMMAND UNIT` succeeds and starts nothing.
 skipped() {
     inside "$1" systemctl "${@:2}"
     is inactive "property $1 '$3' ActiveState" || failed "not skipped: $*"
 }
 
-short_times() { put_file "$1.service.d/test.conf" '[Service]' "Environment=TTL=${TTL}s PAUSE=1s"; }
+# supervise NAME LINE...: runs a service with these settings. Sets `holder`, which is the machine
+# without D-Bus. The unit NAME.service must run `worker`.
+supervise() {
+    service_file "$1" "ttl: ${TTL}s" "${@:2}"
+    inside web2 systemctl enable --quiet --now "quorumd-service@$1"
+    until_so 15 "one machine runs $1" works "$1"
+    on_all systemctl enable --quiet --now "quorumd-service@$1"
+    until_so 10 "web1 says where $1 runs" says web1 "quorumd-service@$1" "runs on web2"
+}
 
-# elect NAME LINE...: runs a service with these further lines under an election. Sets `holder`, which
-# is the machine without D-Bus.
+# elect NAME LINE...: supervises a single unit with these further lines.
 elect() {
     put_file "$1.service" '[Service]' 'ExecStart=/shared/worker %N $BEATS' "${@:2}"
-    short_times "quorumd-elect@$1"
-    inside web2 systemctl enable --quiet --now "quorumd-elect@$1"
-    until_so 15 "one machine runs $1" works "$1"
-    on_all systemctl enable --quiet --now "quorumd-elect@$1"
-    until_so 10 "web1 says where $1 runs" says web1 "quorumd-elect@$1" "$1.service runs on web2"
+    supervise "$1" "units: [$1]"
 }
 retire() {
-    on_all systemctl disable --quiet --now "quorumd-elect@$1"
+    end_service "$1"
     no_overlap "$1"
     rm "$RUN/shared/log.$1".*
 }
@@ -70,8 +70,8 @@ shut_down() {
 }
 
 elections() {
-    local unit=quorumd-elect@backup former
-    TTL=15 elect backup EnvironmentFile=/run/quorumd-elect/backup/environment
+    local unit=quorumd-service@backup former
+    TTL=15 elect backup EnvironmentFile=/run/quorumd-service/backup/environment
     inside "$holder" grep -qz '^QUORUMD_TOKEN=[0-9]*$' "/proc/$(property "$holder" backup MainPID)/environ"
     until_so 5 "the status shows the unit" says "$holder" $unit "backup.service is active (running)"
     shown "without D-Bus, backup.service runs with its token; web1 says: $(property web1 $unit StatusText)"
@@ -116,35 +116,38 @@ partitions() {
 }
 
 strays() {
-    local name=my-db@15-main
-    put_file needs.service '[Unit]' "Requires=$name.service" '[Service]' ExecStart=/bin/true
-    elect $name
+    local name=my-db@15-main unit=quorumd-service@db
+    worker_unit $name
+    put_file needs.service '[Unit]' "Requires=$name.service" '[Service]' 'ExecStart=/bin/sleep 1000'
+    service_file db "units: [$name]" "ttl: ${TTL}s"
+    inside web2 systemctl enable --quiet --now $unit
+    until_so 15 "$name runs" works $name
+    start_service db
     skipped web1 start $name
     skipped web1 restart $name
-    refused web1 start needs.service
+    skipped web1 start needs.service
     is 1 "starts $name"
     shown "$name starts on a waiting host neither by hand nor as a dependency"
-    retire $name
+    MACHINES="web1 web3 web2" on_all systemctl disable --quiet --now $unit
+    no_overlap $name
 
     inside web1 systemctl daemon-reload
     inside web1 systemctl start $name
+    active web1 $name
     inside web1 systemctl stop $name
-    inside web2 systemctl start quorumd-elect@$name
+    inside web2 systemctl start $unit
     until_so 10 "$name runs" works $name
-    inside web1 systemctl start quorumd-elect@$name
+    inside web1 systemctl start $unit
     skipped web1 start $name
-    shown "it is free after disable and daemon-reload, and tied again by an election that is started but not enabled"
+    shown "it is free after disable and daemon-reload, and tied again by a supervisor that is started but not enabled"
 
     MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' ConditionPathExists=
     inside web1 systemctl daemon-reload
-    refused web1 start $name
-    MACHINES=web1 put_file $name.service.d/z.conf '[Unit]' {Assert,Condition}PathExists=
-    inside web1 systemctl daemon-reload
     inside web1 systemctl start $name
-    until_so 10 "web1 reports the start" says web1 quorumd-elect@$name "ran although"
+    until_so 10 "web1 reports the start" says web1 $unit "ran although"
     is web2 "holders $name"
-    shown "a start that slips through: $(property web1 quorumd-elect@$name StatusText)"
-    on_all systemctl stop quorumd-elect@$name
+    shown "a start that slips through: $(property web1 $unit StatusText)"
+    end_service db
 }
 
 is_queued() { is_not "" "property $1 $2 Job"; }
@@ -154,10 +157,10 @@ slow_start() {
         "ExecStart=/bin/sh -c 'while [ -e /slow ]; do sleep 0.1; done'" 'ExecStop=/bin/sleep 1'
     elect late '[Unit]' Requires=slow.service After=slow.service
     inside web1 touch /slow
-    MACHINES="web3 web2" on_all systemctl stop quorumd-elect@late
+    MACHINES="web3 web2" on_all systemctl stop quorumd-service@late
     until_so 10 "the start on web1 waits for its dependency" is_queued web1 late
-    says web1 quorumd-elect@late "starting late.service" >/dev/null
-    inside web3 systemctl start quorumd-elect@late
+    says web1 quorumd-service@late "starting late.service" >/dev/null
+    inside web3 systemctl start quorumd-service@late
     holder=web1
     cut_off web1
     moves late "its host is cut off in the middle of a start"
@@ -173,23 +176,24 @@ crashes() {
     elect crashing Restart=always RestartSec=500ms '[Unit]' StartLimitIntervalSec=0
     inside web2 touch /crash
     moves crashing "it crashes on one host, with Restart=always"
-    until_so 5 "web2 says why" says web2 quorumd-elect@crashing "was restarted"
+    until_so 5 "web2 says why" listed "^web2 .*was restarted" crashing
     inside web2 rm /crash
-    MACHINES="web1 web3" on_all systemctl stop quorumd-elect@crashing
-    until_so 10 "web2 runs it again" says web2 quorumd-elect@crashing "is active (running)"
+    MACHINES="web1 web3" on_all systemctl stop quorumd-service@crashing
+    until_so 10 "web2 runs it again" says web2 quorumd-service@crashing "is active (running)"
     retire crashing
 
     put_file broken.service '[Service]' Type=exec ExecStart=/nowhere
-    inside web2 systemctl start quorumd-elect@broken
-    until_so 10 "web2 reports the failure" says web2 quorumd-elect@broken "could not be started"
-    shown "after a failed start: $(property web2 quorumd-elect@broken StatusText)"
-    inside web2 systemctl stop quorumd-elect@broken
+    service_file broken 'units: [broken]'
+    inside web2 systemctl start quorumd-service@broken
+    until_so 10 "web2 reports the failure" listed "^web2 .*could not be started" broken
+    shown "after a failed start: $(ctl services broken | grep ^web2 | tr -s ' ')"
+    end_service broken
 }
 
 slow_stop() {
     # It needs three seconds, which is more than a fifth of the time to live.
     TTL=12 elect database Environment=BEATS=150 TimeoutStopSec=20
-    journal web2 -u quorumd-elect@database | grep -F "set TTL=40s" >/dev/null
+    journal web2 -u quorumd-service@database | grep -F "set ttl: 40s" >/dev/null
     cut_off web2
     TTL=12 moves database "its host is cut off"
     is stopped "last_line database web2"
@@ -210,7 +214,7 @@ reboots() {
         $how "$former"
         moves web-server "$how"
         boot_again "$former"
-        until_so 10 "$former waits" says "$former" quorumd-elect@web-server "runs on $holder"
+        until_so 10 "$former waits" says "$former" quorumd-service@web-server "runs on $holder"
     done
     is 3 "starts web-server"
     not_active "$former" front || failed "front runs on $former without the service that it requires"
@@ -219,80 +223,74 @@ reboots() {
     retire web-server
 }
 
-# bind LOCK UNIT LINE...: installs and enables a unit that is bound to a lock.
+# bind OWNER UNIT LINE...: installs and enables a unit that starts and stops with a listed unit.
 bind() {
-    put_file "$2" '[Install]' "WantedBy=quorumd-lock@$1.service" \
-        '[Unit]' "BindsTo=quorumd-lock@$1.service" "${@:3}"
+    put_file "$2" '[Install]' "WantedBy=$1" '[Unit]' "BindsTo=$1" "${@:3}"
     on_all systemctl enable --quiet --no-reload "$2"
 }
 
-locks() {
-    local former lease
-    # The file in /etc replaces this one.
-    put_file /lib/systemd/system/user.service '[Unit]' BindsTo=quorumd-lock@other.service
-    bind data user.service After=quorumd-lock@data.service '[Service]' 'ExecStart=/shared/worker %N' \
-        EnvironmentFile=/run/quorumd-lock/data/environment
-    short_times quorumd-lock@data
-    on_all timeout 20 systemctl enable --quiet --now quorumd-lock@data
-    until_so 10 "one machine holds the lock" works user
-    is "$holder" "holders quorumd-lock@data"
+unit_groups() {
+    local unit=quorumd-service@data former lease
+    worker_unit data
+    worker_unit user EnvironmentFile=/run/quorumd-service/data/environment
+    supervise data 'units: [data, user]'
+    until_so 10 "the second unit works" works user
+    is "$holder" "holders data"
     skipped "$(other_than "$holder")" start user
-    lease=$(inside "$holder" sed -n 's/QUORUMD_LEASE=//p' /run/quorumd-lock/data/environment)
+    lease=$(inside "$holder" sed -n 's/QUORUMD_LEASE=//p' /run/quorumd-service/data/environment)
     inside "$holder" quorumctl lease get "$lease" -o json | grep -F "\"ttl_ms\":${TTL}000," >/dev/null
-    shown "enable --now returns on all; quorumd-lock@data is active only on $holder, with its TTL"
+    shown "enable --now returns on all; both units are active only on $holder, whose lease has the file's TTL"
 
-    inside "$holder" systemctl restart quorumd-lock@data
-    moves user "the lock unit is restarted"
+    inside "$holder" systemctl restart $unit
+    moves user "the supervisor is restarted"
     is 2 "starts user"
-    inside "$holder" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@data
+    inside "$holder" systemctl kill --signal=KILL --kill-whom=main $unit
     moves user "quorumctl is killed"
     inside "$holder" systemctl kill --signal=KILL user
-    moves user "the bound unit fails"
+    moves user "the second unit fails"
     former=$holder
     cut_off "$former"
     moves user "its host is cut off"
     heal "$former"
-    until_so 30 "$former waits again" says "$former" quorumd-lock-keeper@data "runs on $holder"
-    on_all systemctl disable --quiet --now quorumd-lock@data
-    until_so 10 "nothing runs or waits" is "" "holders user && holders quorumd-lock-keeper@data"
-    no_overlap user
-    shown "when the lock units are stopped, nothing runs or waits"
+    until_so 30 "$former waits again" says "$former" $unit "runs on $holder"
+    end_service data
+    is "" "holders data && holders user"
+    no_overlap data user
+    shown "when the supervisors are stopped, nothing runs or waits"
 }
 
 bound_units() {
-    local lock=my-disk mount='srv-my\x2ddata.mount' after=After=quorumd-lock@my-disk.service former unit
+    local supervisor=quorumd-service@on-disk mount='srv-my\x2ddata.mount' former unit
     local worker=('[Service]' 'ExecStart=/shared/worker %N 50')
-    bind $lock "$mount" $after '[Mount]' What=tmpfs Type=tmpfs Where=/srv/my-data
-    bind $lock echo.socket $after '[Socket]' ListenStream=/run/echo.sock
+    put_file "$mount" '[Mount]' What=tmpfs Type=tmpfs Where=/srv/my-data
+    put_file echo.socket '[Socket]' ListenStream=/run/echo.sock
     put_file echo.service "${worker[@]}"
-    bind $lock job.timer $after '[Timer]' OnActiveSec=1ms AccuracySec=1ms
+    put_file job.timer '[Timer]' OnActiveSec=1ms AccuracySec=1ms
     put_file job.service "${worker[@]}"
-    bind $lock unordered.service "${worker[@]}"
-    # Only the mount connects this service with the lock.
+    bind "$mount" unordered.service "${worker[@]}"
+    # Only the mount connects this unit with the service.
     put_file on-disk.service '[Unit]' RequiresMountsFor=/srv/my-data "${worker[@]}" \
-        WorkingDirectory=/srv/my-data '[Install]' "WantedBy=quorumd-lock@$lock.service"
-    short_times quorumd-lock@$lock
+        WorkingDirectory=/srv/my-data '[Install]' "WantedBy=$mount"
     on_all systemctl enable --quiet --no-reload on-disk
-    on_all systemctl enable --quiet --now quorumd-lock@$lock
-    until_so 10 "one machine holds the lock" works on-disk
-    skipped "$(other_than "$holder")" start job.service
-    refused "$(other_than "$holder")" start on-disk.service
+    supervise on-disk "units: ['$mount', echo.socket, job.timer]" 'fence: none'
+    skipped "$(other_than "$holder")" start job.timer
+    skipped "$(other_than "$holder")" start on-disk.service
 
-    inside "$holder" systemctl restart quorumd-lock@$lock
-    moves on-disk "the lock unit is restarted"
+    inside "$holder" systemctl restart $supervisor
+    moves on-disk "the supervisor is restarted"
     for how in shut_down power_off; do
         former=$holder
         $how "$former"
         moves on-disk "$how"
         boot_again "$former"
-        until_so 10 "$former waits" says "$former" quorumd-lock-keeper@$lock "runs on $holder"
+        until_so 10 "$former waits" says "$former" $supervisor "runs on $holder"
         for unit in local-fs sockets timers multi-user; do active "$former" $unit.target; done
         lacks 'ordering cycle' journal "$former" || failed "$former has an ordering cycle"
     done
-    shown "a host that waits for a lock finishes its boot, without an ordering cycle"
+    shown "a standby finishes its boot, without an ordering cycle"
     for unit in "$mount" echo.socket job unordered; do is "$holder" "holders '$unit'"; done
-    on_all systemctl disable --quiet --now quorumd-lock@$lock
-    until_so 10 "the service of the timer has stopped" is "" "holders job"
+    end_service on-disk
+    is "" "holders job"
     no_overlap on-disk job unordered
     shown "a mount with a dash, a socket, the service of a timer and a unit without After= move together"
 }
@@ -300,12 +298,9 @@ bound_units() {
 busy_mount() {
     local former unit stay='cd /home/busy && exec sleep 1000'
     on_all mkdir -p /var/lib/busy
-    bind busy home-busy.mount After=quorumd-lock@busy.service '[Mount]' What=/var/lib/busy \
-        Where=/home/busy Type=none Options=bind
-    bind busy on-busy.service After=home-busy.mount '[Service]' 'ExecStart=/shared/worker %N'
-    short_times quorumd-lock@busy
-    on_all systemctl enable --quiet --now quorumd-lock@busy
-    until_so 10 "one machine holds the lock" works on-busy
+    put_file home-busy.mount '[Mount]' What=/var/lib/busy Where=/home/busy Type=none Options=bind
+    worker_unit on-busy
+    supervise on-busy 'units: [home-busy.mount, on-busy]' 'fence: none'
     former=$holder
     inside "$former" systemd-run --quiet --unit=shell --uid=nobody sh -c "$stay"
     inside "$former" systemd-run --quiet --unit=sandboxed --property=PrivateTmp=yes \
@@ -318,7 +313,7 @@ busy_mount() {
     until_so 10 "the socket is bound" inside "$former" test -S /home/busy/s
     cut_off "$former"
     # The guard has a sandbox of its own, which hides /home.
-    inside "$former" systemctl kill --signal=KILL --kill-whom=main quorumd-lock-keeper@busy
+    inside "$former" systemctl kill --signal=KILL --kill-whom=main quorumd-service@on-busy
     until_so 30 "another host mounts" eval \
         "active $(other_than "$former") home-busy.mount || holders home-busy.mount | grep -v $former"
     not_mounted "$former" /home/busy || failed "two hosts have the mount"
@@ -327,33 +322,30 @@ busy_mount() {
     shown "the users of a busy mount are killed before it moves, but not others on its file system"
     heal "$former"
     inside "$former" systemctl stop bystander
-    on_all systemctl disable --quiet --now quorumd-lock@busy
+    until_so 20 "$former is ready" ready "$former"
+    end_service on-busy
 }
 
 hanging_supervisor() {
     local former
-    bind hang stubborn.service After=quorumd-lock@hang.service '[Service]' KillSignal=SIGCONT \
-        'ExecStart=/shared/worker %N'
-    short_times quorumd-lock@hang
-    on_all systemctl enable --quiet --now quorumd-lock@hang
-    until_so 10 "one machine holds the lock" works stubborn
+    elect stubborn KillSignal=SIGCONT
     former=$holder
     cut_off "$former"
-    until_so 10 "the unit is being stopped" says "$former" quorumd-lock-keeper@hang stopping
+    until_so 10 "the unit is being stopped" says "$former" quorumd-service@stubborn stopping
     # Late enough that a watchdog with a fixed limit would fire after the lease has ended.
     sleep 0.7
-    inside "$former" systemctl kill --signal=STOP --kill-whom=main quorumd-lock-keeper@hang
+    inside "$former" systemctl kill --signal=STOP --kill-whom=main quorumd-service@stubborn
     moves stubborn "quorumctl hangs between SIGTERM and SIGKILL"
     heal "$former"
     # A stop sends SIGCONT, so one SIGSTOP is not enough. The loop ends when the watchdog has killed.
     inside "$holder" timeout 10 sh -c 'pid=$(systemctl show --value -p MainPID "$0")
         [ "$pid" -gt 0 ] && systemctl stop --no-block "$0" || exit
-        while kill -STOP "$pid" 2>/dev/null; do sleep 0.01; done' quorumd-lock-keeper@hang ||
+        while kill -STOP "$pid" 2>/dev/null; do sleep 0.01; done' quorumd-service@stubborn ||
         failed "the watchdog has not killed quorumctl"
     inside "$holder" systemctl kill --signal=KILL stubborn
     moves stubborn "quorumctl hangs at the beginning of a stop"
-    on_all systemctl disable --quiet --no-reload quorumd-lock@hang
-    on_all systemctl stop --no-block quorumd-lock@hang
+    on_all systemctl disable --quiet --no-reload quorumd-service@stubborn
+    on_all systemctl stop --no-block quorumd-service@stubborn
     # This only cleans up, and fails where the unit does not run.
     for former in $MACHINES; do inside "$former" systemctl kill --signal=KILL stubborn || true; done
 }

@@ -52,7 +52,7 @@ timed_jobs() {
 interrupted_jobs() {
     local unit=quorumd-once@long former holder
     put_file long.service '[Service]' 'ExecStart=/shared/worker %N'
-    short_times $unit
+    put_file $unit.service.d/test.conf '[Service]' "Environment=TTL=${TTL}s"
     on_all systemctl start $unit
     until_so 20 "one machine runs the job" works long
     inside "$holder" systemctl kill --signal=STOP --kill-whom=main $unit

@@ -51,12 +51,6 @@ survives_kills() {
     no_shared_address
 }
 
-killed_address() {
-    put_file /etc/quorumd/addresses/hit.yaml "address: $VIP" 'interface: eth0' 'ttl: 1h'
-    survives_kills address/hit quorumd-address@hit
-    on_all rm /etc/quorumd/addresses/hit.yaml
-}
-
 killed_service() {
     service_file bare "addresses: [$VIP]" 'interface: eth0' 'ttl: 1h'
     survives_kills service/bare quorumd-service@bare

@@ -5,23 +5,6 @@
 # the host, which all machines share.
 started() { property "$1" quorumd.service ExecMainStartTimestampMonotonic; }
 
-# In earlier packages, quorumctl ran in quorumd-lock@ itself.
-earlier_lock_unit() {
-    local MACHINES=web1
-    put_file /lib/systemd/system/quorumd-lock@.service '[Service]' Type=notify WatchdogSec=3s \
-        'ExecStart=/usr/bin/quorumctl lock %i --as-unit %n' RuntimeDirectory=quorumd-lock/%i \
-        'ExecStopPost=/usr/bin/quorumctl unit-stop'
-    bind old kept.service '[Service]' 'ExecStart=/shared/worker %N'
-    inside web1 systemctl daemon-reload
-    inside web1 systemctl start quorumd-lock@old
-    until_so 10 "the bound unit runs" works kept
-    inside web1 dpkg -i /shared/quorumd.deb >/dev/null
-    until_so 20 "the keeper holds" says web1 quorumd-lock-keeper@old "is active"
-    until_so 10 "the bound unit runs again" works kept
-    inside web1 systemctl stop quorumd-lock@old
-    shown "a unit with --as-unit holds its lock, and an upgrade hands it to the keeper"
-}
-
 package() {
     local holder before name writer upgrades="" last=0 at
     # The package also has to restart and stop these two units.

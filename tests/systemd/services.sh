@@ -1,5 +1,5 @@
-# The parts of `scenario` about service files: checks, fencing, `move`, `drain`, the switch from the
-# older units, and `quorumctl services`.
+# The parts of `scenario` about service files: checks, fencing, `move`, `drain`, and
+# `quorumctl services`.
 
 VIP=$NET.100
 VIP6=fd00:78::100
@@ -10,6 +10,13 @@ others() { tr ' ' '\n' <<<"$MACHINES" | grep -vx "$1" | xargs; }
 has_standbys() { is "$2" "ctl services $1 | grep -cE '^web. +standby'"; }
 worker_unit() { put_file "$1.service" '[Service]' 'ExecStart=/shared/worker %N' "${@:2}"; }
 service_file() { put_file "/etc/quorumd/services/$1.yaml" "${@:2}"; }
+
+# command_unit NAME elect|lock [OPTION...]: installs a unit that runs `worker` under quorumctl.
+command_unit() {
+    put_file "$1.service" '[Unit]' 'After=quorumd.service quorumd-agent.service' '[Service]' KillMode=mixed \
+        "ExecStart=/usr/bin/quorumctl ${*:2} $1 --restart -- /shared/worker $1" \
+        '[Install]' WantedBy=multi-user.target
+}
 
 # start_service NAME: starts the service on all machines, and waits until it runs with two standbys.
 start_service() {
@@ -327,84 +334,29 @@ draining() {
     shown "after undrain, web2 preempts again"
 }
 
-# switch_over OLD SERVICE FINDER [COMMAND]: replaces the unit OLD by a service, host by host: on a
-# standby, on the active host, and on the last one. FINDER prints the machines that do the work, and
-# COMMAND changes what else has to change on a machine.
-switch_over() {
-    local old=$1 service=$2 finder=$3 first last active name
-    on_all systemctl enable --quiet --now "$old"
-    until_so 20 "$old works" is_not "" "$finder"
-    active=$(eval "$finder")
-    read -r first last <<<"$(others "$active")"
-    for name in "$first" "$active" "$last"; do
-        inside "$name" systemctl disable --quiet --now "$old"
-        inside "$name" sh -c "${4:-true}"
-        inside "$name" systemctl enable --quiet --now "quorumd-service@$service"
-        [ "$name" != "$last" ] || break
-        [ "$name" = "$first" ] || active=$last
-        until_so 20 "$old works on $active" is "$active" "$finder"
-        until_so 10 "the service waits on $name" \
-            listed "^$name .*which this service replaces, is still held on $active" "service/$service"
-    done
-    until_so 20 "the service runs" listed "^service/$service: running" "service/$service"
-    until_so 10 "it has two standbys" has_standbys "service/$service" 2
-    is 1 "$finder | wc -l"
-    end_service "$service"
-}
-
-# replaces KIND: prints the line that a service needs if its name is not that of the older unit.
-replaces() { if [ "$new" = new ]; then echo "replaces: [quorumd-$1@old-$1]"; fi; }
-
-# Each older unit is replaced by a service with the same name, and by one with another name.
-switching() {
-    local new
-    for new in old new; do
-        put_file old-elect.service '[Service]' 'ExecStart=/shared/worker elected'
-        put_file new-elect.service '[Service]' 'ExecStart=/shared/worker elected'
-        service_file $new-elect "units: [$new-elect]" "$(replaces elect)"
-        switch_over quorumd-elect@old-elect $new-elect '{ holders old-elect && holders new-elect; }'
-        no_overlap elected
-        shown "quorumd-elect@old-elect is replaced by the service $new-elect, host by host, without an overlap"
-
-        worker_unit locked
-        put_file locked.service.d/lock.conf '[Unit]' {BindsTo,After}=quorumd-lock@old-lock.service
-        on_all systemctl add-wants --quiet quorumd-lock@old-lock.service locked.service
-        service_file $new-lock 'units: [locked]' "$(replaces lock)"
-        switch_over quorumd-lock@old-lock $new-lock 'holders locked' \
-            'cd /etc/systemd/system && rm -r locked.service.d quorumd-lock@old-lock.service.wants'
-        no_overlap locked
-        shown "so is quorumd-lock@old-lock by $new-lock"
-
-        put_file /etc/quorumd/addresses/old-address.yaml "address: $VIP" 'interface: eth0'
-        service_file $new-address "address: $VIP" 'interface: eth0' "$(replaces address)"
-        record_addresses
-        switch_over quorumd-address@old-address $new-address owners
-        no_shared_address
-        on_all rm /etc/quorumd/addresses/old-address.yaml
-        shown "so is quorumd-address@old-address by $new-address"
-    done
-}
-
 listing() {
-    local row units=(quorumd-{elect@seen-unit,lock@seen-lock,address@seen-ip})
+    local row units=(quorumd-service@seen-{unit,ip} seen-{election,lock})
     worker_unit seen-unit
-    put_file /etc/quorumd/addresses/seen-ip.yaml "address: $VIP" 'interface: eth0'
-    on_all systemctl enable --quiet --now "${units[@]}"
+    service_file seen-unit 'units: [seen-unit]'
+    service_file seen-ip "address: $VIP" 'interface: eth0'
+    command_unit seen-election elect
+    command_unit seen-lock lock
+    on_all systemctl start "${units[@]}"
     put_file seen-job.service '[Service]' Type=oneshot ExecStart=/bin/true
     put_file quorumd-once@seen-job.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
     inside web3 systemctl start quorumd-once@seen-job
     files >/dev/null
     on_all systemctl start quorumd-backup.service
-    for row in 'seen-unit +election' 'seen-lock +lock' 'seen-ip +address'; do
+    for row in 'seen-unit +service' 'seen-ip +service' 'seen-election +election' 'seen-lock +lock'; do
         until_so 20 "$row is listed with its standbys" listed "^$row +running +web. .* web., web."
     done
     for row in 'seen-job +job +ok +web3' '\S+ +files +ok +web1' '\S+ +backup +ok +web.'; do
         until_so 20 "$row is listed" listed "^$row"
     done
-    shown "quorumctl services lists the three older units, a job, the files and the backup"
+    shown "quorumctl services lists services, commands under an election and a lock, a job, the files and the backup"
 
-    on_all systemctl disable --quiet --now "${units[@]}"
-    on_all rm /etc/quorumd/addresses/seen-ip.yaml
+    on_all systemctl stop "${units[@]}"
+    on_all rm /etc/quorumd/services/seen-{unit,ip}.yaml
     ctl services remove job/seen-job >/dev/null
     until_so 10 "the entries have ended" lacks ^seen- ctl services
     shown "an entry ends when its last unit is stopped, or with services remove"

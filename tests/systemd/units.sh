@@ -41,7 +41,7 @@ crashed_unit() {
 
     elect napping Restart=always RestartSec=1h
     crash "$holder" napping
-    moves napping "it waits for RestartSec= under quorumd-elect@"
+    moves napping "it waits for RestartSec="
     retire napping
 }
 

@@ -115,20 +115,20 @@ unmanaged_pause() {
 
 unmanaged_address() {
     local MACHINES=web2
-    put_file /etc/quorumd/addresses/kept.yaml "address: $VIP" 'interface: eth0' 'ttl: 10s'
-    inside web2 systemctl start quorumd-address@kept
-    until_so 20 "web2 has the address" listed '^web2 +running' address/kept
+    service_file kept-ip "address: $VIP" 'interface: eth0' 'ttl: 10s'
+    inside web2 systemctl start quorumd-service@kept-ip
+    until_so 20 "web2 has the address" listed '^web2 +running' kept-ip
     record_addresses
-    prints 'unmanaged on web2' ctl unmanage address/kept
-    inside web2 systemctl restart quorumd-address@kept
+    prints 'unmanaged on web2' ctl unmanage kept-ip
+    inside web2 systemctl restart quorumd-service@kept-ip
     is 1 "permanent_addresses web2"
 
-    prints 'managed again' ctl manage address/kept
+    prints 'managed again' ctl manage kept-ip
     is 0 "permanent_addresses web2"
-    until_so 20 "web2 supervises the address" listed '^web2 +running' address/kept
+    until_so 20 "web2 supervises the address" listed '^web2 +running' kept-ip
     stop_recording
     lacks Deleted cat "$RUN/shared/addresses.web2"
-    inside web2 systemctl stop quorumd-address@kept
+    inside web2 systemctl stop quorumd-service@kept-ip
     is "" owners
     shown "a virtual IP stays up from unmanage to manage"
 }

@@ -88,106 +88,98 @@ invocations() { inside web1 systemctl show --value --property=InvocationID "$@";
 
 library_upgrade() {
     local MACHINES=web1 before output
-    local units=(quorumd quorumd-{elect@kept,service@calm,address@calm-ip,lock-keeper@calm-lock,once@batch} batch)
-    put_file kept.service '[Service]' 'ExecStart=/bin/sleep 1000'
+    local units=(quorumd quorumd-{service@calm,service@calm-ip,once@batch} batch)
     put_file calm.service '[Service]' 'ExecStart=/bin/sleep 1000'
     service_file calm 'units: [calm]'
-    put_file /etc/quorumd/addresses/calm-ip.yaml "address: $VIP" 'interface: eth0'
+    service_file calm-ip "address: $VIP" 'interface: eth0'
     put_file batch.service '[Service]' Type=oneshot 'ExecStart=/bin/sleep 1000'
     put_file quorumd-once@batch.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
     put_file ordinary.service '[Service]' 'ExecStart=/bin/sleep 1000'
-    inside web1 systemctl start "${units[@]:1:5}" ordinary
+    inside web1 systemctl start "${units[@]:1:3}" ordinary
     until_so 20 "the job runs" is activating "property web1 batch ActiveState"
     before=$(invocations "${units[@]}")
     inside web1 sh -ec 'cd /usr/lib/*-linux-gnu* && cp -p libc.so.6 libc.new && mv libc.new libc.so.6'
     exits 0 inside web1 needrestart -r a -l
     prints '^ systemctl restart .*ordinary.service' echo "$output"
     is "$before" 'invocations "${units[@]}"' || failed "needrestart has restarted a unit: $output"
-    inside web1 systemctl stop "${units[@]:1:5}" ordinary
-    inside web1 rm /etc/quorumd/{services/calm,addresses/calm-ip}.yaml
+    inside web1 systemctl stop "${units[@]:1:3}" ordinary
+    inside web1 rm /etc/quorumd/services/{calm,calm-ip}.yaml
     ctl services remove job/batch >/dev/null
     shown "after an upgrade of libc, needrestart restarts an ordinary service, but no unit of quorumd and no job"
 }
 
 standby_package() {
-    local unit output
+    local unit=quorumd-service@nginx output
     put_file proxied.service '[Unit]' {Requires,After}=nginx.service '[Service]' 'ExecStart=/bin/sleep 1000'
     on_all systemctl enable --quiet nginx
-    for unit in quorumd-{elect,lock,service}@nginx; do
-        case $unit in
-        *lock*)
-            put_file nginx.service.d/lock.conf '[Unit]' {BindsTo,After}="$unit".service
-            on_all systemctl add-wants --quiet "$unit".service nginx.service
-            ;;
-        *service*) service_file nginx 'units: [nginx]' ;;
-        esac
-        inside web2 systemctl enable --quiet --now "$unit"
-        until_so 20 "web2 runs nginx" active web2 nginx
-        inside web1 systemctl enable --quiet --now "$unit"
-        exits 0 inside web1 dpkg-reconfigure --frontend=noninteractive nginx-common nginx
-        if [[ $unit == *service* ]]; then skipped web1 start proxied; else refused web1 start proxied; fi
-        is web2 "holders nginx"
-        MACHINES="web1 web2" on_all systemctl disable --quiet --now "$unit"
-        until_so 20 "nginx has stopped" is "" "holders nginx"
-        on_all rm -rf /etc/systemd/system/{nginx.service.d,"$unit".service.wants} /etc/quorumd/services/nginx.yaml
-        on_all systemctl daemon-reload
-        shown "under $unit, the package of nginx is configured on a standby, and starts nothing"
-    done
+    service_file nginx 'units: [nginx]'
+    inside web2 systemctl enable --quiet --now $unit
+    until_so 20 "web2 runs nginx" active web2 nginx
+    inside web1 systemctl enable --quiet --now $unit
+    exits 0 inside web1 dpkg-reconfigure --frontend=noninteractive nginx-common nginx
+    skipped web1 start proxied
+    is web2 "holders nginx"
+    end_service nginx
+    is "" "holders nginx"
     on_all systemctl disable --quiet nginx
+    shown "the package of nginx is configured on a standby, and starts nothing"
 }
 
 # A skipped start satisfies Requires=, in each of the ways in which a unit can be named.
 dependents() {
-    local MACHINES=web1 unit run=('[Service]' Type=oneshot ExecStart=/bin/true)
-    put_file store@.service '[Unit]' {BindsTo,After}=quorumd-lock@%i.service "${run[@]}"
+    local MACHINES="web1 web2" unit run=('[Service]' 'ExecStart=/bin/sleep 1000')
+    put_file store@.service "${run[@]}"
     put_file db@.service "${run[@]}"
-    put_file db@main.service.d/lock.conf '[Unit]' After=quorumd-lock@db.service
-    put_file cache.service '[Unit]' After=quorumd-lock@db.service "${run[@]}"
-    inside web1 ln -s cache.service /etc/systemd/system/memory.service
+    put_file cache.service "${run[@]}"
+    on_all ln -s cache.service /etc/systemd/system/memory.service
     put_file by-alias.service '[Unit]' {Requires,After}=memory.service "${run[@]}"
     put_file by-link.service '[Unit]' After=cache.service "${run[@]}"
     put_file by-instance.service '[Unit]' {Requires,After}=store@one.service "${run[@]}"
     put_file dump@.service '[Unit]' {Requires,After}=db@%i.service "${run[@]}"
     put_file indirect.service '[Unit]' {Requires,After}=by-alias.service "${run[@]}"
-    inside web1 systemctl add-requires --quiet by-link.service cache.service
-    inside web2 systemctl start quorumd-lock@{db,one}
-    for unit in db one; do until_so 20 "web2 has the lock $unit" active web2 quorumd-lock@$unit; done
-    for unit in by-alias by-link by-instance dump@main indirect; do refused web1 start $unit; done
+    on_all systemctl add-requires --quiet by-link.service cache.service
+    service_file db 'units: [store@one, db@main, cache]'
+    inside web2 systemctl start quorumd-service@db
+    until_so 20 "web2 runs the service" listed '^web2 +running' db
+    inside web1 systemctl start quorumd-service@db
+    for unit in by-alias by-link by-instance dump@main indirect; do skipped web1 start $unit; done
     inside web1 systemctl start dump@other
-    inside web2 systemctl stop quorumd-lock@{db,one}
-    for unit in db one; do
-        inside web1 systemctl start quorumd-lock@$unit
-        until_so 20 "web1 has the lock $unit" active web1 quorumd-lock@$unit
+    active web1 dump@other
+
+    inside web2 systemctl stop quorumd-service@db
+    until_so 20 "web1 runs the service" listed '^web1 +running' db
+    for unit in by-alias by-link by-instance dump@main indirect; do
+        inside web1 systemctl start $unit
+        active web1 $unit
     done
-    inside web1 systemctl start by-alias by-link by-instance dump@main indirect
-    inside web1 systemctl stop quorumd-lock@{db,one}
-    shown "a unit that requires a bound one starts only with the lock: by an alias, a link, a template or a third unit"
+    end_service db
+    shown "a unit that requires a listed one starts only on the active host: by an alias, a link, a template or a third unit"
 }
 
 generated_units() {
     local MACHINES="web1 web3" unit generator=/etc/systemd/system-generators/slow
     # Like Podman's, this generator takes longer than that of quorumd.
-    put_file $generator '#!/bin/bash' 'sleep 1' 'lock=quorumd-lock@pod.service' \
+    put_file $generator '#!/bin/bash' 'sleep 1' \
         'unit() { printf "%s\n" [Unit] "${@:2}" [Service] "ExecStart=/bin/sleep 1000" >"$1.service"; }' \
-        'unit "$1/pod-after" After=$lock' 'unit "$2/pod-requires" Requires=$lock' \
-        'unit "$3/pod-both" {Requires,After}=$lock' 'mkdir -p "$1/multi-user.target.wants"' \
-        'ln -s ../pod-after.service "$1/multi-user.target.wants"'
+        'unit "$1/pod"' 'unit "$2/pod-requires" Requires=pod.service' \
+        'unit "$3/pod-both" {Requires,After}=pod.service' 'mkdir -p "$1/multi-user.target.wants"' \
+        'ln -s ../pod.service ../pod-both.service "$1/multi-user.target.wants"'
     on_all chmod +x $generator
-    inside web1 systemctl enable --quiet --now quorumd-lock@pod
-    until_so 20 "web1 has the lock" active web1 quorumd-lock@pod
-    inside web3 systemctl enable --quiet --now quorumd-lock@pod
-    for unit in pod-{after,requires,both}; do
+    service_file pod 'units: [pod]'
+    inside web1 systemctl enable --quiet --now quorumd-service@pod
+    until_so 20 "web1 runs the service" active web1 pod
+    inside web3 systemctl enable --quiet --now quorumd-service@pod
+    for unit in pod pod-{requires,both}; do
         skipped web3 start "$unit"
         inside web1 systemctl start "$unit"
         is web1 "holders $unit"
     done
     shut_down web3
     boot_again web3
-    is web1 "holders pod-after"
+    for unit in pod pod-both; do is web1 "holders $unit"; done
+    end_service pod
     on_all rm $generator
-    inside web1 systemctl stop pod-{after,requires,both}
-    on_all systemctl disable --quiet --now quorumd-lock@pod
-    shown "a generated unit with After= or Requires= starts only on the lock holder, also at boot"
+    shown "a generated unit that is listed, or requires a listed one, starts only on the active host, also at boot"
 }
 
 reboot_waits() { prints "waiting: .*$2" journal "$1" --boot -u quorumd-reboot; }
