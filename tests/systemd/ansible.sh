@@ -198,27 +198,6 @@ role_notices_second_cluster() {
     shown "the role fails at a host on which somebody has bootstrapped a second cluster"
 }
 
-# Sets up a cluster of the released package by hand, with an elected service and a virtual IP.
-released_cluster() {
-    local name LIFE=1h
-    for name in $MACHINES; do
-        blank_machine "$name"
-        inside "$name" dpkg -i /shared/released.deb >"$RUN/$name/dpkg" 2>&1 ||
-            failed "dpkg on $name: $(cat "$RUN/$name/dpkg")"
-    done
-    differences
-    for name in $MACHINES; do
-        case $name in web1) first_node ;; *) join_cluster "$name" ;; esac
-        inside "$name" systemctl enable --quiet --now quorumd.service
-        until_so 30 "$name is ready" ready "$name"
-    done
-    until_so 20 "all three vote" is 3 voters
-    elect rollout
-    put_file /etc/quorumd/addresses/rollout.yaml "address: $NET.100/24" 'interface: eth0'
-    on_all systemctl enable --quiet --now quorumd-address@rollout
-    until_so 20 "one machine has the virtual IP" is 1 'owners | wc -l'
-}
-
 # Writes on every machine until /shared/enough exists, with a line for each write in /shared/writes.*.
 start_writers() {
     rm -f "$RUN"/shared/{enough,writes.*}
@@ -243,11 +222,13 @@ no_failed_write() {
 # that old and new programs have served one cluster.
 ansible_upgrade() {
     local name released current owner old_daemon cluster
-    cp "$QUORUMD_RELEASED_DEB" "$RUN/shared/released.deb"
-    released=$(dpkg-deb --field "$RUN/shared/released.deb" Version)
+    released=$(dpkg-deb --field "$QUORUMD_RELEASED_DEB" Version)
     current=$(dpkg-deb --field "$PACKAGE" Version)
     dpkg --compare-versions "$released" lt "$current" || failed "$current is no upgrade from $released"
     released_cluster
+    elect rollout
+    service_file rollout-ip "address: $VIP/24" 'interface: eth0'
+    start_service rollout-ip
     old_daemon=$(running_version web1)
     cluster=$(cluster_id web1)
     inside web1 quorumctl put written-by "$released" >/dev/null
@@ -295,8 +276,7 @@ ansible_upgrade() {
     is "web1 web2" "key_holders web3"
     shown "the role upgrades from $released: none of $(cat "$RUN"/shared/writes.* | wc -l) writes failed, and neither the service nor the virtual IP moved"
 
-    on_all systemctl disable --quiet --now quorumd-address@rollout
-    on_all rm /etc/quorumd/addresses/rollout.yaml
+    end_service rollout-ip
     retire rollout
 }
 
