@@ -394,26 +394,3 @@ fn a_rule_at_its_limit_still_leads_and_crowds_out_nobody() {
         (stored(&agents)["count"] == 2).then_some(())
     });
 }
-
-#[test]
-fn a_leader_from_before_an_upgrade_is_listed_at_its_next_step() {
-    let mut agents = one_voter(&[("shop", ALL)]);
-    let newest = agents.cluster.nodes[0].format;
-    agents.cluster.nodes[0].kill();
-    std::fs::remove_dir_all(&agents.cluster.nodes[0].data).unwrap();
-    std::fs::write(agents.cluster.nodes[0].home.join("n1.member"), "new\n").unwrap();
-    agents.cluster.nodes[0].format = 6;
-    agents.cluster.restart_node(0);
-
-    let pod = agents.agent("shop", "pod");
-    let token = step(&pod).expect(200).json()["token"].take();
-    expect_ctl(&pod.socket, 1, "once report --every 1d -- false");
-    assert_eq!(stored(&agents)["count"], 0);
-
-    agents.cluster.nodes[0].stop();
-    agents.cluster.nodes[0].format = newest;
-    agents.cluster.restart_node(0);
-    wait_until("the record is written", || {
-        (step(&pod).json()["token"] == token && stored(&agents)["count"] == 1).then_some(())
-    });
-}

@@ -1,11 +1,9 @@
 //! Tests that numbers and reads never go back, and that nothing is lost: after a recovery, in a new
 //! cluster, after restarts, and beside heavy writers.
 
-use std::fs;
-
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, Node, Options, quorumctl, quorumd, wait_until};
+use crate::support::harness::{Cluster, Node, Options, quorumd, wait_until};
 use crate::support::http::{Stream, ask, try_ask};
 
 fn single(more: &str) -> Cluster {
@@ -118,37 +116,5 @@ fn watch_of_a_quiet_key_outlasts_the_history() {
         }
         node.put("quiet", value);
         assert_eq!(watch.until("type", "changes").1["events"][0]["value"], value);
-    }
-}
-
-#[test]
-#[ignore = "long: at the limits of size"]
-fn long_members_change_through_a_follower_after_the_log_was_cut() {
-    for format in [1, 2] {
-        let mut cluster = Cluster::prepare(&Options::default());
-        for node in 0..3 {
-            let path = &cluster.nodes[node].config;
-            let config = fs::read_to_string(path).unwrap();
-            fs::write(path, config.replace("raft: {", "raft: {retained_bytes: 64KiB, ")).unwrap();
-            cluster.nodes[node].format = format;
-            cluster.run(node);
-        }
-        let leader = cluster.leader();
-        let [follower, other] = cluster.others(leader);
-        for _ in 0..20 {
-            cluster.nodes[follower].put("big", &"x".repeat(1_000_000));
-        }
-        wait_until("the log is cut", || {
-            let bytes = cluster.nodes[follower].status()?["storage"]["log_bytes"].as_u64()?;
-            (bytes < 10_000_000).then_some(())
-        });
-        cluster.nodes[follower].stop();
-        cluster.restart_node(follower);
-        let index = |node: usize| cluster.nodes[node].get("/v1/members").json()["index"].clone();
-        assert_eq!(index(follower) == index(leader), format == 2);
-        let mut remove = quorumctl(cluster.socket(follower));
-        let output =
-            remove.args(["members", "remove", &cluster.nodes[other].name]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
     }
 }

@@ -11,7 +11,7 @@ use crate::support::harness::{Cluster, Options, Port, has, wait_until};
 use crate::support::http::{ask, get, post, put, request, send};
 
 /// Returns these fields of each change of a key.
-fn log(socket: &Path, key: &str, fields: &[&str]) -> Value {
+pub fn log(socket: &Path, key: &str, fields: &[&str]) -> Value {
     let answer = get(socket, &format!("/v1/log/{key}")).expect(200).json();
     let row = |change: &Value| fields.iter().map(|field| change[field].clone()).collect::<Value>();
     answer["changes"].as_array().unwrap().iter().map(row).collect()
@@ -135,20 +135,6 @@ fn the_user_is_the_caller_on_the_socket_and_on_the_etcd_port() {
         curl(uid, &["-d", body, &format!("http://{}/v3/kv/{method}", port.address)]);
     }
     assert_eq!(log(socket, "k", &["uid"]), json!([[4_103], [4_102], [4_101], [4_100]]));
-}
-
-#[test]
-fn format_1_has_only_the_history() {
-    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
-    cluster.nodes[0].format = 1;
-    cluster.restart_node(0);
-    let socket = cluster.socket(0);
-    put(socket, "/v1/kv/k", "1").expect(201);
-    put(socket, "/v1/kv/k", "2").expect(200);
-    expect_success(socket, &["undo", "k"]);
-    compact(socket);
-    assert_eq!(log(socket, "k", &["value", "uid", "time_ms"]), json!([["1", null, null]]));
-    expect_success(socket, &["forget", "k"]);
 }
 
 #[test]

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use quorumd::client::{Client, Code, TimedLockOptions, TxnRequest, WriteOptions};
-use quorumd::engine::wire::FORMAT;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::support::harness::{Cluster, Node, Options, expect_ctl, wait_until};
+use crate::support::harness::{Cluster, Node, Options, expect_ctl};
 use crate::support::http::{Answer, ask, post};
 
-const WRITTEN: [u16; 4] = [200; 4];
-const REFUSED: [u16; 4] = [412; 4];
+pub const WRITTEN: [u16; 4] = [200; 4];
+pub const REFUSED: [u16; 4] = [412; 4];
 
 /// Starts a node that has the key `k`.
 fn single_node() -> Cluster {
@@ -29,7 +28,7 @@ fn acquire(node: &Node, target: &str) -> Value {
 }
 
 /// Returns the status of each kind of request for `k`. The key must be unchanged after a refusal.
-fn statuses(node: &Node, fence: &str) -> [u16; 4] {
+pub fn statuses(node: &Node, fence: &str) -> [u16; 4] {
     let put = json!([{"put": {"key": "k", "value": "new"}}]);
     let requests = [
         ("PUT /v1/kv/k", String::new()),
@@ -128,24 +127,6 @@ fn half_a_fence_writes_nothing() {
     let refusal = send(node, &format!("DELETE /v1/kv?prefix=k&lock=l&token={token}")).expect(400);
     assert!(refusal.text().contains("in a transaction"));
     assert_eq!(node.get("/v1/kv/k").text(), "old");
-}
-
-#[test]
-fn a_fence_is_refused_until_the_upgrade_and_then_accepts_older_locks() {
-    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
-    cluster.nodes[0].format = 6;
-    cluster.restart_node(0);
-    let node = &mut cluster.nodes[0];
-    node.put("k", "old");
-    let fence = format!("lock=l&token={}", acquire(node, "/v1/locks/l?for=1h"));
-    assert_eq!(statuses(node, &fence), [503; 4]);
-
-    node.stop();
-    node.format = FORMAT;
-    cluster.restart_node(0);
-    let node = &cluster.nodes[0];
-    wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
-    assert_eq!(statuses(node, &fence), WRITTEN);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorumd::engine::wire::FORMAT;
 use serde_json::{Value, json};
 
 use crate::support::harness::{
@@ -234,25 +233,6 @@ fn a_first_step_does_not_shorten_a_lease_that_has_a_further_lock() {
         assert_eq!(ttl_ms(&cluster, waiter), 10_000);
         leave(&cluster, 0, "id=b");
     }
-}
-
-#[test]
-fn a_ttl_is_refused_until_the_upgrade() {
-    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
-    cluster.nodes[0].format = 7;
-    cluster.restart_node(0);
-    let query = "for=1h&ttl=2h";
-    assert!(lead(&cluster, 0, query).expect(503).text().contains("upgraded"));
-    assert_eq!(election(&cluster, 0)["leader"], Value::Null);
-    let first = token(&cluster, 0, "for=1h");
-
-    cluster.nodes[0].stop();
-    cluster.nodes[0].format = FORMAT;
-    cluster.restart_node(0);
-    let node = &cluster.nodes[0];
-    wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
-    assert_eq!(token(&cluster, 0, query), first);
-    assert_eq!(ttl_ms(&cluster, &election(&cluster, 0)["leader"]), 7_200_000);
 }
 
 #[test]

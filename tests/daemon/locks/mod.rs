@@ -2,7 +2,7 @@
 
 pub mod candidates;
 pub mod containers;
-mod fenced;
+pub mod fenced;
 pub mod holder;
 pub mod lead;
 mod leader_poll;

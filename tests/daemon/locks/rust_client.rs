@@ -10,7 +10,6 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorumd::client::{AcquireOptions, Client, Code, Hold, Loss};
-use quorumd::engine::wire::FORMAT;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -215,21 +214,12 @@ fn a_step_ends_early_only_when_its_candidate_leaves() {
 }
 
 #[test]
-fn a_ttl_is_an_error_until_the_upgrade_and_then_that_of_the_lease() {
-    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
-    cluster.nodes[0].format = 7;
-    cluster.restart_node(0);
+fn the_ttl_of_a_candidate_is_that_of_its_lease() {
+    let cluster = one_node();
     let (client, runtime) = (Client::new(cluster.socket(0)), Runtime::new().unwrap());
     let [grace, ttl, wait] = [2, 600, 60].map(Duration::from_secs);
     let mut candidate = client.candidate("e");
-    let error = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap_err();
-    assert!(error.to_string().contains("upgraded"), "{error}");
-
-    cluster.nodes[0].stop();
-    cluster.nodes[0].format = FORMAT;
-    cluster.restart_node(0);
     let node = &cluster.nodes[0];
-    wait_until("the format rises", || (node.status()?["format"] == FORMAT).then_some(()));
     let _leadership = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap().unwrap();
     let leader = node.get("/v1/elections/e").json()["leader"].take();
     let lease = node.get(&format!("/v1/leases/{}", leader["lease"].as_str().unwrap()));

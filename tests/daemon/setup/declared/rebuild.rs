@@ -14,11 +14,6 @@ use crate::support::http::{Answer, ask, get, read_answer};
 const REASON: &str = "waits for its backup";
 
 impl Fleet {
-    fn run_in_format(&mut self, voter: usize, bootstrap: &str, format: u32) {
-        self.voters[voter].format = format;
-        self.run_to(voter, bootstrap);
-    }
-
     fn run_to(&mut self, voter: usize, bootstrap: &str) {
         let mut command = command_for(&self.voters[voter]);
         command.args(["--voters", &self.list(), "--bootstrap", bootstrap]);
@@ -239,19 +234,4 @@ fn without_a_backup_empty_voters_begin_again_with_auto() {
     lose_volume(&mut fleet.voters[0]);
     fleet.run_all();
     fleet.voters[0].get("/v1/kv/k").expect(404);
-}
-
-#[test]
-fn no_cluster_forms_with_a_voter_that_is_too_old_to_wait() {
-    let mut fleet = Fleet::prepare(2);
-    let newest = fleet.voters[0].format;
-    fleet.run_in_format(0, "auto", 6);
-    fleet.run_to(1, "restore");
-    until_problem(&fleet.voters[1], "waiting_to_be_added", "upgrade q1");
-    // A released q1 ignores the wish of q2, so only this refusal keeps it from bootstrapping.
-    until_problem(&fleet.voters[0], "starting", "cannot read the cluster's format");
-
-    fleet.voters[0].kill();
-    fleet.run_in_format(0, "auto", newest);
-    fleet.voters.iter().for_each(expect_wait);
 }

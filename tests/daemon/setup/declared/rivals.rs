@@ -5,7 +5,6 @@ use std::time::SystemTime;
 
 use quorumd::base::WallMillis;
 use quorumd::engine::state::EpochStart;
-use quorumd::engine::wire::FORMAT;
 
 use super::{Fleet, command_for, ctl, expect, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
@@ -32,15 +31,14 @@ fn until_no_problem(node: &Node, code: &str) {
     });
 }
 
-/// Returns a cluster in this format that lost power hours ago, and its running replacement.
-fn rebuild(format: u32) -> (Fleet, Fleet) {
+/// Returns a cluster that lost power hours ago, and its running replacement.
+fn rebuild() -> (Fleet, Fleet) {
     let mut old = Fleet::prepare(3);
     let (list, secret) = (old.list(), old.file("secret"));
     for node in &mut old.voters {
         let mut command = command_for(node);
         command.args(["--voters", &list, "--secret-file"]).arg(&secret);
         clock::shift(&mut command, "-3h");
-        node.format = format;
         node.spawn(command);
     }
     for node in &mut old.voters {
@@ -68,7 +66,7 @@ fn returning_voters_page_while_they_serve_and_their_tokens_are_remembered() {
     if !has(&["faketime"]) {
         return;
     }
-    let (mut old, mut new) = rebuild(FORMAT);
+    let (mut old, mut new) = rebuild();
     old.run_with(0, &new.list(), "secret");
     for node in &new.voters {
         until_problem(node, "second_cluster", "another cluster");
@@ -112,24 +110,6 @@ fn returning_voters_page_while_they_serve_and_their_tokens_are_remembered() {
     for node in &new.voters {
         until_no_problem(node, "tokens_behind");
         wait_until("the hint is removed", || (!node.data.join(HINT).exists()).then_some(()));
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn returning_voters_of_an_older_version_page_when_they_write() {
-    if !has(&["faketime"]) {
-        return;
-    }
-    let (mut old, new) = rebuild(7);
-    (0..3).for_each(|voter| old.run_with(voter, &new.list(), "secret"));
-    old.voters.iter_mut().for_each(Node::until_ready);
-    for node in &new.voters {
-        until_problem(node, "tokens_behind", "higher fencing tokens");
-        wait_until("a write shows that the old voters serve", || {
-            old.voters[0].put("k", "v");
-            problem(node, "split_brain")
-        });
     }
 }
 

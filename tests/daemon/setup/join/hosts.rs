@@ -29,15 +29,9 @@ pub fn said(output: &Output) -> String {
 impl Hosts {
     /// Creates a cluster of one node, and waits until the node is ready.
     pub fn init(more: &[&str]) -> Self {
-        Self::init_in_format(quorumd::engine::wire::FORMAT, more)
-    }
-
-    /// Like [`init`](Self::init), with a daemon that knows no later format.
-    pub fn init_in_format(format: u32, more: &[&str]) -> Self {
         let mut hosts =
             Self { nodes: Vec::new(), secrets: Vec::new(), directory: test_directory() };
         let first = hosts.host("web1");
-        hosts.nodes[first].format = format;
         let output = hosts.init_again(more);
         assert!(output.status.success(), "{}", said(&output));
         assert!(said(&output).contains("quorumctl token create"), "{}", said(&output));

@@ -173,24 +173,3 @@ fn a_removed_host_gets_no_certificate_until_it_is_added_again() {
     assert!(renew(&hosts, &credentials(&hosts, new)).is_none());
     wait_until("the host has reported its key again", || renew(&hosts, &renewed));
 }
-
-#[test]
-#[ignore = "slow"]
-fn certificates_and_pending_joins_of_format_3_survive_the_upgrade() {
-    let mut hosts = Hosts::init_in_format(3, &[]);
-    hosts.join_new_host("web2", false);
-    let token = hosts.token(0, &[]);
-    let pending = join(&mut hosts, "web3", &token, &[]);
-
-    hosts.nodes[0].stop();
-    hosts.nodes[0].format = quorumd::engine::wire::FORMAT;
-    hosts.nodes[0].run();
-    wait_until("the format is raised", || {
-        (hosts.nodes[0].status()?["format"] == hosts.nodes[0].format).then_some(())
-    });
-    hosts.nodes[pending].run();
-    hosts.nodes[pending].until_ready();
-
-    // A rotation ends only when every member has renewed its certificate.
-    rotate(&hosts);
-}
