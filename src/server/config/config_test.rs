@@ -335,7 +335,7 @@ fn example() -> String {
 
 /// Returns the example with each commented setting (`#key: ...`) switched on. If `all` is true,
 /// also switches on those with two marks (`##key: ...`).
-fn uncommented(all: bool) -> String {
+pub(super) fn uncommented(all: bool) -> String {
     let setting = |line: &str| {
         let bare = line.trim_start();
         let marks = bare.len() - bare.trim_start_matches('#').len();

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use quorumd_testkit::fuzz::{mutate, run_cases};
 
+use super::config_test::uncommented;
 use super::{Config, ConfigError, Finding, load, parse};
 
 const SAMPLE: &str = include_str!("../../../examples/quorumd.yaml");
@@ -22,23 +23,9 @@ fn refusal(text: &str) -> String {
     said
 }
 
-/// Returns the sample with all commented settings switched on.
-fn whole_sample() -> String {
-    let setting = |line: &str| {
-        let bare = line.trim_start_matches(['#', ' ']);
-        bare.split_once(':')
-            .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
-    };
-    let uncommented = |line: &str| match line.strip_prefix('#') {
-        Some(rest) if setting(line) => rest.strip_prefix(' ').unwrap_or(rest).to_owned(),
-        _ => line.to_owned(),
-    };
-    SAMPLE.lines().map(uncommented).collect::<Vec<_>>().join("\n")
-}
-
 #[test]
 fn damaged_file_is_read_or_refused() {
-    let (plain, whole) = (SAMPLE.to_owned(), whole_sample());
+    let (plain, whole) = (SAMPLE.to_owned(), uncommented(true));
     for sample in [&plain, &whole] {
         read(sample.as_bytes()).unwrap_or_else(|error| panic!("a sample is invalid: {error}"));
     }

@@ -108,8 +108,26 @@ pub(super) fn of_administrators() -> Vec<Sample> {
 /// Returns a valid transaction over a few keys, so that its operations meet.
 pub(super) fn transaction(rng: &mut Rng, lease: HexId) -> TxnRequest {
     let compares = (0..rng.below(3)).map(|_| comparison(rng, lease)).collect();
-    let mut operations = || (0..rng.between(1, 4)).map(|_| operation(rng, lease)).collect();
-    TxnRequest { compares, then: operations(), or_else: operations() }
+    TxnRequest { compares, then: operations(rng, lease), or_else: operations(rng, lease) }
+}
+
+/// Returns a branch that writes no key twice.
+fn operations(rng: &mut Rng, lease: HexId) -> Vec<TxnOperation> {
+    let mut branch = Vec::new();
+    let mut written: Vec<Bytes> = Vec::new();
+    for _ in 0..rng.between(1, 6) {
+        let operation = operation(rng, lease);
+        if let TxnOperation::Put { key, .. }
+        | TxnOperation::Delete(Target::Key(key) | Target::Prefix(key)) = &operation
+        {
+            if written.iter().any(|other| other.starts_with(key) || key.starts_with(other)) {
+                continue;
+            }
+            written.push(key.clone());
+        }
+        branch.push(operation);
+    }
+    branch
 }
 
 fn comparison(rng: &mut Rng, lease: HexId) -> Compare {
