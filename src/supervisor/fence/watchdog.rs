@@ -139,7 +139,7 @@ impl Chooser {
         Err(format!("there is no usable watchdog: {}", reasons.join("; ")))
     }
 
-    /// Earlier versions have accepted a device that may not reset, so its host must stay fit.
+    /// Loads softdog beside a device that may not reset, so that its host stays fit.
     fn load_substitute(&mut self) {
         let devices = devices();
         if self.loaded_at.is_none_or(|at| at.elapsed() >= SET_UP_AGAIN_AFTER)

@@ -3,10 +3,11 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use quorumd_base::{Boot, Feature, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
+use quorumd_base::{Boot, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
 use quorumd_engine::state::{
     self, Candidacy, ManageRequest, Operation, Outcome, QueueKind, QueueName, StateMachine,
 };
+use quorumd_engine::wire::FORMAT;
 use quorumd_testkit::scripts::run_all;
 
 use crate::policy::maintenance::{Action, Mode, next};
@@ -40,8 +41,7 @@ pub(super) struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let format = Feature::Unmanaged.first_format();
-        let store = StateMachine::founded(None).at_least_in_format(format);
+        let store = StateMachine::founded(None).at_least_in_format(FORMAT);
         Self { store, mode: Mode::Waiting, owned: None }
     }
 
