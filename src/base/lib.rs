@@ -30,6 +30,7 @@ mod names;
 mod priority;
 mod rng;
 mod time;
+pub mod timing;
 
 pub use agent_name::AgentName;
 pub use feature::Feature;

@@ -7,6 +7,7 @@ use std::io;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use quorumd_base::timing::client_validity;
 use quorumd_support::os::watch_readable;
 use rustix::time::{
     ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
@@ -43,13 +44,9 @@ impl BootInstant {
     }
 
     /// Returns until when a lease is valid whose `valid_for_ms` was requested at this instant.
-    ///
-    /// NTP can slow `CLOCK_BOOTTIME` down by a tenth, and does not steer the daemon's clock.
-    /// Fifteen sixteenths then last 104 % of `valid_for_ms`, and the daemon's margin ends at 106.7
-    /// %.
     #[doc(hidden)]
     pub fn plus_validity(self, valid_for: Duration) -> Self {
-        self + (valid_for - valid_for / 16)
+        self + client_validity(valid_for)
     }
 
     /// Returns the time until this instant, or zero if it has passed.

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorumd_base::limits;
+use quorumd_base::timing::{confirmation_interval, renewal_interval};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -21,9 +21,6 @@ use super::tether::Tether;
 const REVOKE_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a caller that leaves a queue or a barrier waits for the end of its lease.
 pub(super) const LEAVE_WITHIN: Duration = Duration::from_secs(3);
-/// The lease is confirmed ten times within its time to live, within these bounds.
-const CONFIRM_EVERY_MIN: Duration = Duration::from_millis(100);
-const CONFIRM_EVERY_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of confirmations that wait for their responses. Each takes a connection.
 const OPEN_CONFIRMATIONS_MAX: usize = 4;
 /// A keepalive that takes longer than this is followed by a local read of the lease.
@@ -266,7 +263,8 @@ impl Lease {
         let mut reads = JoinSet::new();
         let mut due = interval(self.confirm_every());
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let is_short = !self.is_bound() && self.ttl < limits::SHORT_TTL.as_duration();
+        let renew_every = renewal_interval(self.ttl);
+        let is_short = !self.is_bound() && renew_every < self.confirm_every();
         let mut sent_at = Instant::now();
 
         loop {
@@ -291,17 +289,15 @@ impl Lease {
                 return value;
             }
 
-            // The time since the last renewal is missing during an election, which a virtual IP
-            // barely outlasts.
             if is_short && open.is_empty() {
-                due.reset_at(sent_at + limits::SHORT_TTL_RENEWAL_INTERVAL.as_duration());
+                due.reset_at(sent_at + renew_every);
             }
         }
     }
 
     /// Returns the time between two confirmations.
     pub(super) fn confirm_every(&self) -> Duration {
-        (self.ttl / 10).clamp(CONFIRM_EVERY_MIN, CONFIRM_EVERY_MAX)
+        confirmation_interval(self.ttl)
     }
 
     /// Keeps the lease alive until this future is dropped, if nothing else does.

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
+use quorumd_base::Span;
 use quorumd_base::limits::{CANDIDATE_TTL_MIN, STEP_MAX};
+use quorumd_base::timing::{ELECTION_TIMEOUT_DEFAULT, election_outage};
 
 use super::error::Error;
 use super::messages::DurationText;
@@ -14,9 +16,11 @@ use super::messages::DurationText;
 pub(super) const RENEW_WITHIN: Duration = Duration::from_secs(4);
 /// Bounds the time until a leader learns of a move or a pause.
 const RENEW_EVERY_MAX: Duration = Duration::from_millis(500);
-/// How long a Raft election interrupts renewals at the default timings: 1.5 election timeouts, the
-/// delay of a witness, three fsyncs and five round trips (`docs/operations/failover.md`).
-const ELECTION_MILLIS: u128 = 1_200;
+/// How long a Raft election interrupts renewals at the default timings, with five round trips of
+/// 10 ms. It is rounded up to a tenth of a second, because messages name TTLs that derive from it.
+const ELECTION_MILLIS: u128 = election_outage(ELECTION_TIMEOUT_DEFAULT, Span::from_millis(5 * 10))
+    .as_millis()
+    .next_multiple_of(100) as u128;
 
 /// The times of the steps that one call of `lead` requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +108,7 @@ mod tests {
     use super::*;
 
     fn duration(millis: &str) -> Duration {
-        quorumd_base::Span::parse(&format!("{millis}ms")).unwrap().as_duration()
+        Span::parse(&format!("{millis}ms")).unwrap().as_duration()
     }
 
     #[test]

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use super::timing::WorkKind;
+use quorumd_base::Span;
+use quorumd_base::limits::promise_margin;
+use quorumd_base::timing::renewal_interval;
+use quorumd_client::BootInstant;
+
+use super::timing::{Validity, WorkKind};
 
 /// The kernel removes a virtual IP this long before the lease deadline (`address/lifetime.rs`).
 const ADDRESS_RESERVE: Duration = Duration::from_secs(1);
@@ -21,18 +26,16 @@ pub(super) fn needed_ttl(ttl: Duration, kind: WorkKind, delay: Duration) -> Opti
 
 /// Returns how late a renewal may be before the work is interrupted.
 fn tolerated_delay(ttl: Duration, kind: WorkKind) -> Duration {
-    // The daemon and the client each keep a sixteenth as a margin.
-    let validity = ttl * 225 / 256;
-    let renewal_interval = if ttl < Duration::from_secs(3) {
-        Duration::from_millis(100)
-    } else {
-        (ttl / 10).min(Duration::from_secs(5))
-    };
+    let renewed_at = BootInstant::default();
+    let valid_for = ttl.saturating_sub(promise_margin(Span::from_duration(ttl)).as_duration());
+    let validity = Validity { ttl, until: renewed_at.plus_validity(valid_for) };
 
     // Units may have virtual IPs too.
-    let to_stop = ttl / 20 + kind.stop_time(ttl) + kind.fence_after(ttl).unwrap_or_default();
-    let reserve = if kind == WorkKind::Command { to_stop } else { to_stop.max(ADDRESS_RESERVE) };
-    validity.saturating_sub(renewal_interval + reserve)
+    let mut interrupted_at = validity.terminate_at(kind);
+    if kind != WorkKind::Command {
+        interrupted_at = interrupted_at.min(validity.until - ADDRESS_RESERVE);
+    }
+    interrupted_at.since(renewed_at + renewal_interval(ttl))
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@
 
 use std::time::Duration;
 
-use quorumd_base::mutant;
+use quorumd_base::limits::promise_margin;
+use quorumd_base::{Span, mutant};
 use quorumd_client::{BootInstant, Hold};
 use rustix::process::Signal;
 
@@ -148,9 +149,9 @@ impl Validity {
     }
 
     /// Returns the time between SIGTERM and SIGKILL after a forced takeover, when another host may
-    /// hold the lock at once: half of the daemon's margin (`base::limits::promise_margin`).
+    /// hold the lock at once: half of the daemon's margin.
     pub(super) fn time_after_loss(self) -> Duration {
-        (self.ttl / 16).max(Duration::from_millis(50)) / 2
+        promise_margin(Span::from_duration(self.ttl)).as_duration() / 2
     }
 }
 

@@ -48,7 +48,7 @@ impl Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            election_timeout: Span::from_millis(625),
+            election_timeout: quorumd_base::timing::ELECTION_TIMEOUT_DEFAULT,
             heartbeat_interval: Span::from_millis(100),
             campaign_jitter: Span::from_millis(30),
             is_witness: false,

@@ -25,6 +25,7 @@ use http::StatusCode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use quorumd_base::timing::election_outage;
 use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
 use quorumd_client::messages::{
     CandidateState, ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServiceView,
@@ -154,13 +155,10 @@ pub(super) async fn put_report(context: &Context, request: ApiRequest) -> ApiRes
 
 /// Returns how long an election that succeeds in its first round delays a renewal on this host.
 fn renewal_delay_ms(node: &Node) -> Option<u64> {
-    /// The head start that a witness gives the other voters, and three fsyncs.
-    const FIXED_MS: u64 = 60 + 3 * 50;
-
     // A renewal takes two round trips. With the election, there are eight.
     let replica = &node.status().replica;
-    let round_trips_ms = 4 * replica.renewal_time?.as_millis();
-    Some(replica.election_timeout.as_millis() * 3 / 2 + FIXED_MS + round_trips_ms)
+    let round_trips = Span::from_millis(4 * replica.renewal_time?.as_millis());
+    Some(election_outage(replica.election_timeout, round_trips).as_millis())
 }
 
 /// Returns this host if its report has changed.
