@@ -36,6 +36,7 @@ mod machine;
 pub mod management;
 mod needed_ttl;
 pub mod policy;
+pub mod process_group;
 pub mod reporter;
 pub mod retry;
 mod rounds;

@@ -5,14 +5,12 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use quorumd_base::limits;
+use quorumd_supervisor::process_group::{ProcessGroup, SEARCH_PATH, Survivors};
 use quorumd_support::os::script_fault;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-/// `PATH` of the command.
-pub(super) const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Time to read the rest of the output after the program has ended. A child that still runs could
 /// keep the pipes open for ever.
 const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
@@ -37,7 +35,8 @@ pub(super) async fn run(
     let mut argv = argv.iter().map(|argument| argument.replace(PLACEHOLDER, &path));
     let program = argv.next().unwrap_or_default();
 
-    let spawned = Command::new(&program)
+    let mut command = Command::new(&program);
+    command
         .args(argv)
         .env_clear()
         .env("PATH", SEARCH_PATH)
@@ -47,17 +46,14 @@ pub(super) async fn run(
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn();
-    let child = spawned.map_err(|error| {
+        .stderr(Stdio::piped());
+    let mut group = ProcessGroup::spawn(&mut command, Survivors::Kept).map_err(|error| {
         let why = script_fault(&program).unwrap_or_else(|| error.to_string());
         format!("{program} cannot be started: {why}")
     })?;
 
-    let mut group = Group(child);
     let mut output = Vec::new();
-    let ended = timeout(time_limit, group.finish(&mut output)).await;
+    let ended = timeout(time_limit, finish(&mut group, &mut output)).await;
 
     let output = one_line(&output);
     match ended {
@@ -71,43 +67,28 @@ pub(super) async fn run(
     }
 }
 
-/// A child process that leads its own process group. Dropping this kills the whole group.
-pub(crate) struct Group(pub(crate) Child);
-
-impl Group {
-    async fn finish(&mut self, output: &mut Vec<u8>) -> std::io::Result<ExitStatus> {
-        let mut out = self.0.stdout.take();
-        let mut err = self.0.stderr.take();
-        let mut from_out = [0; 1024];
-        let mut from_err = [0; 1024];
-        let mut ended: Option<ExitStatus> = None;
-        loop {
-            let has_out = out.is_some();
-            let has_err = err.is_some();
-            if let (Some(status), false, false) = (ended, has_out, has_err) {
-                return Ok(status);
-            }
-            tokio::select! {
-                status = self.0.wait(), if ended.is_none() => ended = Some(status?),
-                read = read(&mut out, &mut from_out), if has_out => {
-                    keep(&from_out, read, &mut out, output);
-                }
-                read = read(&mut err, &mut from_err), if has_err => {
-                    keep(&from_err, read, &mut err, output);
-                }
-                () = sleep(OUTPUT_PATIENCE), if ended.is_some() => (out, err) = (None, None),
-            }
+/// Collects the output until the command has ended.
+async fn finish(group: &mut ProcessGroup, output: &mut Vec<u8>) -> std::io::Result<ExitStatus> {
+    let mut out = group.leader.stdout.take();
+    let mut err = group.leader.stderr.take();
+    let mut from_out = [0; 1024];
+    let mut from_err = [0; 1024];
+    let mut ended: Option<ExitStatus> = None;
+    loop {
+        let has_out = out.is_some();
+        let has_err = err.is_some();
+        if let (Some(status), false, false) = (ended, has_out, has_err) {
+            return Ok(status);
         }
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        // After the child was waited for, `id` is `None`: another process may have its number.
-        let pid = self.0.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-        if let Some(pid) = pid {
-            // This fails only if the group has ended.
-            let _ = kill_process_group(pid, Signal::KILL);
+        tokio::select! {
+            status = group.wait(), if ended.is_none() => ended = Some(status?),
+            read = read(&mut out, &mut from_out), if has_out => {
+                keep(&from_out, read, &mut out, output);
+            }
+            read = read(&mut err, &mut from_err), if has_err => {
+                keep(&from_err, read, &mut err, output);
+            }
+            () = sleep(OUTPUT_PATIENCE), if ended.is_some() => (out, err) = (None, None),
         }
     }
 }

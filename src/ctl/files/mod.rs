@@ -23,7 +23,7 @@
 
 mod batch;
 mod changes;
-pub(super) mod command;
+mod command;
 mod config;
 #[cfg(test)]
 mod config_test;

@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use super::command::{CONTENT_VARIABLE, FILE_VARIABLE, PLACEHOLDER, SEARCH_PATH};
+use quorumd_supervisor::process_group::SEARCH_PATH;
+
+use super::command::{CONTENT_VARIABLE, FILE_VARIABLE, PLACEHOLDER};
 
 /// Number of bytes of a script that are read.
 const SCRIPT_BYTES_MAX: u64 = 1024 * 1024;

@@ -11,15 +11,15 @@ use std::time::Duration;
 use nix::unistd::{User, geteuid};
 use quorumd_client::{BootInstant, DurationText};
 use quorumd_support::terminal::escaped;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::Receiver;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::file::CheckOptions;
 use super::health::{FIRST_INTERVAL_MAX, Health, Verdict};
+use crate::process_group::{ProcessGroup, SEARCH_PATH, Survivors};
 use crate::unit::lifecycle::CheckPolicy;
 use crate::unit::systemctl;
 
@@ -27,7 +27,6 @@ use crate::unit::systemctl;
 const OUTPUT_BYTES_MAX: usize = 300;
 /// Output that differs each time is reported only this often, because each report is a write.
 const NEW_OUTPUT_EVERY: Duration = Duration::from_secs(10);
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Programs that signal a server or change the user, which a check has no privileges for.
 const PRIVILEGED: [&str; 6] = ["kill", "killall", "pkill", "runuser", "su", "sudo"];
 
@@ -37,19 +36,6 @@ pub struct Check {
     options: CheckOptions,
     /// `None`: the user of this process, who is not root.
     user: Option<User>,
-}
-
-/// Kills a command and its process group when it is dropped.
-struct Run {
-    child: Child,
-    group: Option<Pid>,
-}
-
-impl Drop for Run {
-    fn drop(&mut self) {
-        // This fails if nothing is left.
-        let _ = self.group.map(|group| kill_process_group(group, Signal::KILL));
-    }
 }
 
 impl Check {
@@ -125,7 +111,7 @@ impl Check {
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        command.current_dir("/").env_clear().env("PATH", PATH).stdin(Stdio::null());
+        command.current_dir("/").env_clear().env("PATH", SEARCH_PATH).stdin(Stdio::null());
         if let Some(user) = &self.user {
             command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
             command.env("HOME", &user.dir).env("USER", &user.name);
@@ -197,23 +183,21 @@ impl Check {
         let (reader, writer) = io::pipe()?;
         let pipe = Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let mut command = self.command(&self.options.command[0]);
-        command.args(&self.options.command[1..]).process_group(0);
+        command.args(&self.options.command[1..]);
         command.stdout(writer.try_clone()?).stderr(writer);
 
         // A program on a disk that hangs must not block the thread that renews the lease.
         let started = spawn_blocking(move || {
             rustix::thread::clear_ambient_capability_set()?;
-            let child = command.spawn()?;
-            let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-            io::Result::Ok(Run { child, group })
+            ProcessGroup::spawn(&mut command, Survivors::Killed)
         });
-        let mut run = started.await??;
+        let mut group = started.await??;
         // The end of the output does not count, because a child of the command may keep it open.
         let mut is_open = true;
         loop {
             tokio::select! {
                 biased;
-                status = run.child.wait() => {
+                status = group.wait() => {
                     let mut rest = File::from(pipe.into_nonblocking_fd()?);
                     keep_end(output, |buffer| rest.read(buffer));
                     return status;
@@ -234,7 +218,7 @@ pub fn unusable_units(units: &[String]) -> Vec<String> {
 
 /// Searches for a program with the directory and the `PATH` of a check.
 fn find_program(name: &str) -> Option<PathBuf> {
-    let folders = if name.contains('/') { "/" } else { PATH };
+    let folders = if name.contains('/') { "/" } else { SEARCH_PATH };
     folders.split(':').map(|folder| Path::new(folder).join(name)).find(|path| path.is_file())
 }
 

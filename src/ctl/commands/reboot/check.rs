@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use quorumd_client::DurationText;
+use quorumd_supervisor::process_group::{ProcessGroup, Survivors};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::files::command::Group;
 use crate::session::duration;
 
 #[derive(Args, Debug)]
@@ -27,8 +27,8 @@ impl HealthCheck {
     pub(super) async fn run(&self) -> Result<(), String> {
         let [program, arguments @ ..] = &self.check[..] else { return Ok(()) };
         let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::null()).stdout(std::io::stderr()).process_group(0);
-        let ended = async { Group(command.spawn()?).0.wait().await };
+        command.args(arguments).stdin(Stdio::null()).stdout(std::io::stderr());
+        let ended = async { ProcessGroup::spawn(&mut command, Survivors::Kept)?.wait().await };
         match timeout(self.check_timeout, ended).await {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(format!("the check has failed ({status})")),
