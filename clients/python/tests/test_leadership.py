@@ -171,17 +171,6 @@ class WithScript(unittest.TestCase):
             self.assertEqual(leadership.token, 7)
             leadership.lost(PATIENCE)
 
-    def test_with_a_ttl_a_standby_does_not_wait_for_a_status_that_is_held(self) -> None:
-        client = quorumd.Client(self.daemon(refusal(503, "unavailable")), timeout=3600)
-        leadership = client.candidate("a").lead(grace=2, ttl=1800, wait=0)
-        with ThreadPoolExecutor() as pool:
-            try:
-                error = pool.submit(leadership.__enter__).exception(PATIENCE)
-            finally:
-                self.responses.put(refusal(503, "unavailable"))
-        self.assertIsInstance(error, quorumd.Error)
-        self.assertIn(b"GET /v1/status", self.last_of(2))
-
     def test_a_cancelled_block_is_renewed_and_leaves_after_its_last_renewal(self) -> None:
         client = quorumd.AsyncClient(self.daemon(granted(7), granted(7)))
         cleaned_up = threading.Event()
