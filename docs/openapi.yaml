@@ -3616,7 +3616,7 @@ components:
     ServiceView:
       description: "A service, a virtual IP, a job, a set of rendered files, or the nightly backup."
       properties:
-        address: {"description":"Its first virtual IP, such as `10.0.0.100/24 dev eth0`. If its host has reported no interface, these are all its IPs, separated by commas. Missing if it has none.","type":["string","null"]}
+        address: {"description":"Its first virtual IP, such as `10.0.0.100/24 dev eth0`. If its host has reported no interface, these are all its IPs, separated by commas. Missing if it has none.","type":"string"}
         candidates: {"description":"All hosts that are set up to run it.","items":{"$ref":"#/components/schemas/CandidateView"},"type":"array"}
         history: {"description":"The hosts that ran it before, the newest first.","items":{"$ref":"#/components/schemas/PastHolder"},"type":"array"}
         hosts: {"description":"The hosts on which it runs. For a job: the host of its last run.","items":{"type":"string"},"type":"array"}
@@ -3734,6 +3734,7 @@ components:
       examples:
       - {"expires_ms":1767225600000,"hosts_left":0,"id":"k3v9","name":"web2","remaining_ms":3600000,"replace":false,"role":"voter","state":"open","token":"q1.k3v9.example-secret"}
       properties:
+        ephemeral_ms: {"description":"The silence after which the token's hosts are removed, in milliseconds. Present for an ephemeral token in the list.","format":"int64","type":"integer"}
         expires_ms: {"description":"The time at which the token expires, in milliseconds since 1970. 2^53 - 1 means never.","format":"int64","type":"integer"}
         hosts_left: {"description":"How many hosts have yet to use the token. 0 if it is used up or revoked.","format":"int64","type":"integer"}
         id: {"description":"The id of the token, with which it can be revoked.","type":"string"}
