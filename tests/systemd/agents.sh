@@ -184,7 +184,7 @@ agent_reboots() {
 }
 
 agent_removal() {
-    inside web4 systemctl stop billing
+    inside web4 systemctl stop billing orders order-1
     inside web4 dpkg --purge quorumd >/dev/null 2>&1
     lacks '^quorum' inside web4 ps -eo comm
     is "" "inside web4 find /etc/quorumd /etc/systemd/system -name '*agent*' ! -type d"

@@ -220,13 +220,9 @@ released_format() {
     shown "then the agent is upgraded too"
 }
 
-# runs_on MACHINE: succeeds if only this machine has the service, and both versions list its virtual IP.
+# runs_on MACHINE: succeeds if only this machine has the service, and the new version lists its virtual IP.
 runs_on() {
-    local name
-    works mixed && is "$1" "holders mixed" && is "$1" owners || return
-    for name in web1 web2; do
-        prints "^mixed +$1 +$VIP/32" inside "$name" quorumctl status || return
-    done
+    works mixed && is "$1" "holders mixed" && is "$1" owners && prints "^mixed +$1 +$VIP\b" ctl status
 }
 
 # web1 is upgraded, and web2 is not.

@@ -14,7 +14,7 @@ service_file() { put_file "/etc/quorumd/services/$1.yaml" "${@:2}"; }
 # command_unit NAME elect|lock [OPTION...]: installs a unit that runs `worker` under quorumctl.
 command_unit() {
     put_file "$1.service" '[Unit]' 'After=quorumd.service quorumd-agent.service' '[Service]' KillMode=mixed \
-        "ExecStart=/usr/bin/quorumctl ${*:2} $1 --restart -- /shared/worker $1" \
+        "ExecStart=/usr/bin/quorumctl ${*:2} $1 --restart -- /shared/worker $1" SuccessExitStatus=143 \
         '[Install]' WantedBy=multi-user.target
 }
 
