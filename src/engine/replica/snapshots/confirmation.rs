@@ -36,7 +36,7 @@ impl Replica {
         let waits = self.leadership.leads && commit < self.raft.last_index();
         let unchanged = self.sender.commit_waits.filter(|&(_, index)| index == commit);
         self.sender.commit_waits = waits.then_some(unchanged.unwrap_or((now, commit)));
-        for (to, held) in self.sender.take_held() {
+        for (to, held) in self.sender.held() {
             if let Some(held) = self.confirm_snapshot(now, to, held) {
                 self.sender.hold(to, held);
             }

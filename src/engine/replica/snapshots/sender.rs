@@ -58,20 +58,39 @@ pub(crate) struct Sender {
     pub(super) commit_waits: Option<(Instant, Index)>,
 }
 
+/// How far a snapshot has come. Only a member that has forgotten the offer takes it a step back.
+#[derive(Debug)]
+enum Phase {
+    /// The owner of `state.redb` opens it.
+    Opening,
+    /// It is open, and waits for its confirmation.
+    Held(HeldOffer),
+    /// The member has yet to respond to the offer.
+    Offered(SnapshotOffer),
+    /// The member takes chunks.
+    Accepted(SnapshotOffer),
+}
+
+/// What the owner of `state.redb` does for an open snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reader {
+    /// It waits to be asked for the next chunk.
+    Idle,
+    /// It reads a chunk.
+    Busy,
+    /// It has read the last chunk.
+    Done,
+}
+
 #[derive(Debug)]
 struct Outgoing {
     id: u64,
-    /// Set while the open snapshot waits for its confirmation.
-    held: Option<HeldOffer>,
-    /// `None` until the snapshot is open and confirmed.
-    offer: Option<SnapshotOffer>,
-    /// True if the member has responded to the offer.
-    accepted: bool,
+    phase: Phase,
+    reader: Reader,
+    /// The key of the last row that was read.
     after: Option<Bytes>,
     /// Number of chunks read.
     read: u32,
-    reading: bool,
-    read_all: bool,
     window: VecDeque<SnapshotChunk>,
     /// The next chunk to send.
     send: u32,
@@ -87,13 +106,10 @@ impl Outgoing {
     fn new(id: u64, now: Instant) -> Self {
         Self {
             id,
-            held: None,
-            offer: None,
-            accepted: false,
+            phase: Phase::Opening,
+            reader: Reader::Idle,
             after: None,
             read: 0,
-            reading: false,
-            read_all: false,
             window: VecDeque::new(),
             send: 0,
             wanted: 0,
@@ -102,6 +118,29 @@ impl Outgoing {
             last_offer_at: now,
             last_progress_at: now,
         }
+    }
+
+    /// Returns the offer, once it was sent.
+    fn offer(&self) -> Option<&SnapshotOffer> {
+        match &self.phase {
+            Phase::Opening | Phase::Held(_) => None,
+            Phase::Offered(offer) | Phase::Accepted(offer) => Some(offer),
+        }
+    }
+
+    fn is_accepted(&self) -> bool {
+        matches!(self.phase, Phase::Accepted(_))
+    }
+
+    /// Begins the transfer, or begins it again, and returns the message that offers it.
+    fn begin(&mut self, offer: SnapshotOffer, now: Instant) -> SnapshotMessage {
+        self.phase = Phase::Offered(offer.clone());
+        (self.send, self.wanted) = (0, 0);
+        (self.last_message_at, self.last_offer_at) = (now, now);
+        if self.first_kept() > 0 {
+            self.restart_reading();
+        }
+        SnapshotMessage::Offer(offer)
     }
 
     /// Returns the number of the first chunk that is still kept.
@@ -121,7 +160,9 @@ impl Outgoing {
     fn restart_reading(&mut self) {
         self.after = None;
         self.read = 0;
-        self.read_all = false;
+        if self.reader == Reader::Done {
+            self.reader = Reader::Idle;
+        }
         self.window.clear();
         self.rows_kept = 0;
         self.send = self.wanted;
@@ -136,8 +177,12 @@ impl Sender {
 
     /// Returns the index of the snapshot that is open for a member.
     pub(super) fn open_index(&self, member: NodeId) -> Option<Index> {
-        let Outgoing { offer, held, .. } = self.active.get(&member)?;
-        Some(offer.as_ref().or(held.as_ref().map(|held| &held.offer))?.start.index)
+        match &self.active.get(&member)?.phase {
+            Phase::Opening => None,
+            Phase::Held(HeldOffer { offer, .. })
+            | Phase::Offered(offer)
+            | Phase::Accepted(offer) => Some(offer.start.index),
+        }
     }
 
     /// Queues `to` for a snapshot, because the core requires one.
@@ -165,13 +210,17 @@ impl Sender {
     /// Keeps an open snapshot until its confirmation.
     pub(crate) fn hold(&mut self, to: NodeId, held: HeldOffer) {
         if let Some(out) = self.active.get_mut(&to) {
-            out.held = Some(held);
+            out.phase = Phase::Held(held);
         }
     }
 
-    /// Removes and returns the snapshots that wait for their confirmation.
-    pub(crate) fn take_held(&mut self) -> Vec<(NodeId, HeldOffer)> {
-        self.active.iter_mut().filter_map(|(&to, out)| Some((to, out.held.take()?))).collect()
+    /// Returns the snapshots that wait for their confirmation.
+    pub(crate) fn held(&self) -> Vec<(NodeId, HeldOffer)> {
+        let held = self.active.iter().filter_map(|(&to, out)| match &out.phase {
+            Phase::Held(held) => Some((to, held.clone())),
+            _ => None,
+        });
+        held.collect()
     }
 
     /// Offers a snapshot that is open and confirmed. Without an offer, the snapshot has failed.
@@ -183,10 +232,7 @@ impl Sender {
     ) -> Vec<Step> {
         let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
         let Some(offer) = offer else { return self.fail(to, now) };
-        out.offer = Some(offer.clone());
-        out.last_message_at = now;
-        out.last_offer_at = now;
-        vec![Step::Send(to, SnapshotMessage::Offer(offer))]
+        vec![Step::Send(to, out.begin(offer, now))]
     }
 
     /// Handles a chunk that was read. Without a chunk the snapshot is closed, and has failed.
@@ -198,14 +244,19 @@ impl Sender {
     ) -> Vec<Step> {
         let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
         let Some(chunk) = chunk else { return self.fail(to, now) };
-        out.reading = false;
+        if out.reader != Reader::Busy {
+            return Vec::new();
+        }
+        out.reader = Reader::Idle;
         // This chunk belongs to a reading that was restarted meanwhile.
-        if chunk.number != out.read || out.read_all {
+        if chunk.number != out.read {
             return Vec::new();
         }
         out.after = chunk.rows.last().map(|row| row.key.clone());
         out.read += 1;
-        out.read_all = chunk.is_last;
+        if chunk.is_last {
+            out.reader = Reader::Done;
+        }
         out.rows_kept += chunk.rows.len() as u64;
         out.window.push_back(chunk);
         out.forget_acknowledged();
@@ -223,7 +274,9 @@ impl Sender {
             return Vec::new();
         };
         out.last_message_at = now;
-        out.accepted = true;
+        if let Phase::Offered(offer) = &out.phase {
+            out.phase = Phase::Accepted(offer.clone());
+        }
         if done {
             self.refusals.remove(&to);
             self.active.remove(&to);
@@ -252,17 +305,9 @@ impl Sender {
         let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
             return Vec::new();
         };
-        out.last_message_at = now;
         if reason == SnapshotRefusal::Unknown {
-            out.wanted = 0;
-            out.accepted = false;
-            out.last_offer_at = now;
-            if out.first_kept() > 0 {
-                out.restart_reading();
-            }
-            out.send = 0;
-            let offer = out.offer.clone().map(SnapshotMessage::Offer);
-            return offer.into_iter().map(|offer| Step::Send(to, offer)).collect();
+            let again = out.offer().cloned().map(|offer| out.begin(offer, now));
+            return Vec::from_iter(again.map(|offer| Step::Send(to, offer)));
         }
         log::warn!(member = %to, %reason, "a member rejected a snapshot");
         self.refusals.insert(to, reason);
@@ -304,7 +349,7 @@ impl Sender {
     fn advance_one(&mut self, to: NodeId, bytes_per_second: u64, now: Instant) -> Vec<Step> {
         let patience = self.patience();
         let out = self.active.get_mut(&to).expect("callers pass a member with an active snapshot");
-        let Some(offer) = &out.offer else { return Vec::new() };
+        let Some(offer) = out.offer() else { return Vec::new() };
         if now.since(out.last_message_at) >= patience {
             log::warn!(member = %to, "a member stopped responding during a snapshot");
             return self.fail(to, now);
@@ -312,10 +357,10 @@ impl Sender {
 
         let mut steps = Vec::new();
         if now.since(out.last_offer_at) >= OFFER_INTERVAL {
-            out.last_offer_at = now;
             steps.push(Step::Send(to, SnapshotMessage::Offer(offer.clone())));
+            out.last_offer_at = now;
         }
-        if !out.accepted {
+        if !out.is_accepted() {
             return steps;
         }
 
@@ -338,8 +383,8 @@ impl Sender {
             out.send += 1;
         }
 
-        if !out.reading && !out.read_all && out.window.len() < limits::SNAPSHOT_CHUNKS_IN_FLIGHT {
-            out.reading = true;
+        if out.reader == Reader::Idle && out.window.len() < limits::SNAPSHOT_CHUNKS_IN_FLIGHT {
+            out.reader = Reader::Busy;
             let number = out.read;
             let after = out.after.clone();
             steps.push(Step::Job(SnapshotJob::Read { id: out.id, number, after }));
@@ -350,9 +395,9 @@ impl Sender {
     /// Returns when to call [`advance`](Self::advance) next.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let patience = self.patience();
-        let of_active = self.active.values().filter(|out| out.offer.is_some()).flat_map(|out| {
-            let sends = out.accepted && (out.send as usize) < out.read as usize;
-            let resends = out.accepted && out.send > out.wanted;
+        let of_active = self.active.values().filter(|out| out.offer().is_some()).flat_map(|out| {
+            let sends = out.is_accepted() && (out.send as usize) < out.read as usize;
+            let resends = out.is_accepted() && out.send > out.wanted;
             [
                 Some(out.last_message_at + patience),
                 Some(out.last_offer_at + OFFER_INTERVAL),
@@ -378,12 +423,12 @@ impl Sender {
         let waiting = self.waiting.iter().map(|&to| blank(to, SnapshotPhase::Waiting));
         let resting = self.resting.keys().map(|&to| blank(to, SnapshotPhase::Failed));
         let active = self.active.iter().map(|(&to, out)| SnapshotStatus {
-            index: out.offer.as_ref().map_or(Index(0), |offer| offer.start.index),
-            rows: out.offer.as_ref().map_or(0, |offer| offer.rows),
+            index: out.offer().map_or(Index(0), |offer| offer.start.index),
+            rows: out.offer().map_or(0, |offer| offer.rows),
             rows_done: out.rows_kept - out.window.iter().map(|c| c.rows.len() as u64).sum::<u64>(),
             ..blank(
                 to,
-                if out.held.is_some() {
+                if matches!(out.phase, Phase::Held(_)) {
                     SnapshotPhase::Waiting
                 } else {
                     SnapshotPhase::Transferring
