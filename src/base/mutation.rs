@@ -209,6 +209,8 @@ mutations! {
     NewLeaderRestartsLeases,
     /// A new leader expires all leases at once.
     NewLeaderShortensLeases,
+    /// A member serves in a format that is only replayed.
+    OldFormatServes,
     /// A snapshot is installed although the log has passed it during the transfer.
     OutdatedSnapshotInstalled,
     /// A step or a timed lock is granted with a token from before a recovery or restore.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{ClusterId, Index, NodeId, Term};
+use quorumd_base::{ClusterId, Epoch, Index, NodeId, Term};
 use quorumd_engine::raft::{Member, Membership};
-use quorumd_engine::wire::{ClaimedState, Genesis};
+use quorumd_engine::wire::{ClaimedState, FORMAT, Genesis};
 
 const CLUSTER: ClusterId = ClusterId(1);
 
@@ -21,8 +21,8 @@ pub(crate) fn genesis(membership: Membership) -> Genesis {
         cluster: CLUSTER,
         membership,
         index: Index(0),
-        epoch: None,
-        format: None,
+        epoch: Some(Epoch(1)),
+        format: Some(FORMAT),
         revision: None,
         awaits_restore: false,
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, LeaseId, NodeId, Span, Token};
+use quorumd_base::{LeaseId, NodeId, Span, Token};
 use quorumd_engine::replica::{
     AgentGrant, AgentLock, GivenUp, Leeway, LockDuty, RequestError, SignOfLife, TimedAction,
     TimedRequest, Worker, with_tombstone,
@@ -228,10 +228,8 @@ impl Cluster {
             return;
         };
         let view = process.view.clone();
-        let is_served = self.serves_timed_locks(member)
-            && Feature::Owners.is_in(read(&view).machine.format())
-            && !message.has_failed
-            && !self.workload.is_stopped;
+        let is_served =
+            self.serves_steps(member) && !message.has_failed && !self.workload.is_stopped;
 
         let mut is_waiting = false;
         let write = match &mut message.content {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span, Token};
+use quorumd_base::{Instant, LeaseId, NodeId, Span, Token};
 use quorumd_engine::replica::{
     AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, Step, StepRequest, Worker,
 };
@@ -191,8 +191,7 @@ impl Cluster {
     pub(crate) fn agent_request_arrives(&mut self, number: u64) {
         let (host, mut request) =
             self.candidates.agents.under_way.remove(&number).expect("it was sent");
-        let needed = request.step.step.needed_feature().unwrap_or(Feature::Agents);
-        if self.has_feature(host, needed) && self.serves_steps(host) && !self.workload.is_stopped {
+        if self.serves_steps(host) && !self.workload.is_stopped {
             request.step.arrived = self.nodes[host].clock.instant(self.now);
             request.deadline = self.deadline(host);
             self.log(|| format!("n{} receives {request:?}", self.nodes[host].id));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd_base::{Feature, LeaseId, Span, Token};
+use quorumd_base::{LeaseId, Span, Token};
 use quorumd_engine::replica::{Step, StepRequest, Ticket, Worker};
 use quorumd_engine::state::Candidacy;
 
@@ -184,7 +184,7 @@ impl Cluster {
         let Program { host, starts, step_millis_max, chooses_ttl, worker, .. } =
             self.candidates.programs[program];
         let mut step = Step::of(Span::from_millis(self.rng.between(1, step_millis_max)));
-        if chooses_ttl && self.has_feature(host, Feature::CandidateTtls) {
+        if chooses_ttl {
             step = self.draw_ttl(step);
         }
         let value = self.rng.chance(1, 8).then(|| Bytes::from(format!("v{}", self.now)));

@@ -620,16 +620,13 @@ impl Cluster {
             Action::Save(rows) => self.work_on_state(node, StateWork::Save(rows.changes())),
             Action::Snapshot(job) => self.work_on_state(node, StateWork::Snapshot(job)),
             Action::Send { to, message } => {
-                self.check_readable(node, &message);
                 if let PeerMessage::WithChanges { .. } = message {
                     self.operator.differences_sent += 1;
                 }
                 self.send(node, to, message);
             }
             Action::Write { token, batch } => {
-                if self.upgrade == Upgrade::DONE {
-                    self.oracle.times.writes(&batch, self.nodes[node].clock.now(self.now).wall);
-                }
+                self.oracle.times.writes(&batch, self.nodes[node].clock.now(self.now).wall);
                 let process = self.nodes[node].process.as_mut().expect("it is running");
                 let raft = process.replica.raft();
                 self.oracle.writes(id, &mut process.issued, &batch, raft);

@@ -13,7 +13,6 @@ use quorumd_engine::state::Outcome;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::disks::StateWork;
-use crate::upgrades::Upgrade;
 use crate::workload::read;
 
 /// Microseconds after which the operator decides a dispute that the voters cannot decide.
@@ -100,10 +99,8 @@ impl Cluster {
         self.has_wrong_digests |= was_wrong && !is_wrong;
         let id = self.nodes[node].id;
         // A voter may be needed for the majority. A state that has become right again is confirmed,
-        // although an earlier save of it was wrong. Older formats confirm nothing.
-        let may_receive = self.oracle.configs.newest().is_voter(id)
-            || self.has_wrong_digests
-            || self.upgrade != Upgrade::DONE;
+        // although an earlier save of it was wrong.
+        let may_receive = self.oracle.configs.newest().is_voter(id) || self.has_wrong_digests;
         crate::ensure!(
             was_wrong || !is_wrong || may_receive,
             "snapshot_confirmed",
@@ -173,8 +170,6 @@ impl Cluster {
             if self.is_state_correct(node) {
                 let boot = self.nodes[node].boot;
                 self.plan(0, SimEvent::Stop { node, boot });
-            } else if !has_stopped && self.oracle.truth.machine().format() < 3 {
-                self.write_filler(node);
             } else if !has_stopped && self.now >= operator_decides_at && self.is_undecidable() {
                 self.retire(node);
             }
@@ -200,15 +195,5 @@ impl Cluster {
         let view = read(&process.view);
         let applied = view.machine.applied_index();
         applied > Index(0) && self.oracle.truth.agrees(applied, view.machine.digest())
-    }
-
-    /// Writes keys, because before format 3 members compare their states only at certain indexes.
-    fn write_filler(&mut self, doubted: usize) {
-        let other = (0..self.nodes.len())
-            .find(|&node| node != doubted && self.nodes[node].runs() && !self.nodes[node].blank());
-        let Some(node) = other else { return };
-        for _ in 0..20 {
-            self.put_fresh(node, "kheal");
-        }
     }
 }

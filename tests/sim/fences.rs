@@ -1,7 +1,6 @@
 //! Chooses the tokens that writes name: those of holders, of waiters, and of former holders.
 //! `invariants/lock_order.rs` checks which of these writes are applied.
 
-use quorumd_base::Feature;
 use quorumd_engine::state::{Fence, QueueKind};
 
 use crate::cluster::Cluster;
@@ -15,9 +14,6 @@ impl Cluster {
         }
         let view = read(&self.nodes[node].process.as_ref()?.view);
         let machine = &view.machine;
-        if !Feature::Fences.is_in(machine.format()) {
-            return None;
-        }
 
         let mut fences = Vec::from_iter(self.workload.fences.values().next_back().cloned());
         for queue in machine.queues(QueueKind::Lock).chain(machine.queues(QueueKind::Election)) {

@@ -23,7 +23,7 @@ pub fn process_name(worker: Worker) -> String {
 impl Cluster {
     /// Lets a member serve the survey of a sidecar on `host`.
     pub(crate) fn inherit(&mut self, member: usize, host: NodeId, clock: &Clock, start: u64) {
-        if !self.serves_timed_locks(member) {
+        if !self.serves_steps(member) {
             return;
         }
         let (sidecar, now) = (owner(clock, start, None).sidecar, clock.moment(self.now).into());
@@ -37,7 +37,7 @@ impl Cluster {
         };
         for release in releases {
             self.candidates.count("inherited grants ended");
-            if self.serves_timed_locks(member) {
+            if self.serves_steps(member) {
                 self.submit_timed(member, Submitted::Removal, release, None);
             }
         }

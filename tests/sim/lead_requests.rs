@@ -1,10 +1,11 @@
 //! Serves `/v1/lead` as `server/api/elections/` does. The daemon's `Steps` makes all decisions.
 
-use quorumd_base::{Feature, Instant, LeaseId, Priority, WallMillis};
+use quorumd_base::{Instant, LeaseId, Priority, WallMillis};
 use quorumd_engine::replica::{
     AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Submitter, Ticket,
 };
 use quorumd_engine::state::{EpochStart, Operation, Outcome};
+use quorumd_engine::wire::FORMAT_MIN;
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::histories::Requested;
@@ -50,16 +51,13 @@ enum Work {
 }
 
 impl Cluster {
-    /// Returns true if the daemon of a host runs, and all members have been upgraded.
+    /// Returns true if the daemon of a host runs, and has left the old formats.
     pub(crate) fn serves_steps(&self, host: usize) -> bool {
         let node = &self.nodes[host];
-        node.runs() && !node.state.may_differ && self.has_feature(host, Feature::Steps)
-    }
-
-    /// Returns true if a host has a daemon, whose cluster has the format for this feature.
-    pub(crate) fn has_feature(&self, host: usize, feature: Feature) -> bool {
-        let process = self.nodes[host].process.as_ref();
-        process.is_some_and(|process| feature.is_in(read(&process.view).machine.format()))
+        let has_format = |view| read(view).machine.format() >= FORMAT_MIN;
+        node.runs()
+            && !node.state.may_differ
+            && node.process.as_ref().is_some_and(|it| has_format(&it.view))
     }
 
     /// Begins to serve a request.
@@ -157,11 +155,9 @@ impl Cluster {
             return;
         }
 
-        if self.has_feature(host, Feature::JumpKeepsHistory) {
-            let start = EpochStart::draw(WallMillis(0), self.rng.next_u64());
-            let jump = Operation::Jump { start, has_lost_writes: true };
-            self.submit_work(host, Work::Write(jump), None);
-        }
+        let start = EpochStart::draw(WallMillis(0), self.rng.next_u64());
+        let jump = Operation::Jump { start, has_lost_writes: true };
+        self.submit_work(host, Work::Write(jump), None);
     }
 
     /// Submits the releases that are due, and returns the time until the next round.

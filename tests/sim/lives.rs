@@ -65,7 +65,10 @@ impl Cluster {
         let known: Vec<_> = self.nodes[..listed].iter().map(|host| &host.genesis).collect();
         let agree = known.iter().all(|genesis| genesis.is_some() && *genesis == known[0]);
         crate::ensure!(agree, "founded_once", "the founders know {known:?}");
-        let genesis = known[0].as_ref().expect("all know it");
+        for genesis in self.nodes[..listed].iter_mut().flat_map(|host| &mut host.genesis) {
+            self.upgrade.backdate(genesis);
+        }
+        let genesis = self.nodes[0].genesis.as_ref().expect("all know it");
         self.oracle = Oracle::new(genesis.first_state(), &genesis.membership);
     }
 

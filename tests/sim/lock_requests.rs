@@ -145,7 +145,7 @@ impl Cluster {
             }
             let truth = self.oracle.truth.machine();
             let is_current = truth.place(&lock.queue, token).map(|it| it.ahead == 0);
-            if is_current != Some(place.ahead == 0) && self.upgrade.is_done() {
+            if is_current != Some(place.ahead == 0) {
                 let restarts = view.machine.restarts_before(lease).next().is_some();
                 let ttl = if restarts { limits::RESTART_TTL } else { session.ttl };
                 self.oracle.holders.uninformed(now, (token, is_current), until, ttl);

@@ -126,10 +126,7 @@ impl Cluster {
         let (purpose, operation) = if bind == Bind::Connection {
             let wait = if self.rng.chance(1, 4) { WaitPolicy::Try } else { WaitPolicy::Wait };
             (Purpose::Acquire, enter(&lock, Holder::New(lease), wait))
-        } else if bind == Bind::None
-            && client.is_multiple_of(2)
-            && self.oracle.truth.machine().format() >= 2
-        {
+        } else if bind == Bind::None && client.is_multiple_of(2) {
             let id = LeaseId(u64::MAX - self.workload.last_number);
             (Purpose::Grant, Operation::GrantChosenLease { id, lease })
         } else {

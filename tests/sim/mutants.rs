@@ -51,6 +51,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::LeasesIgnoreVoters, Lean::Failover),
     (Mutation::LogClockJumps, Lean::Nothing),
     (Mutation::LostLeaseIgnoresRestart, Lean::Leases),
+    (Mutation::OldFormatServes, Lean::Nothing),
     (Mutation::OutdatedSnapshotInstalled, Lean::Snapshots),
     (Mutation::OwnerEndIgnoresClaim, Lean::Steps),
     (Mutation::OwnerIgnoresSlew, Lean::Steps),

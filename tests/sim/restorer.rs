@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd_base::{Epoch, Revision, Rng, WallMillis};
-use quorumd_engine::state::{
-    BackupRecord, EpochStart, Operation, Outcome, Record, Refusal, StateMachine,
-};
+use quorumd_engine::state::{BackupRecord, EpochStart, Operation, Outcome, Record, Refusal};
 
 /// Number of keys in one part of a backup.
 const KEYS_IN_PART: u64 = 3;
@@ -20,7 +18,7 @@ pub struct Restorer {
     parts: u64,
     /// The number of parts that were submitted. `None` before the restore has begun.
     sent: Option<u64>,
-    /// The epoch that the current restore begins. `None` in format 1.
+    /// The epoch that the current restore begins.
     epoch: Option<Epoch>,
     /// The numbers in the backup of an earlier cluster, which is restored only once or twice.
     backup: Option<(Epoch, Revision)>,
@@ -33,13 +31,8 @@ impl Restorer {
     }
 
     /// Returns the next operation to submit. The client ignores the outcome of the one before, so
-    /// that some restores lack a part. `machine` and `wall` are those of the client's host.
-    pub fn next(
-        &mut self,
-        machine: &StateMachine,
-        wall: WallMillis,
-        rng: &mut Rng,
-    ) -> Option<Operation> {
+    /// that some restores lack a part. `wall` is the clock of the client's host.
+    pub fn next(&mut self, wall: WallMillis, rng: &mut Rng) -> Option<Operation> {
         let id = self.id;
         let Some(sent) = self.sent else {
             if self.backup.is_some() && id == 2 {
@@ -48,11 +41,8 @@ impl Restorer {
             (self.id, self.parts, self.sent) = (id + 1, rng.below(5), Some(0));
             let (epoch, revision) = self.backup.unwrap_or_default();
             let start = EpochStart::draw(wall, rng.next_u64()).after(epoch, revision);
-            self.epoch = (machine.format() >= 2).then_some(start.epoch);
-            return Some(match self.epoch {
-                Some(_) => Operation::BeginRestoreAt { id: self.id, revision: start.revision },
-                None => Operation::BeginRestore { id: self.id },
-            });
+            self.epoch = Some(start.epoch);
+            return Some(Operation::BeginRestoreAt { id: self.id, revision: start.revision });
         };
         if sent < self.parts && !rng.chance(1, 30) {
             self.sent = Some(sent + 1);
@@ -92,13 +82,10 @@ impl StagedKeys {
         operation: &Operation,
         outcome: &Outcome,
         present: &mut BTreeMap<Bytes, Record>,
-        format: u32,
     ) -> bool {
         let is_done = matches!(outcome, Outcome::Done { .. });
         match operation {
-            Operation::BeginRestore { id } | Operation::BeginRestoreAt { id, .. } => {
-                *self = Self { id: *id, keys: BTreeMap::new() }
-            }
+            Operation::BeginRestoreAt { id, .. } => *self = Self { id: *id, keys: BTreeMap::new() },
             Operation::RestoreKeys { id, records } if *id == self.id && is_done => {
                 let records = records.iter();
                 self.keys.extend(records.map(|it| (it.key.clone(), it.value.clone())));
@@ -116,7 +103,7 @@ impl StagedKeys {
                 let Outcome::Done { revision } = *outcome else { return false };
                 present.retain(|key, record| {
                     let is_activity = key.starts_with(b"quorumd-once/") || key == "quorumd-reboot";
-                    record.lease.is_some() || key.starts_with(b"_") || (is_activity && format >= 3)
+                    record.lease.is_some() || key.starts_with(b"_") || is_activity
                 });
                 for (key, value) in std::mem::take(self).keys {
                     let record = Record {

@@ -371,11 +371,11 @@ impl Cluster {
         })
     }
 
-    /// Checks that the members can be changed through every node. Format 1 cannot promise that.
+    /// Checks that the members can be changed through every node.
     fn check_members_index(&self) {
         let processes = self.members().into_iter().filter_map(|at| self.nodes[at].process.as_ref());
         let indexes: BTreeSet<_> = processes.map(|it| it.replica.members_index()).collect();
-        let agree = indexes.len() == 1 || self.oracle.truth.machine().format() == 1;
+        let agree = indexes.len() == 1;
         crate::ensure!(agree, "members_index", "the same members have the indexes {indexes:?}");
     }
 

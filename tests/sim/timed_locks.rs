@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, LeaseId, Priority, Span, Token};
+use quorumd_base::{LeaseId, Priority, Span, Token};
 use quorumd_engine::replica::{
     Event, RequestError, Submitter, Ticket, TimedAction, TimedRequest, Worker,
 };
@@ -97,7 +97,7 @@ impl Cluster {
                 let node = &self.nodes[host];
                 self.inherit(host, node.id, &node.clock.clone(), node.boot);
             }
-            if !self.serves_timed_locks(host) {
+            if !self.serves_steps(host) {
                 continue;
             }
 
@@ -106,7 +106,7 @@ impl Cluster {
             let releases = process.locks.take_due(&read(&process.view), now);
             for release in releases {
                 self.candidates.count("timed locks ended by their daemons");
-                if self.serves_timed_locks(host) {
+                if self.serves_steps(host) {
                     self.submit_timed(host, Submitted::Removal, release, None);
                 }
             }
@@ -122,7 +122,7 @@ impl Cluster {
         }
         let own_host = self.timed_caller(caller).worker.map(|(host, _)| host);
         let host = own_host.filter(|_| self.rng.chance(2, 3)).or_else(|| self.any_running());
-        let Some(host) = host.filter(|&host| self.serves_timed_locks(host)) else {
+        let Some(host) = host.filter(|&host| self.serves_steps(host)) else {
             return self.pause_timed(caller);
         };
 
@@ -211,7 +211,7 @@ impl Cluster {
         }
 
         let disconnects = self.workload.is_stopped || self.rng.chance(1, 200);
-        if disconnects || self.nodes[host].boot != boot || !self.serves_timed_locks(host) {
+        if disconnects || self.nodes[host].boot != boot || !self.serves_steps(host) {
             return self.give_up_timed(caller);
         }
 
@@ -292,7 +292,7 @@ impl Cluster {
         let Some(process) = node.process.as_mut().filter(|_| node.boot == boot) else { return };
         let now = node.clock.moment(self.now);
         let release = process.locks.finish(request, &read(&process.view), now);
-        if let Some(release) = release.filter(|_| self.serves_timed_locks(host)) {
+        if let Some(release) = release.filter(|_| self.serves_steps(host)) {
             self.submit_timed(host, Submitted::Removal, release, None);
         }
     }
@@ -372,11 +372,6 @@ impl Cluster {
         self.nodes[host].process.as_mut().expect("it is running").waiting.insert(ticket);
         self.candidates.timed.submitted.insert(ticket, (host, submitted));
         ticket
-    }
-
-    pub(crate) fn serves_timed_locks(&self, host: usize) -> bool {
-        let process = self.nodes[host].process.as_ref().filter(|_| self.serves_steps(host));
-        process.is_some_and(|process| Feature::Claims.is_in(read(&process.view).machine.format()))
     }
 
     fn pause_timed(&mut self, caller: usize) {

@@ -1,9 +1,12 @@
 //! Simulates a rolling upgrade: from some moment on, each start of a process uses the next version,
 //! which can read the newest format. Nodes of the old version stop if they find the new format
 //! (`Action::Fatal`), which fails the run.
+//!
+//! Half of these runs begin with a state in a format that is only replayed. `recorded/` has logs
+//! that were written in those formats.
 
-use quorumd_base::{Feature, Priority, Rng};
-use quorumd_engine::wire::{FORMAT, PeerMessage};
+use quorumd_base::Rng;
+use quorumd_engine::wire::{FORMAT, FORMAT_MIN, Genesis};
 
 use crate::cluster::{Cluster, SimEvent};
 
@@ -14,16 +17,13 @@ pub struct Upgrade {
     begins: Option<u64>,
     /// The newest format that the old version can read.
     from: u32,
+    /// The format of the first state, if it is only replayed.
+    old_data: Option<u32>,
 }
 
 impl Upgrade {
     /// All hosts have the next version from their first start on.
-    pub const DONE: Self = Self { begins: None, from: FORMAT };
-
-    /// Returns true if the members have written the newest format from the beginning.
-    pub fn is_done(&self) -> bool {
-        *self == Self::DONE
-    }
+    pub const DONE: Self = Self { begins: None, from: FORMAT, old_data: None };
 
     /// Draws whether a run has an upgrade. Draws from a copy, so that other runs do not change.
     pub fn draw(rng: &Rng) -> Self {
@@ -32,7 +32,17 @@ impl Upgrade {
             return Self::DONE;
         }
         let begins = Some(rng.below(5_000_000));
-        Self { begins, from: rng.between(1, u64::from(FORMAT) - 1) as u32 }
+        let from = rng.between(FORMAT_MIN.into(), u64::from(FORMAT) - 1) as u32;
+        let old_data = rng.chance(1, 2).then(|| rng.between(1, u64::from(FORMAT_MIN) - 1) as u32);
+        Self { begins, from, old_data }
+    }
+
+    /// Changes a genesis to what a version with only the old format would have written.
+    pub fn backdate(&self, genesis: &mut Genesis) {
+        let Some(format) = self.old_data else { return };
+        genesis.epoch = genesis.epoch.filter(|_| format >= 2);
+        genesis.format = (format >= 3).then_some(format);
+        genesis.revision = genesis.revision.filter(|_| format >= 5);
     }
 }
 
@@ -50,23 +60,6 @@ impl Cluster {
     pub(crate) fn readable_format(&self) -> u32 {
         let is_old = self.upgrade.begins.is_some_and(|begins| self.now < begins);
         if is_old { self.upgrade.from } else { FORMAT }
-    }
-
-    /// Checks that a node sends no priority and no difference that its peer may be unable to read.
-    pub(crate) fn check_readable(&self, node: usize, message: &PeerMessage) {
-        if let PeerMessage::Forward { commands, .. } = message
-            && let Some(process) = &self.nodes[node].process
-            && commands.iter().any(|command| command.priority != Priority::Application)
-        {
-            let format = process.replica.status().format;
-            assert!(Feature::Priorities.is_in(format), "a priority was sent in format {format}");
-        }
-        if let PeerMessage::WithChanges { .. } = message
-            && let Some(process) = &self.nodes[node].process
-        {
-            let format = process.replica.status().format;
-            assert!(Feature::LearnerChanges.is_in(format), "changes were sent in format {format}");
-        }
     }
 
     /// Restarts a node with the next version, unless it runs that already.

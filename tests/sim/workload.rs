@@ -229,7 +229,7 @@ impl Cluster {
         let restore = restorer.as_mut().and_then(|restorer| {
             let host = &self.nodes[node];
             let view = read(&host.process.as_ref()?.view);
-            restorer.next(&view.machine, host.clock.now(self.now).wall, &mut self.rng)
+            restorer.next(host.clock.now(self.now).wall, &mut self.rng)
         });
         if let Some(operation) = bulk.or(restore) {
             self.submit(

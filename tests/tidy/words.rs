@@ -1,6 +1,9 @@
 //! Forbids words that make pure folders impure, weaken tests, or refer to things
 //! outside of the repository.
 
+use quorumd_base::Feature;
+use quorumd_engine::wire::FORMAT_MIN;
+
 use crate::Violation;
 use crate::layers;
 use crate::paths::named;
@@ -24,6 +27,10 @@ const CRATE_FOLDERS: &[(&str, &[&str])] = &[
     ("x509_parser", &["server/pki"]),
 ];
 
+/// The state machine and the decoders, which alone know the formats that are only replayed.
+const REPLAYING_CODE: &[&str] =
+    &["src/base/feature.rs", "src/base/names.rs", "src/engine/state/", "src/engine/wire/"];
+
 /// Checks all rules about code.
 pub fn check_code(source: &Source) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -38,6 +45,7 @@ pub fn check_code(source: &Source) -> Vec<Violation> {
     }
     violations.extend(check_crate_folders(source));
     violations.extend(check_format_comparisons(source));
+    violations.extend(check_old_features(source));
     if layers::is_pure(&source.path) {
         violations.extend(check_pure(source));
     }
@@ -83,6 +91,23 @@ fn check_format_comparisons(source: &Source) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// A feature that every served format has needs no check in the code that serves.
+fn check_old_features(source: &Source) -> Vec<Violation> {
+    if REPLAYING_CODE.iter().any(|path| source.path.starts_with(path)) {
+        return Vec::new();
+    }
+    let code = &source.production_code;
+    let is_new = |name: &str| {
+        Feature::ALL.iter().any(|it| format!("{it:?}") == name && !it.is_in(FORMAT_MIN))
+    };
+    let uses = code.match_indices("Feature::").filter(|(at, prefix)| {
+        let name = code[at + prefix.len()..].split(|it: char| !it.is_alphanumeric()).next();
+        !name.is_some_and(is_new)
+    });
+    let text = "only the state machine and the decoders know formats that are only replayed";
+    uses.map(|(at, _)| Violation::new(&source.path, line_of(code, at), text)).collect()
 }
 
 fn check_pure(source: &Source) -> Vec<Violation> {
@@ -202,6 +227,16 @@ mod tests {
         assert_fires("src/engine/state/x.rs", "if self.format >= 2 {}", "name a feature");
         assert_fires("src/server/api/x.rs", "let a = machine.format() < 3;", "name a feature");
         assert_silent("src/engine/state/x.rs", "if Feature::Authors.is_in(self.format) {}");
+    }
+
+    #[test]
+    fn an_old_feature_fires_outside_of_the_code_that_replays() {
+        for code in ["if Feature::CandidateTtls.is_in(format) {}", "use base::Feature::{Owners};"] {
+            assert_fires("src/engine/replica/x.rs", code, "only replayed");
+            assert_fires("src/server/api/x.rs", code, "only replayed");
+            assert_silent("src/engine/state/x.rs", code);
+            assert_silent("src/engine/wire/x.rs", code);
+        }
     }
 
     #[test]

@@ -177,13 +177,11 @@ impl Replica {
             return;
         }
 
-        // Nobody was told of this timed lock. Before format 6, it must stay for a retry, which
-        // could not make a new attempt under the same idempotency key.
+        // Nobody was told of this timed lock.
         if let Operation::AcquireTimed { acquire, .. } = &command.operation
             && let Outcome::Acquired { token, .. } = applied.outcome
             && !caller_waits
             && let Some(lease) = new_lease.and_then(|id| view.machine.lease(id))
-            && lease.idempotency == command.idempotency
         {
             let (queue, generation) = (acquire.queue.clone(), lease.generation);
             self.requests.submit_own(Operation::Forgo { queue, token, generation }, now);

@@ -2,8 +2,8 @@
 //! or has changed the whole cluster. `server/node/threads/audit.rs` writes them to the journal.
 
 use quorumd_base::{
-    DRAINED_KEY, Feature, Index, LeaseId, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX,
-    REBOOT_KEY, RESET_KEY, Revision, WallMillis,
+    DRAINED_KEY, Index, LeaseId, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, REBOOT_KEY,
+    RESET_KEY, Revision, WallMillis,
 };
 
 use super::requests::reservations;
@@ -63,9 +63,7 @@ pub struct Takeover {
 pub(super) fn takeovers(command: &Command, machine: &StateMachine) -> Vec<Takeover> {
     let takeover = |lease: &Lease, queue: Option<&QueueName>| {
         let author = Author::of(command, machine.wall());
-        let is_declared = author.cause == Cause::LeaseEnded
-            && command.uid.is_some()
-            && Feature::Audit.is_in(machine.format());
+        let is_declared = author.cause == Cause::LeaseEnded && command.uid.is_some();
 
         // Applications routinely end their unbound leases through whichever host they reach.
         let is_other =

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use quorumd_base::{
-    Boot, ClusterId, Feature, Index, Instant, NodeId, Priority, ReadContext, Term, lock, read_lock,
+    Boot, ClusterId, Index, Instant, NodeId, Priority, ReadContext, Term, lock, read_lock,
 };
 
 use super::disk::{Disk, needs_no_outcome};
@@ -265,14 +265,18 @@ impl Replica {
         self.continue_change(at);
         self.route_members(at);
 
-        // The leader's own commands join the queue of requests, and share their append.
-        self.propose_leader_commands(now);
-        self.route_requests(now);
+        self.leave_old_format(now);
+        if self.may_serve() {
+            // The leader's own commands join the queue of requests, and share their append.
+            self.propose_leader_commands(now);
+            self.route_requests(now);
 
-        // One confirmation by a quorum serves all reads and the keepalives that were just routed.
-        self.route_keepalives(at);
-        self.route_lease_times(at);
-        self.request_read_index(at);
+            // One confirmation by a quorum serves all reads and the keepalives that were just
+            // routed.
+            self.route_keepalives(at);
+            self.route_lease_times(at);
+            self.request_read_index(at);
+        }
 
         self.request_age_pages(at);
         self.probe_lag(at);
@@ -314,7 +318,7 @@ impl Replica {
         if self.leadership.leader.is_some() {
             consider(self.keepalives.next_deadline());
         }
-        if let Some(expiry) = &self.expiry {
+        if let Some(expiry) = self.expiry.as_ref().filter(|_| self.may_serve()) {
             consider(expiry.next_deadline());
             consider(self.retention.next_deadline());
         }
@@ -440,11 +444,10 @@ impl Replica {
         &mut self,
         ticket: Ticket,
         operation: Operation,
-        mut submitter: Submitter,
+        submitter: Submitter,
         priority: Priority,
         now: Instant,
     ) {
-        submitter.uid = submitter.uid.filter(|_| Feature::Authors.is_in(self.format.current));
         // The others would apply the write, and this node would not learn its outcome.
         let submitted = match self.falls_behind() {
             Some(reason) if !needs_no_outcome(&operation) => Err(RequestError::Unavailable(reason)),

@@ -23,17 +23,9 @@ fn enqueue(cluster: &mut Cluster, node: NodeId, ttl: Span) -> LeaseId {
     }
 }
 
-#[track_caller]
-fn assert_keepalive_is_refused(cluster: &mut Cluster, node: NodeId, lease: LeaseId) {
-    let keepalive = cluster.keepalive(node, lease, TTL);
-    cluster.settle();
-    let refusal = RequestError::Unavailable(UnavailableReason::OwnDiskFull);
-    assert_eq!(cluster.answer(node, keepalive), Some(&Err(refusal)));
-}
-
 #[test]
 fn a_follower_renews_the_leases_that_its_missing_entries_do_not_affect() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let full = cluster.node_other_than(leader);
     let [kept, revoked] = [(); 2].map(|()| cluster.grant(full, TTL, Bind::Connection));
     cluster.event(full, Event::Disk { full: true });
@@ -47,7 +39,7 @@ fn a_follower_renews_the_leases_that_its_missing_entries_do_not_affect() {
 
 #[test]
 fn a_waiter_that_cannot_learn_of_its_turn_expires() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let full = cluster.node_other_than(leader);
     let [first, blind, last] = [leader, full, leader].map(|node| enqueue(&mut cluster, node, TTL));
     cluster.event(full, Event::Disk { full: true });
@@ -59,7 +51,7 @@ fn a_waiter_that_cannot_learn_of_its_turn_expires() {
 
 #[test]
 fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     cluster.slow.insert(leader, Span::from_secs(3_600));
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.advance(Span::from_secs(4));
@@ -73,7 +65,7 @@ fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready() {
 
 #[test]
 fn a_write_that_waits_behind_a_slow_one_does_not_hang() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     // The second write begins when the first has ended, and both take 4 s.
     for ends_after in [4, 8] {
         cluster.slow.insert(leader, Span::from_secs(ends_after));
@@ -85,34 +77,10 @@ fn a_write_that_waits_behind_a_slow_one_does_not_hang() {
     assert_eq!(cluster.leader(), Some(leader));
 }
 
-/// Before format 3, the leader does not say which leases the missing entries affect.
-#[test]
-fn a_follower_of_an_older_cluster_renews_nothing_while_it_is_full() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    let full = cluster.node_other_than(leader);
-    let bound = cluster.grant(full, TTL, Bind::Connection);
-    let unbound = cluster.grant(full, TTL, Bind::None);
-    cluster.event(full, Event::Disk { full: true });
-    cluster.submit(leader, put("k", "v"), TTL);
-    cluster.advance(Span::from_millis(500));
-
-    assert_keepalive_is_refused(&mut cluster, full, unbound);
-    cluster.advance(TTL);
-    assert!(!has_deadline(&cluster, full, bound));
-    assert!(cluster.replicas[&leader].view().machine.lease(bound).is_none());
-
-    cluster.event(full, Event::Disk { full: false });
-    cluster.advance(Span::from_secs(1));
-    let next = cluster.grant(full, TTL, Bind::Connection);
-    cluster.advance(TTL.times(3));
-    assert!(has_deadline(&cluster, full, next));
-}
-
 /// Nobody else could take their locks, so that stopping the holders would gain nothing.
 #[test]
 fn holders_go_on_while_full_disks_let_nothing_commit() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let full = cluster.node_other_than(leader);
     let bound = cluster.grant(full, TTL, Bind::Connection);
     for follower in (1..=3).map(NodeId).filter(|&node| node != leader) {
@@ -163,7 +131,7 @@ fn a_holder_on_a_full_follower_can_let_go() {
 /// The successor does not know yet that its disk hangs, and a transfer blocks all entries.
 #[test]
 fn a_leader_below_its_reserve_ends_leases_although_its_transfer_fails() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let hanging = cluster.node_other_than(leader);
     let lease = cluster.grant(leader, Span::from_secs(1), Bind::None);
     cluster.slow.insert(hanging, Span::from_secs(3_600));
@@ -179,7 +147,7 @@ fn a_leader_below_its_reserve_ends_leases_although_its_transfer_fails() {
 #[test]
 fn a_renewal_that_the_host_cannot_use_does_not_prolong_a_lost_lease() {
     let ttl = Span::from_secs(10);
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let full = cluster.node_other_than(leader);
     let [holder, waiter] = [leader, full].map(|node| enqueue(&mut cluster, node, ttl));
 

@@ -4,7 +4,6 @@
 //! then sends its own digest at the same index to all members. The leader does that after each
 //! entry whose index is a multiple of [`Options::digest_every`](crate::replica::Options),
 //! and within seconds after any other entry. A comparison writes nothing to a disk or to the log.
-//! Before format 3, each voter sends its digest at those multiples only, on its own initiative.
 //!
 //! If a quorum of the voters has one digest and this node has another, this node has *diverged*: it
 //! transfers leadership if it leads, and then stops. It never starts again with this state
@@ -17,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorumd_base::{Feature, Index, Instant, NodeId, Span, log};
+use quorumd_base::{Index, Instant, NodeId, Span, log};
 
 use super::{Action, Replica};
 use crate::state::StateMachine;
@@ -131,7 +130,7 @@ impl Replica {
         let report = report_of(machine);
         self.digests.note_recent(report);
         let is_due = report.index.get().is_multiple_of(self.options.digest_every.max(1));
-        if is_due && (self.leadership.leads || !Feature::DigestRequests.is_in(machine.format())) {
+        if is_due && self.leadership.leads {
             self.report_digest(report);
         }
     }
@@ -158,7 +157,7 @@ impl Replica {
         }
         self.digests.note(from, report);
         self.digests.reported_at.insert(from, self.now);
-        if self.raft.leader() == Some(from) && Feature::DigestRequests.is_in(self.format.current) {
+        if self.raft.leader() == Some(from) {
             self.digests.requested.insert(report.index);
             if self.digests.requested.len() > DIGESTS_KEPT {
                 self.digests.requested.pop_first();
@@ -185,7 +184,7 @@ impl Replica {
         while let Some(report) = self.digests.take_requested() {
             self.report_digest(report);
         }
-        if self.leadership.leads && Feature::DigestRequests.is_in(self.format.current) {
+        if self.leadership.leads {
             let applied = self.view().machine.applied_index();
             let is_idle = self.digests.started.is_some_and(|(index, _)| index == applied);
             self.start_comparison(now, if is_idle { REPEAT_INTERVAL } else { COMPARE_INTERVAL });

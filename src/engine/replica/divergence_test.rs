@@ -14,7 +14,7 @@ use super::{Event, Options, Recovery, Replica};
 use crate::raft::{Body, Entry, HardState, Membership, Payload, Role};
 use crate::state::{Command, StateMachine};
 use crate::storage::RecoveredLog;
-use crate::wire::{DigestReport, PeerMessage, encode_command, stamp_command};
+use crate::wire::{DigestReport, FORMAT, PeerMessage, encode_command, stamp_command};
 
 const EVERY: u64 = 16;
 const TIMEOUT: Span = Span::from_secs(5);
@@ -52,7 +52,7 @@ fn old_log(node: NodeId, size: u64, learners: &[u64]) -> RecoveredLog {
 
 /// Returns the state after the old entries. The third entry has written `third`.
 fn machine(third: &str) -> StateMachine {
-    let mut machine = StateMachine::new(Epoch(1));
+    let mut machine = StateMachine::new(Epoch(1)).at_least_in_format(FORMAT);
     for index in 1..=4 {
         let value = if index == 3 { third } else { "right" };
         machine.apply(Index(index), Term(1), WallMillis(1), &command(index, value));
@@ -60,9 +60,15 @@ fn machine(third: &str) -> StateMachine {
     machine
 }
 
-/// Starts a cluster in which the nodes `diverged` have diverged, each in its own way.
-fn cluster(size: u64, learners: &[u64], diverged: &[u64]) -> Cluster {
-    cluster_with(&Options { digest_every: EVERY, ..Options::default() }, size, learners, diverged)
+/// Starts a cluster in which the nodes `diverged` have diverged, each in its own way. Returns it
+/// and its leader, whose first comparison was lost.
+fn elected(size: u64, learners: &[u64], diverged: &[u64]) -> (Cluster, NodeId) {
+    let options = Options { digest_every: EVERY, ..Options::default() };
+    let mut cluster = cluster_with(&options, size, learners, diverged);
+    cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
+    let leader = cluster.elect();
+    cluster.lose = |_| false;
+    (cluster, leader)
 }
 
 fn cluster_with(options: &Options, size: u64, learners: &[u64], diverged: &[u64]) -> Cluster {
@@ -96,8 +102,7 @@ fn stopped(cluster: &Cluster) -> Vec<u64> {
 #[test]
 fn diverged_member_stops() {
     for learners in [&[][..], &[4]] {
-        let mut cluster = cluster(4, learners, &[4]);
-        let leader = cluster.elect();
+        let (mut cluster, leader) = elected(4, learners, &[4]);
         let (bad, good) = (NodeId(4), cluster.node_other_than(leader));
         assert_eq!(cluster.value(bad, "old3"), Some(Bytes::from_static(b"wrong4")));
         assert!(stopped(&cluster).is_empty(), "nothing was compared yet");
@@ -118,8 +123,7 @@ fn diverged_member_stops() {
 /// Returns a cluster of three whose leader has diverged, that leader, and another node.
 fn diverged_leader() -> (Cluster, NodeId, NodeId) {
     for diverged in 1..=3 {
-        let mut cluster = cluster(3, &[], &[diverged]);
-        let leader = cluster.elect();
+        let (cluster, leader) = elected(3, &[], &[diverged]);
         if leader == NodeId(diverged) {
             let other = cluster.node_other_than(leader);
             return (cluster, leader, other);
@@ -164,8 +168,7 @@ fn diverged_leader_stops_without_a_successor() {
 #[test]
 fn nobody_stops_without_a_quorum() {
     for (size, diverged) in [(2, &[2][..]), (3, &[2, 3])] {
-        let mut cluster = cluster(size, &[], diverged);
-        let leader = cluster.elect();
+        let (mut cluster, leader) = elected(size, &[], diverged);
         write_until_compared(&mut cluster, leader);
         write_until_compared(&mut cluster, leader);
         assert!(stopped(&cluster).is_empty(), "{size} voters");
@@ -176,8 +179,7 @@ fn nobody_stops_without_a_quorum() {
 /// Only two of three voters are up, and their digests differ. The third one decides later.
 #[test]
 fn diverged_member_stops_when_a_quorum_is_back() {
-    let mut cluster = cluster(3, &[], &[3]);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = elected(3, &[], &[3]);
     let other = if leader == NodeId(3) { NodeId(1) } else { NodeId(3) };
     let away = [1, 2, 3].map(NodeId).into_iter().find(|&node| node != leader && node != other);
     cluster.isolate(away.expect("there are three"));
@@ -191,8 +193,7 @@ fn diverged_member_stops_when_a_quorum_is_back() {
 
 #[test]
 fn irrelevant_digests_are_ignored() {
-    let mut cluster = cluster(3, &[], &[]);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = elected(3, &[], &[]);
     write_until_compared(&mut cluster, leader);
     let one = cluster.node_other_than(leader);
     let two = NodeId(6 - leader.get() - one.get());
@@ -204,7 +205,6 @@ fn irrelevant_digests_are_ignored() {
         (two, agreed),
         (two, Index(agreed.get() + EVERY)),
         (two, agreed.next()),
-        (leader, agreed.next()),
         (two, Index(1_000 * EVERY)),
         (leader, Index(1_000 * EVERY)),
         (NodeId(77), Index(agreed.get() + EVERY)),
@@ -219,11 +219,10 @@ fn irrelevant_digests_are_ignored() {
     assert!(stopped(&cluster).is_empty());
 }
 
-/// Starts a cluster that has raised its format to `format`, and soon cuts its log. No digest has
-/// arrived yet, and none does until the test sets `lose`. Returns the cluster and its leader.
-fn uncompared(format: u32, size: u64, learners: &[u64], diverged: &[u64]) -> (Cluster, NodeId) {
+/// Starts a cluster that soon cuts its log. No digest has arrived yet, and none does until the test
+/// sets `lose`. Returns the cluster and its leader.
+fn uncompared(size: u64, learners: &[u64], diverged: &[u64]) -> (Cluster, NodeId) {
     let options = Options {
-        format,
         log_retained_entries: 12,
         cut_entries_min: 1,
         save_after_entries: 4,
@@ -233,14 +232,13 @@ fn uncompared(format: u32, size: u64, learners: &[u64], diverged: &[u64]) -> (Cl
     cluster.checks_senders = true;
     cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
     let leader = cluster.elect();
-    assert_eq!(cluster.replicas[&leader].status().format, format);
     (cluster, leader)
 }
 
 /// Like [`uncompared`], and the leader is the one node that has diverged.
-fn uncompared_leader(format: u32, size: u64, learners: &[u64]) -> (Cluster, NodeId) {
-    let (_, leader) = uncompared(format, size, learners, &[]);
-    let (cluster, elected) = uncompared(format, size, learners, &[leader.get()]);
+fn uncompared_leader(size: u64, learners: &[u64]) -> (Cluster, NodeId) {
+    let (_, leader) = uncompared(size, learners, &[]);
+    let (cluster, elected) = uncompared(size, learners, &[leader.get()]);
     assert_eq!(elected, leader, "the election does not depend on the state");
     (cluster, leader)
 }
@@ -262,7 +260,7 @@ fn is_right(cluster: &Cluster, node: NodeId) -> bool {
 #[test]
 fn diverged_member_of_a_quiet_cluster_stops_within_seconds_of_a_write() {
     for learners in [&[][..], &[4]] {
-        let (mut cluster, leader) = uncompared(3, 4, learners, &[4]);
+        let (mut cluster, leader) = uncompared(4, learners, &[4]);
         cluster.lose = |_| false;
         cluster.submit(leader, put("k", "v"), TIMEOUT);
         cluster.advance(Span::from_secs(3));
@@ -272,7 +270,7 @@ fn diverged_member_of_a_quiet_cluster_stops_within_seconds_of_a_write() {
 
 #[test]
 fn idle_cluster_repeats_a_lost_comparison() {
-    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    let (mut cluster, leader) = uncompared_leader(3, &[]);
     cluster.lose = |_| false;
     cluster.advance(Span::from_secs(12));
     assert_eq!(stopped(&cluster), [leader.get()]);
@@ -281,40 +279,32 @@ fn idle_cluster_repeats_a_lost_comparison() {
 #[test]
 fn idle_comparisons_write_nothing_and_send_little() {
     static SENT: AtomicU64 = AtomicU64::new(0);
-    for (format, per_minute) in [(2, 0), (3, 6)] {
-        let (mut cluster, leader) = uncompared(format, 5, &[4, 5], &[]);
-        cluster.advance(TIMEOUT);
-        cluster.lose = |message| {
-            SENT.fetch_add(matches!(message, PeerMessage::Digest(_)).into(), Ordering::Relaxed);
-            false
-        };
-        let writes = |cluster: &Cluster| cluster.replicas[&leader].writes.count;
-        let before = writes(&cluster);
-        cluster.advance(Span::from_secs(60));
-        assert_eq!(
-            SENT.swap(0, Ordering::Relaxed),
-            per_minute * 3 * 4,
-            "from 3 voters to 4 others"
-        );
-        assert_eq!(writes(&cluster), before);
-    }
+    let (mut cluster, leader) = uncompared(5, &[4, 5], &[]);
+    cluster.advance(TIMEOUT);
+    cluster.lose = |message| {
+        SENT.fetch_add(matches!(message, PeerMessage::Digest(_)).into(), Ordering::Relaxed);
+        false
+    };
+    let writes = |cluster: &Cluster| cluster.replicas[&leader].writes.count;
+    let before = writes(&cluster);
+    cluster.advance(Span::from_secs(60));
+    assert_eq!(SENT.swap(0, Ordering::Relaxed), 6 * 3 * 4, "six times from 3 voters to 4 others");
+    assert_eq!(writes(&cluster), before);
 }
 
 #[test]
 fn diverged_leader_passes_its_state_to_no_learner() {
-    for (format, is_protected) in [(2, false), (3, true)] {
-        let (mut cluster, leader) = uncompared_leader(format, 4, &[4]);
-        leave_behind(&mut cluster, leader, NodeId(4));
-        cluster.advance(Span::from_secs(10));
-        assert!(cluster.installed.contains_key(&NodeId(4)));
-        assert_eq!(is_right(&cluster, NodeId(4)), is_protected, "in format {format}");
-    }
+    let (mut cluster, leader) = uncompared_leader(4, &[4]);
+    leave_behind(&mut cluster, leader, NodeId(4));
+    cluster.advance(Span::from_secs(10));
+    assert!(cluster.installed.contains_key(&NodeId(4)));
+    assert!(is_right(&cluster, NodeId(4)));
 }
 
 /// A copy of the leader's state would outvote the only voter that is right.
 #[test]
 fn disputed_snapshot_waits_until_the_operator_stops_a_node() {
-    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    let (mut cluster, leader) = uncompared_leader(3, &[]);
     let behind = cluster.node_other_than(leader);
     leave_behind(&mut cluster, leader, behind);
     cluster.advance(Span::from_secs(30));
@@ -330,7 +320,7 @@ fn disputed_snapshot_waits_until_the_operator_stops_a_node() {
 #[test]
 fn voter_gets_an_unconfirmed_snapshot_if_the_third_voter_is_dead_or_cannot_write() {
     for is_dead in [true, false] {
-        let (mut cluster, leader) = uncompared(3, 3, &[], &[]);
+        let (mut cluster, leader) = uncompared(3, &[], &[]);
         let behind = cluster.node_other_than(leader);
         let third = NodeId(6 - leader.get() - behind.get());
         leave_behind(&mut cluster, leader, behind);
@@ -348,7 +338,7 @@ fn voter_gets_an_unconfirmed_snapshot_if_the_third_voter_is_dead_or_cannot_write
 
 #[test]
 fn voter_gets_no_unconfirmed_snapshot_while_the_cluster_commits_without_it() {
-    let (mut cluster, leader) = uncompared_leader(3, 3, &[]);
+    let (mut cluster, leader) = uncompared_leader(3, &[]);
     let behind = cluster.node_other_than(leader);
     leave_behind(&mut cluster, leader, behind);
     cluster.lose = |message| matches!(message, PeerMessage::Digest(_));
@@ -361,7 +351,7 @@ fn voter_gets_no_unconfirmed_snapshot_while_the_cluster_commits_without_it() {
 
 #[test]
 fn single_voter_confirms_its_own_snapshot() {
-    let (mut cluster, leader) = uncompared(3, 2, &[2], &[]);
+    let (mut cluster, leader) = uncompared(2, &[2], &[]);
     leave_behind(&mut cluster, leader, NodeId(2));
     cluster.advance(Span::from_secs(1));
     assert!(cluster.installed.contains_key(&NodeId(2)));

@@ -50,7 +50,7 @@ mod tests {
     /// Writes and deletes 2 MB twice, with a compaction and `then` after each deletion, and lets
     /// all grace periods end. Returns the number of revisions that each node keeps for watches.
     fn kept_after_compaction(then: Option<Operation>) -> Vec<usize> {
-        let (mut cluster, leader) = Cluster::upgraded();
+        let (mut cluster, leader) = Cluster::with_leader();
         let second = Span::from_secs(1);
         // The second compaction comes during the grace period of the first.
         for _ in 0..2 {

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Instant, NodeId, Span, Term, log, mutant};
+use quorumd_base::{Instant, NodeId, Span, Term, log, mutant};
 
 use super::Replica;
 use super::leases::expiry::ExpiryTable;
@@ -131,10 +131,7 @@ impl Replica {
             return;
         }
         self.transfer.reported_at = Some(now);
-        let has_reason = Feature::UnfitReasons.is_in(self.format.current);
-        let report =
-            if has_reason { PeerMessage::Unfit { reason } } else { PeerMessage::UnfitToLead };
-        self.send(leader, report);
+        self.send(leader, PeerMessage::Unfit { reason });
     }
 
     /// Notes that another voter should not lead.

@@ -123,7 +123,7 @@ fn new_leader_waits_for_disk_reports() {
 /// A leader below its disk reserve can still expire leases, but one that cannot write does not.
 #[test]
 fn leader_that_cannot_write_yields_to_a_voter_with_a_low_disk() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     for follower in others(leader) {
         disk_low(&mut cluster, follower, true);
     }

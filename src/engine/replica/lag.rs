@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_full_follower_is_behind_once_the_cluster_goes_on_without_it() {
-        let (mut cluster, leader) = Cluster::upgraded();
+        let (mut cluster, leader) = Cluster::with_leader();
         let full = cluster.node_other_than(leader);
         cluster.event(full, Event::Disk { full: true });
         cluster.advance(NOTICED_WITHIN);
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_node_with_a_healthy_disk_is_behind_if_only_heartbeats_reach_it() {
-        let (mut cluster, leader) = Cluster::upgraded();
+        let (mut cluster, leader) = Cluster::with_leader();
         let node = cluster.node_other_than(leader);
         cluster.isolate(node);
         cluster.submit(leader, put("k", "v"), NOTICED_WITHIN);
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn nobody_is_behind_while_all_disks_stall() {
-        let (mut cluster, leader) = Cluster::upgraded();
+        let (mut cluster, leader) = Cluster::with_leader();
         let nodes = [1, 2, 3].map(NodeId);
         cluster.slow.extend(nodes.map(|node| (node, Span::from_secs(3_600))));
         cluster.submit(leader, put("k", "v"), NOTICED_WITHIN);

@@ -10,7 +10,7 @@
 //! Keys and history are then kept a little longer. After an idle night and a change of the leader
 //! it is hours behind, so entries then carry the wall clock too, for the times that people see.
 
-use quorumd_base::{Feature, Instant, Span, WallMillis, mutant};
+use quorumd_base::{Instant, Span, WallMillis, mutant};
 
 use super::Now;
 use crate::state::Stamp;
@@ -22,10 +22,10 @@ const REBASE_AFTER: Span = Span::from_secs(1);
 /// Difference in milliseconds up to which the clock of the log stands for the wall clock.
 const AGREES_WITHIN_MILLIS: u64 = 100;
 
-/// Returns the stamp of an entry, given both clocks and the format in which the members write.
-pub(super) fn stamp(log: WallMillis, wall: WallMillis, format: u32) -> Stamp {
+/// Returns the stamp of an entry, given both clocks.
+pub(super) fn stamp(log: WallMillis, wall: WallMillis) -> Stamp {
     let differs = log.0.abs_diff(wall.0) > AGREES_WITHIN_MILLIS;
-    Stamp { log, wall: (differs && Feature::WallStamps.is_in(format)).then_some(wall) }
+    Stamp { log, wall: differs.then_some(wall) }
 }
 
 /// The clock of one leader. Each new leader starts with a new one.

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorumd_base::{Feature, Instant, NodeId, Span};
+use quorumd_base::{Instant, NodeId, Span};
 
 use super::Replica;
 use crate::raft::{Body, Membership};
@@ -186,7 +186,7 @@ impl Replica {
         let pings = &mut self.transfer.pings;
         // With fewer than three voters, every quorum includes the slow one.
         let has_choice = members.is_voter(self.node) && members.voters().len() >= 3;
-        if now >= pings.until || !has_choice || !Feature::Pings.is_in(self.format.current) {
+        if now >= pings.until || !has_choice {
             if pings.next_at.is_some() {
                 *pings = Pings::default();
             }

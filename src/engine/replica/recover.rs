@@ -98,7 +98,7 @@ impl Replica {
         let restored = restored(&mut log, &genesis, applied);
         let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
 
-        let claim = claim(&log, &genesis, options.format, last);
+        let claim = claim(&log, &genesis, &options, last);
         let members = (Index(0), raft.membership().clone());
         let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
 
@@ -199,7 +199,7 @@ fn last_of(log: &RecoveredLog) -> (Term, Index) {
 fn claim(
     log: &RecoveredLog,
     genesis: &Genesis,
-    format: u32,
+    options: &Options,
     (last_term, last_index): (Term, Index),
 ) -> Claim {
     let cluster = genesis.cluster;
@@ -207,5 +207,6 @@ fn claim(
     // `KnownPeers` fills in the index of the membership.
     let membership = Index(0);
     let state = ClaimedState::Member { cluster, term, last_term, last_index, membership };
-    Claim::new(log.identity.node, log.boot, format, state)
+    let claim = Claim::new(log.identity.node, log.boot, options.format, state);
+    Claim { has_voter_list: options.has_voter_list, ..claim }
 }

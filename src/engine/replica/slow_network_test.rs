@@ -16,7 +16,7 @@ const BYTES_PER_SECOND: u64 = 1_250_000;
 
 /// Returns three voters, the leader first.
 fn three() -> (Cluster, [NodeId; 3]) {
-    let (cluster, leader) = Cluster::upgraded();
+    let (cluster, leader) = Cluster::with_leader();
     let mut nodes = [1, 2, 3].map(NodeId);
     nodes.sort_by_key(|&node| node != leader);
     (cluster, nodes)

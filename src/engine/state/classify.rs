@@ -3,12 +3,9 @@
 use std::slice;
 
 use bytes::Bytes;
-use quorumd_base::Feature::{
-    self, Claims, EndCauses, JumpKeepsHistory, KeepsOtherLocks, Lapses, Steps, Unmanaged, Withdraw,
-};
 use quorumd_base::{LeaseId, Token};
 
-use super::{Acquire, Candidacy, Claim, Operation, QueueName, Txn};
+use super::{Acquire, Candidacy, Operation, QueueName, Txn};
 
 /// How an operation is treated on its way to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,61 +17,6 @@ pub(crate) enum Delivery {
     Overtakes,
     /// It overtakes the backlog, and even a node that cannot apply it sends it: other hosts wait.
     Releases,
-}
-
-macro_rules! operations {
-    ($($name:ident $feature:expr, $delivery:ident;)*) => {
-        impl Operation {
-            /// Returns what the cluster's format must have before a leader accepts this operation.
-            /// Only their senders check the additions of format 2 (`replica/members/upgrade.rs`).
-            pub(crate) fn needed_feature(&self) -> Option<Feature> {
-                match self { $(Self::$name { .. } => $feature,)* }
-            }
-
-            pub(crate) fn delivery(&self) -> Delivery {
-                match self { $(Self::$name { .. } => Delivery::$delivery,)* }
-            }
-        }
-    };
-}
-
-operations! {
-    AbortRestore      None,                   Waits;
-    Acquire           None,                   Overtakes;
-    AcquireTimed      Some(Claims),           Overtakes;
-    AdoptLeases       None,                   Overtakes;
-    Audit             Some(Feature::Audit),   Waits;
-    BeginRestore      None,                   Waits;
-    BeginRestoreAt    None,                   Waits;
-    BindLease         None,                   Overtakes;
-    CancelWait        None,                   Overtakes;
-    Claim             Some(Claims),           Overtakes;
-    Compact           None,                   Waits;
-    Delete            None,                   Waits;
-    DeleteRest        None,                   Waits;
-    End               Some(Feature::Owners),  Releases;
-    ExpireLeases      None,                   Overtakes;
-    FinishRestore     None,                   Waits;
-    Forget            None,                   Waits;
-    Forgo             Some(Claims),           Releases;
-    GrantChosenLease  None,                   Overtakes;
-    GrantLease        None,                   Overtakes;
-    Jump              Some(JumpKeepsHistory), Overtakes;
-    Lapse             Some(Lapses),           Releases;
-    Lead              Some(Steps),            Overtakes;
-    Manage            Some(Unmanaged),        Waits;
-    NodeBooted        None,                   Waits;
-    Proclaim          None,                   Waits;
-    Put               None,                   Waits;
-    RaiseFormat       None,                   Overtakes;
-    Release           None,                   Releases;
-    RestoreKeys       None,                   Waits;
-    RevokeIdle        Some(KeepsOtherLocks),  Overtakes;
-    RevokeLeases      None,                   Releases;
-    RevokeWithCause   Some(EndCauses),        Releases;
-    StartEpoch        None,                   Overtakes;
-    Txn               None,                   Waits;
-    Withdraw          Some(Withdraw),         Overtakes;
 }
 
 /// What a caller's operation does with leases. Quotas, reservations and deadlines depend on it.
@@ -101,14 +43,45 @@ pub enum LeaseUse<'a> {
 }
 
 impl Operation {
-    /// Returns true if this operation names who relies on a grant.
-    pub(crate) fn has_owner(&self) -> bool {
-        matches!(
-            self,
-            Self::AcquireTimed { owner: Some(_), .. }
-                | Self::Claim(Claim { owner: Some(_), .. })
-                | Self::Lead(Candidacy { owner: Some(_), .. })
-        )
+    pub(crate) fn delivery(&self) -> Delivery {
+        match self {
+            Self::AbortRestore { .. }
+            | Self::Audit { .. }
+            | Self::BeginRestore { .. }
+            | Self::BeginRestoreAt { .. }
+            | Self::Compact { .. }
+            | Self::Delete { .. }
+            | Self::DeleteRest { .. }
+            | Self::FinishRestore { .. }
+            | Self::Forget { .. }
+            | Self::Manage(_)
+            | Self::NodeBooted
+            | Self::Proclaim { .. }
+            | Self::Put { .. }
+            | Self::RestoreKeys { .. }
+            | Self::Txn(_) => Delivery::Waits,
+            Self::Acquire(_)
+            | Self::AcquireTimed { .. }
+            | Self::AdoptLeases { .. }
+            | Self::BindLease { .. }
+            | Self::CancelWait { .. }
+            | Self::Claim(_)
+            | Self::ExpireLeases { .. }
+            | Self::GrantChosenLease { .. }
+            | Self::GrantLease(_)
+            | Self::Jump { .. }
+            | Self::Lead(_)
+            | Self::RaiseFormat { .. }
+            | Self::RevokeIdle { .. }
+            | Self::StartEpoch { .. }
+            | Self::Withdraw { .. } => Delivery::Overtakes,
+            Self::End { .. }
+            | Self::Forgo { .. }
+            | Self::Lapse { .. }
+            | Self::Release { .. }
+            | Self::RevokeLeases { .. }
+            | Self::RevokeWithCause { .. } => Delivery::Releases,
+        }
     }
 
     /// Returns what this operation does with leases.

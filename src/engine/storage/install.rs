@@ -13,7 +13,7 @@ use redb::WriteTransaction;
 
 use super::format::{FACTS, KEY_INSTALLED, encode_cut};
 use super::row_table::{PARTS, ROWS, RowWriter};
-use super::state_rows::{begin, format_in};
+use super::state_rows::begin;
 use super::{Cut, StateStore, StorageError};
 use crate::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
 use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
@@ -28,8 +28,6 @@ pub(super) struct Incoming {
     next: u32,
     /// The length of the received keys and values in bytes.
     row_bytes: u64,
-    /// The format of the state; 1 until its counters have arrived, which precede the keys.
-    format: u32,
 }
 
 impl StateStore {
@@ -80,11 +78,10 @@ impl StateStore {
                     return Ok(Err(SnapshotRefusal::Rows));
                 };
                 share(&name, &mut row);
-                incoming.format = format_in(&row).unwrap_or(incoming.format);
                 if incoming.state.add(name, row).is_err() {
                     return Ok(Err(SnapshotRefusal::Rows));
                 }
-                rows.insert(key, value, incoming.format).map_err(|e| self.monitor.error(e))?;
+                rows.insert(key, value).map_err(|e| self.monitor.error(e))?;
                 incoming.row_bytes += (key.len() + value.len()) as u64;
             }
         }
@@ -99,7 +96,7 @@ impl StateStore {
         for table in [ROWS, PARTS] {
             transaction.delete_table(table).map_err(|e| self.monitor.error(e))?;
         }
-        Ok(Incoming { transaction, state: Restorer::default(), next: 0, row_bytes: 0, format: 1 })
+        Ok(Incoming { transaction, state: Restorer::default(), next: 0, row_bytes: 0 })
     }
 
     /// Replaces the saved state with the received one, if that is the offered one, and returns it.

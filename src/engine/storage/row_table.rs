@@ -1,4 +1,4 @@
-//! Reads and writes encoded rows in `state.redb`. From format 3 on, long rows are split into parts.
+//! Reads and writes encoded rows in `state.redb`. Long rows are split into parts.
 //!
 //! redb gives a long value a page whose size is a power of two, so a value of 1 MiB with its header
 //! would take 2 MiB. Parts fill their pages. Nothing outside of this file sees them, and the
@@ -6,7 +6,6 @@
 
 use std::borrow::Cow;
 
-use quorumd_base::Feature;
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
 /// The rows of the state. Encoded keys sort like `RowKey`.
@@ -32,15 +31,10 @@ impl<'a> RowWriter<'a> {
         Ok(Self { transaction, rows: transaction.open_table(ROWS)? })
     }
 
-    /// Sets a row as `format` stores it. Returns the bytes that its former key and value took.
-    pub(super) fn insert(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        format: u32,
-    ) -> Result<u64, redb::Error> {
+    /// Sets a row. Returns the bytes that its former key and value took.
+    pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<u64, redb::Error> {
         let parts = value.chunks_exact(PART_BYTES - key.len());
-        if !Feature::SplitRows.is_in(format) || parts.len() == 0 {
+        if parts.len() == 0 {
             let former = self.rows.insert(key, value)?;
             return former.map_or(Ok(0), |it| remove_parts(self.transaction, key, it.value()));
         }

@@ -17,8 +17,8 @@ fn version(key: Vec<u8>, length: usize) -> (RowKey, Row) {
     (RowKey::Version(key.into(), create_revision), row)
 }
 
-fn counters(format: u32) -> (RowKey, Row) {
-    (RowKey::Meta, Row::Meta(Meta { format, ..Meta::default() }))
+fn counters() -> (RowKey, Row) {
+    (RowKey::Meta, Row::Meta(Meta::default()))
 }
 
 fn save(store: &mut StateStore, rows: &[(RowKey, Row)]) {
@@ -35,7 +35,7 @@ fn parts(store: &StateStore) -> Option<u64> {
 fn values_of_a_mebibyte_take_little_more_than_that() {
     let (mut store, _) = StateStore::create_or_open(Disk::new(), &identity()).unwrap();
     let versions = (0..10).map(|key| version(vec![key], 1 << 20));
-    save(&mut store, &[counters(3)].into_iter().chain(versions).collect::<Vec<_>>());
+    save(&mut store, &[counters()].into_iter().chain(versions).collect::<Vec<_>>());
     let stats = store.database.begin_write().unwrap().stats().unwrap();
     let bytes = stats.allocated_pages() * stats.page_size() as u64;
     assert!(bytes < 11 << 20, "10 MiB take {bytes} bytes");
@@ -46,7 +46,7 @@ fn rows_of_any_length_are_read_replaced_and_removed_whole() {
     let disk = Disk::new();
     let (mut store, _) = StateStore::create_or_open(disk.clone(), &identity()).unwrap();
     // The longest key, whose zeros are escaped, and rows around the length of one and two parts.
-    let mut rows = vec![counters(3), version(vec![0; 4_096], 100_000)];
+    let mut rows = vec![counters(), version(vec![0; 4_096], 100_000)];
     let lengths = (16_270..16_310).chain(32_570..32_610).chain([0]);
     rows.extend((1..).zip(lengths).map(|(key, length)| version(vec![key], length)));
     save(&mut store, &rows);
@@ -65,12 +65,4 @@ fn rows_of_any_length_are_read_replaced_and_removed_whole() {
     let removals = rows.into_iter().map(|(key, _)| RowChange { key, row: None });
     store.save(&removals.collect::<Vec<_>>()).unwrap();
     assert_eq!((parts(&store), store.row_bytes), (Some(0), 0));
-}
-
-#[test]
-fn released_formats_split_no_row() {
-    let (mut store, _) = StateStore::create_or_open(Disk::new(), &identity()).unwrap();
-    save(&mut store, &[counters(2), version(vec![1], 100_000)]);
-    store.snapshot().unwrap().unwrap().chunk(None, usize::MAX).unwrap();
-    assert_eq!(parts(&store), None);
 }

@@ -196,7 +196,6 @@ impl StateStore {
 
         {
             let mut rows = RowWriter::open(&transaction).map_err(|e| self.monitor.error(e))?;
-            let format = changes.iter().find_map(|it| format_in(it.row.as_ref()?)).unwrap_or(1);
             mutant!(SaveLosesRow, let changes = &changes[usize::from(changes.len() > 1)..]);
             for change in changes {
                 let key = encode_row_key(&change.key);
@@ -204,7 +203,7 @@ impl StateStore {
                     Some(row) => {
                         let value = encode_row(&key, row);
                         written += (key.len() + value.len()) as u64;
-                        rows.insert(&key, &value, format)
+                        rows.insert(&key, &value)
                     }
                     None => rows.remove(&key),
                 };
@@ -215,11 +214,6 @@ impl StateStore {
         transaction.commit().map_err(|e| self.monitor.error(e))?;
         Ok((self.row_bytes + written - removed, written))
     }
-}
-
-/// Returns the format in which the members write, if `row` contains the counters.
-pub(super) fn format_in(row: &Row) -> Option<u32> {
-    if let Row::Meta(meta) = row { Some(meta.format) } else { None }
 }
 
 pub(super) fn begin(

@@ -13,20 +13,20 @@ use crate::raft::{Member, Message};
 /// A message from one replica to another. The transport knows the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Where members can be dialed; see `server/node/threads/addresses.rs`. Format 4.
+    /// Where members can be dialed; see `server/node/threads/addresses.rs`.
     Addresses {
         /// The sender's address in its own configuration file.
         own: String,
         /// The addresses that other voters have announced to the sender, if the sender is a voter.
         voters: Vec<Member>,
-        /// Members with "ip:port" at which the sender, a voter, has just seen them. Format 6.
+        /// Members with "ip:port" at which the sender, a voter, has just seen them.
         ips: Vec<Member>,
     },
-    /// The response to `AgesRequest`. Format 6.
+    /// The response to `AgesRequest`.
     AgesPage(AgesPage),
-    /// Requests further ages of leases, between a leader and a voter. Format 6.
+    /// Requests further ages of leases, between a leader and a voter.
     AgesRequest(AgesRequest),
-    /// From the leader, the faults of all members; to the leader, those of the sender. Format 6.
+    /// From the leader, the faults of all members; to the leader, those of the sender.
     Concerns {
         /// The sender's term.
         term: Term,
@@ -39,7 +39,7 @@ pub enum PeerMessage {
     Forward {
         /// The commands, in the order in which the sender received them.
         commands: Vec<ForwardedCommand>,
-        /// The last entry that the sender has applied. Zero before format 3.
+        /// The last entry that the sender has applied.
         applied: Index,
     },
     /// The receiver of a `Forward` did not append these requests. This attempt certainly did not
@@ -50,26 +50,26 @@ pub enum PeerMessage {
         /// The reason, the same for all of them.
         reason: ForwardRefusal,
     },
-    /// A heartbeat to a voter, with all keepalives that its response may confirm. Format 3.
+    /// A heartbeat to a voter, with all keepalives that its response may confirm.
     Heartbeat {
         /// The heartbeat.
         message: Message,
         /// The keepalives that wait for a quorum.
         keepalives: Vec<KeepaliveRequest>,
     },
-    /// The leader's log lacks an entry that the receiver has applied. Format 6.
+    /// The leader's log lacks an entry that the receiver has applied.
     HistoryLost {
         /// The index of that entry.
         index: Index,
     },
-    /// A member that has stopped asks whether the leader has its last committed entry. Format 7.
+    /// A member that has stopped asks whether the leader has its last committed entry.
     HistoryQuery {
         /// The index of that entry.
         index: Index,
         /// Tells it from the entries of other histories (`replica/history/kept.rs`).
         fingerprint: u32,
     },
-    /// The response to `HistoryQuery`, if the leader has the entry. Format 7.
+    /// The response to `HistoryQuery`, if the leader has the entry.
     HistoryKept {
         /// The index of that entry.
         index: Index,
@@ -79,7 +79,7 @@ pub enum PeerMessage {
     /// The response to a keepalive. After the keepalive arrived, a quorum has confirmed that the
     /// responding node still leads.
     KeepaliveAnswer(KeepaliveAnswer),
-    /// Asks the leader how long a lease still lives. Not in format 1.
+    /// Asks the leader how long a lease still lives.
     LeaseTime {
         /// The number of the query, which the response repeats.
         context: u64,
@@ -97,12 +97,12 @@ pub enum PeerMessage {
     Members(MembersRequest),
     /// The leader's response to a request about the members.
     MembersAnswer(MembersAnswer),
-    /// A voter measures its round trip to another voter. Format 4.
+    /// A voter measures its round trip to another voter.
     Ping {
         /// The number of the ping, which the response repeats.
         context: u64,
     },
-    /// The response to a ping. Format 4.
+    /// The response to a ping.
     Pong {
         /// The number of the ping.
         context: u64,
@@ -113,14 +113,14 @@ pub enum PeerMessage {
     Raft(Message),
     /// A message about the transfer of a snapshot.
     Snapshot(SnapshotMessage),
-    /// The sender should not lead: the leader chooses another successor. Format 3.
+    /// The sender should not lead: the leader chooses another successor.
     Unfit {
         /// Why not.
         reason: Unfitness,
     },
-    /// The same before format 3, without a reason.
+    /// The same without a reason. Only 0.7.0 sends it, while it replays a log from before format 3.
     UnfitToLead,
-    /// A voter's response to a candidate or a new leader, with the ages of the leases. Format 3.
+    /// A voter's response to a candidate or a new leader, with the ages of the leases.
     WithAges {
         /// The response.
         message: Message,
@@ -129,7 +129,7 @@ pub enum PeerMessage {
         /// The ages that the voter knows.
         ages: Vec<LeaseAge>,
     },
-    /// An append to a learner, with configurations as their differences. Format 5.
+    /// An append to a learner, with configurations as their differences.
     WithChanges {
         /// The append, with empty entries in place of these configurations.
         message: Message,
@@ -216,7 +216,7 @@ pub struct ForwardedCommand {
     pub attempt: u32,
     /// The encoded command.
     pub command: Bytes,
-    /// How much of the reserves the request may use. Peers send `Application` before format 4.
+    /// How much of the reserves the request may use.
     pub priority: Priority,
 }
 
@@ -251,8 +251,8 @@ pub struct KeepaliveRequest {
     pub context: u64,
     /// The leases to keep alive.
     pub leases: Vec<LeaseId>,
-    /// The last entry that the sender has applied. `None` before format 3, which lacks the next
-    /// two fields too.
+    /// The last entry that the sender has applied. Only 0.7.0 omits it and the next two fields,
+    /// while it replays a log from before format 3.
     pub applied: Option<Index>,
     /// The children of the sender's host lease that must not be renewed with it.
     pub except: Vec<LeaseId>,

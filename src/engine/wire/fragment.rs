@@ -1,5 +1,5 @@
 //! The frames with which a connection keeps bulky messages from delaying urgent ones: fragments of
-//! a message, and receipts for them. New in format 3.
+//! a message, and receipts for them.
 //!
 //! `peer/transport/framer.rs` decides when they are sent.
 

@@ -17,6 +17,9 @@ use crate::state::StateMachine;
 /// `docs/internals/formats.md` together. `replica/members/upgrade.rs` explains when members write
 /// in it.
 pub const FORMAT: u32 = 9;
+/// The oldest format in which members serve, and that every peer must be able to read. Older ones
+/// are only replayed.
+pub const FORMAT_MIN: u32 = 8;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +50,7 @@ pub struct Hello {
     pub to_node: Option<NodeId>,
     /// The dialer's incarnation, boot, format and cluster.
     pub claim: Claim,
-    /// Set if the dialer has found another cluster at the addresses of its `voters`. Format 6.
+    /// Set if the dialer has found another cluster at the addresses of its `voters`.
     pub overlap: Option<Overlap>,
 }
 
@@ -78,15 +81,15 @@ pub struct Claim {
     pub format: u32,
     /// The cluster to which the node belongs, if any.
     pub state: ClaimedState,
-    /// The last entry that the node has applied. Format 6.
+    /// The last entry that the node has applied.
     pub position: Option<Position>,
-    /// Set by a voter that has not caught up since its start. Format 6.
+    /// Set by a voter that has not caught up since its start.
     pub absence: Option<Absence>,
-    /// True if the node has a list of `voters`. Format 6.
+    /// True if the node has a list of `voters`.
     pub has_voter_list: bool,
-    /// True if the node is blank, and forms only a cluster that waits for a backup. Format 7.
+    /// True if the node is blank, and forms only a cluster that waits for a backup.
     pub awaits_restore: bool,
-    /// True if the node serves applications: it has a leader, and is not blocked. Format 8.
+    /// True if the node serves applications: it has a leader, and is not blocked.
     pub serves: bool,
 }
 
@@ -212,7 +215,7 @@ pub enum HelloAnswer {
     /// The connection is refused and will be closed.
     Refused(HelloRefusal),
     /// Replaces the refusal `ClusterIdentity` if the hello's overlap names most voters of the
-    /// responding cluster. Only for a dialer that reads format 8.
+    /// responding cluster.
     Rival {
         /// The claim of the responding node.
         claim: Claim,
@@ -274,8 +277,8 @@ pub enum HelloRefusal {
     Unknown,
     /// The node cannot read the format in which the members write.
     #[error(
-        "the refused node cannot read the cluster's format: install the version of the other \
-         members on that node"
+        "the refused node's version is too old: install the version of the other members on that \
+         node"
     )]
     Format,
     /// The node claims an older boot, term or entry than it has acknowledged before: its disk was
@@ -289,7 +292,7 @@ pub enum HelloRefusal {
     )]
     RolledBack,
     /// Like `RolledBack`, but the newer data was at another IP address, and so may have been a
-    /// copy's. Only for a dialer that reads format 7.
+    /// copy's.
     #[error("the refused node's data directory is older than one at another address")]
     NewerElsewhere,
     /// One of the two nodes has no cluster identity yet, or another daemon is still connected

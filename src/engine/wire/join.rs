@@ -23,7 +23,7 @@ pub enum JoinRequest {
     },
     /// Requests the status of the node that receives this request.
     Status,
-    /// Requests a page of that node's agents, which comes as a [`JoinAnswer::Status`]. Format 7.
+    /// Requests a page of that node's agents, which comes as a [`JoinAnswer::Status`].
     Agents {
         /// Where the page begins, as JSON. `api/health/agent_list.rs` writes and reads it.
         cursor: Bytes,
@@ -98,7 +98,7 @@ pub struct Admission {
     pub voters: Vec<Member>,
     /// True if the host will become a voter.
     pub voter: bool,
-    /// True if the host is removed when it stays silent, and may then join again. Format 5.
+    /// True if the host is removed when it stays silent, and may then join again.
     pub ephemeral: bool,
 }
 
@@ -144,7 +144,7 @@ pub enum JoinRefusal {
     /// The proof was made with a wrong secret.
     #[error("the secret of the join token is wrong; copy the whole token again")]
     Proof,
-    /// An operator has removed this ephemeral learner. Format 5.
+    /// An operator has removed this ephemeral learner.
     #[error(
         "an operator has removed this node, so it does not rejoin by itself: empty its data \
          directory, or run `quorumctl members add NAME=HOST:PORT` on a voter"

@@ -1,4 +1,4 @@
-//! The difference between two configurations that have the same voters. New in format 5.
+//! The difference between two configurations that have the same voters.
 //!
 //! `replica/members/learner_changes.rs` decides when it is sent.
 

@@ -15,6 +15,8 @@
 //!   (`StateMachine::format`), which all members can read: see `replica/members/upgrade.rs`. This
 //!   holds for commands, rows, the log and frames. So a new field or operation needs a new
 //!   `FORMAT`, a row in `base/feature.rs`, and a check of that feature where it is written.
+//! - **Formats below [`FORMAT_MIN`] are only replayed.** The decoders and the state machine know
+//!   them forever. No other code does, because a member serves nothing in them.
 //! - **Data on disk** also carries a version byte and a checksum.
 //! - **Frames** carry no version. Only hellos, requests for certificates and the responses to both
 //!   may contain unknown fields. Otherwise nodes of different versions could not connect.
@@ -85,8 +87,8 @@ pub use frame::{
     read_join_answer, read_join_request,
 };
 pub use hello::{
-    Absence, Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
-    Overlap, Position,
+    Absence, Claim, ClaimedState, FORMAT, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal,
+    LinkClass, Overlap, Position,
 };
 pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 pub use learner_change::LearnerChange;

@@ -55,7 +55,7 @@ pub struct SnapshotOffer {
     /// The number of rows.
     pub rows: u64,
     /// True if the cluster cannot commit without the receiver, which may then use the reserve of
-    /// its disk. Always false before format 3.
+    /// its disk.
     pub is_needed: bool,
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use quorumd_base::log;
 use quorumd_engine::raft::Role;
+use quorumd_engine::wire::FORMAT_MIN;
 use quorumd_support::systemd::{NotifyState, notify, try_notify};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -257,7 +258,7 @@ fn listen(setting: &str, address: Option<SocketAddr>) -> anyhow::Result<Option<T
     listener.map(Some).with_context(|| format!("cannot listen on {address} ({setting})"))
 }
 
-/// Agents limit their segments, but proxies do not.
+/// A proxy in front of the port does not limit its segments.
 fn listen_for_agents(config: &Config) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = config.agents.listen else { return Ok(None) };
     let listener = peer::listen_with_small_segments(address);
@@ -270,7 +271,7 @@ fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {
     if cfg!(debug_assertions)
         && let Some(format) = std::env::var("QUORUMD_FORMAT").ok().and_then(|it| it.parse().ok())
     {
-        replica.format = format;
+        replica.format = FORMAT_MIN.max(format);
     }
     node::Options {
         cluster_name: config.cluster.clone(),

@@ -3,7 +3,7 @@
 //! Such hosts come and go with every rollout. One that falls silent without this record may have
 //! failed, and is reported like any other member.
 
-use quorumd_base::{Feature, NodeId, Span, log};
+use quorumd_base::{NodeId, Span, log};
 use quorumd_engine::wire::FORMAT;
 use tokio::time::timeout;
 
@@ -30,7 +30,7 @@ pub(crate) fn has_left(node: &Node, member: NodeId) -> bool {
 /// on its certificate, because a learner may write no other record about itself.
 pub(crate) async fn record_stop(node: &Node, within: Span) {
     let status = node.status();
-    if !Feature::LearnerAbsences.is_in(status.replica.format) || status.is_isolated() {
+    if status.is_isolated() {
         return;
     }
 

@@ -64,12 +64,11 @@ struct Flow {
 }
 
 impl Connection {
-    /// Creates a connection with `node`. `format` is the newest one that both nodes can read.
+    /// Creates a connection with `node`.
     /// `received` are the bytes after the hello or its response, and `unsent` is written before
     /// anything else.
     pub(super) fn new(
         node: NodeId,
-        format: u32,
         stream: SharedStream,
         received: BytesMut,
         unsent: BytesMut,
@@ -80,7 +79,7 @@ impl Connection {
         let last_read = (!received.is_empty()).then(Instant::now);
         let receiving =
             Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST, last_read };
-        let framer = Mutex::new(Framer::new(format, Instant::now()));
+        let framer = Mutex::new(Framer::new(Instant::now()));
         let flow = Flow { framer, changed: Notify::new() };
         Self { receiving, writer, unsent, flow, monitor }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use quorumd_base::{Feature, NodeId, limits, lock};
+use quorumd_base::{NodeId, limits, lock};
 use quorumd_engine::wire::{
     Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
@@ -271,8 +271,7 @@ pub(super) async fn exchange_hello(
         *lock(&peer.listens_at) = Some(ip);
     }
     let remote = Remote { boot: claim.boot, ip };
-    let format = format(&hello, &response);
-    let connection = Connection::new(node, format, stream, received, BytesMut::new());
+    let connection = Connection::new(node, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
 }
 
@@ -288,14 +287,6 @@ fn may_be_other_incarnation(response: &HelloAnswer, node: NodeId) -> bool {
         | HelloAnswer::Genesis(_)
         | HelloAnswer::Refused(_)
         | HelloAnswer::Rival { .. } => true,
-    }
-}
-
-/// Returns the newest format that both sides of a connection can read.
-fn format(hello: &Hello, response: &HelloAnswer) -> u32 {
-    match response {
-        HelloAnswer::Accepted { claim } => claim.format.min(hello.claim.format),
-        _ => 1,
     }
 }
 
@@ -369,9 +360,9 @@ pub(super) async fn receive(
         return Ok(Some(Received::Request(Box::new(join::receive(shared, stream).await?))));
     }
 
-    // Released versions send no name. Other programs, such as probes, do not offer our protocol.
+    // Other programs, such as probes, do not offer our protocol.
     let own = server_name(&shared.options.name);
-    let is_meant = start.client_hello().server_name().is_none_or(|name| name == own);
+    let is_meant = start.client_hello().server_name() == Some(&own);
     let is_by_ip = start.client_hello().server_name().is_some_and(|name| name == server_name(""));
     let is_peer =
         start.client_hello().alpn().into_iter().flatten().any(|it| it == crate::pki::ALPN);
@@ -425,11 +416,10 @@ async fn receive_hello(
     let encoded = encode_hello_answer(&locate_newer_data(shared, &hello, from, &response));
 
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
-        let format = format(&hello, &response);
         let node = hello.claim.node;
         let name = hello.name;
         let stream = SharedStream::new(stream);
-        let connection = Connection::new(node, format, stream, buffer, encoded.into());
+        let connection = Connection::new(node, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote, dialed_by: End::Peer };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
@@ -471,7 +461,6 @@ fn locate_newer_data(
     let is_other_host = |ip| ip != from && Some(ip) != listens_at();
     let is_elsewhere = *response == HelloAnswer::Refused(HelloRefusal::RolledBack)
         && hello.class == LinkClass::Consensus
-        && Feature::HistoryProofs.is_in(hello.claim.format)
         && shared.options.hints.ips.linked(&hello.name).is_some_and(is_other_host);
     if is_elsewhere { HelloAnswer::Refused(HelloRefusal::NewerElsewhere) } else { response.clone() }
 }

@@ -8,7 +8,8 @@ use std::time::{Instant, SystemTime};
 use bytes::BytesMut;
 use quorumd_base::limits::PEER_QUEUE_FRAMES_MAX;
 use quorumd_engine::wire::{
-    Claim, FrameDecoder, HelloAnswer, HelloRefusal, LinkClass, encode_hello_answer, read_hello,
+    HelloAnswer, HelloRefusal, LinkClass, LinkDecoder, LinkFrame, encode_hello_answer,
+    encode_receipt_into, read_hello,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener as TokioListener, TcpStream};
@@ -52,8 +53,7 @@ async fn an_urgent_message_overtakes_appends_which_keep_their_order() {
     }
 }
 
-/// Accepts a connection in beta's name, as a daemon of format 2 would. Returns the class in its
-/// hello, and the open connection.
+/// Accepts a connection in beta's name. Returns the class in its hello, and the open connection.
 async fn accept_as_beta(
     cluster: &Cluster,
     listener: &TokioListener,
@@ -68,7 +68,7 @@ async fn accept_as_beta(
         }
         assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no hello");
     };
-    let response = HelloAnswer::Accepted { claim: Claim { format: 2, ..claim(node(2)) } };
+    let response = HelloAnswer::Accepted { claim: claim(node(2)) };
     stream.write_all(&encode_hello_answer(&response)).await.unwrap();
     stream.flush().await.unwrap();
     (hello.class, stream)
@@ -87,12 +87,18 @@ async fn snapshots_use_a_separate_connection() {
     assert!(alpha.links.send(node(2), chunk(1)));
     let (class, mut stream) = accept_as_beta(&cluster, &listener).await;
     assert_eq!(class, LinkClass::Bulk);
-    let (mut buffer, mut decoder) = (BytesMut::new(), FrameDecoder::new());
+    let (mut buffer, mut decoder) = (BytesMut::new(), LinkDecoder::default());
     let received = loop {
-        if let Some(frame) = decoder.next(&mut buffer) {
-            break frame.unwrap();
+        match decoder.next(&mut buffer).unwrap() {
+            Some(LinkFrame::Message(message)) => break message,
+            Some(_request_for_receipt) => {
+                let mut receipt = BytesMut::new();
+                encode_receipt_into(u32::MAX, &mut receipt);
+                stream.write_all(&receipt).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+            None => assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no chunk"),
         }
-        assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no chunk");
     };
     assert_eq!(received, chunk(1));
 }

@@ -3,9 +3,9 @@
 //! `handshakes.rs` limits how many are in their handshake, and `hello.rs` checks who the peer is.
 //! `link.rs` uses the accepted connections.
 //!
-//! TCP proxies dial with large segments, which a path may drop. The first such
-//! peer makes the listener limit the segments of all later connections, and must dial again. Until
-//! then there is no limit, so that `quorumctl doctor` can test the path with large packets.
+//! TCP proxies dial with large segments, which a path may drop. The first such peer makes the
+//! listener limit the segments of all later connections, and must dial again. Until then there is
+//! no limit, so that `quorumctl doctor` can test the path with large packets.
 
 use std::io;
 use std::net::SocketAddr;

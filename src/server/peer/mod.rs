@@ -61,8 +61,6 @@
 //!   when receipts are late, which keeps the queues of the kernel and of routers short
 //!   (`transport/window.rs`).
 //!
-//! A peer that cannot read format 3 gets whole messages, without a window.
-//!
 //! # Detecting the loss of a peer
 //!
 //! When a process ends, its connections close. The peers dial it again at once. If that fails, they

@@ -29,6 +29,7 @@
 //! | K5 | each change increases the revision by one | `state_agrees`, `store_model` |
 //! | K6 | linearizable reads see all acknowledged writes | `read_confirmed`, `histories` |
 //! | K7 | after the faults the cluster heals and serves every request | `run.rs` |
+//! | K8 | in a format that is only replayed, nothing but its raise is written | `store_model` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
 //! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |

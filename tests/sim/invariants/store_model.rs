@@ -17,6 +17,7 @@ use quorumd_engine::state::{
     Applied, Command, Compare, CompareField, CompareOp, Condition, Event, EventKind,
     IdempotencyKey, Operation, Outcome, Record, Refusal, Selection, StateMachine, TxnOperation,
 };
+use quorumd_engine::wire::FORMAT_MIN;
 
 use crate::restorer::StagedKeys;
 
@@ -54,6 +55,14 @@ impl StoreModel {
         machine: &StateMachine,
     ) {
         let request = command.request;
+        crate::ensure!(
+            machine.format() >= FORMAT_MIN
+                || matches!(command.operation, Operation::RaiseFormat { .. }),
+            "old_format_replayed",
+            "{} is applied in format {}",
+            entry.index,
+            machine.format()
+        );
         let events = applied.events.as_ref().map_or(&[][..], |events| &events.events);
         let known = command.idempotency.as_ref().and_then(|key| self.named.get(key)).cloned();
         // The retry of a timed lock that has ended may be new. `grants_end.rs` checks when.
@@ -85,13 +94,8 @@ impl StoreModel {
                 applied.outcome
             );
         } else {
-            self.check_effects(entry, command, applied, events, machine.format());
-            if self.staged.follow(
-                &command.operation,
-                &applied.outcome,
-                &mut self.keys,
-                machine.format(),
-            ) {
+            self.check_effects(entry, command, applied, events);
+            if self.staged.follow(&command.operation, &applied.outcome, &mut self.keys) {
                 self.restored += 1;
                 self.check_restored(machine);
             } else if matches!(
@@ -149,7 +153,6 @@ impl StoreModel {
         command: &Command,
         applied: &Applied,
         events: &[Event],
-        format: u32,
     ) {
         let at = entry.index;
         let expected = match &command.operation {
@@ -175,7 +178,7 @@ impl StoreModel {
                             "{at} evaluates {:?} to {succeeded}, but it is {holds}",
                             txn.compares
                         );
-                        Some(self.run(if holds { &txn.then } else { &txn.or_else }, format))
+                        Some(self.run(if holds { &txn.then } else { &txn.or_else }))
                     }
                     _ => None,
                 }
@@ -248,7 +251,7 @@ impl StoreModel {
     }
 
     /// Returns the events of a list of operations that writes no key twice.
-    fn run(&self, operations: &[TxnOperation], format: u32) -> Vec<Event> {
+    fn run(&self, operations: &[TxnOperation]) -> Vec<Event> {
         let mut events = Vec::new();
         for operation in operations {
             match operation {
@@ -262,9 +265,7 @@ impl StoreModel {
                 TxnOperation::Txn(_) => unreachable!("the workload nests no transactions"),
             }
         }
-        if format >= 2 {
-            events.iter_mut().zip(0..).for_each(|(event, order)| event.order = order);
-        }
+        events.iter_mut().zip(0..).for_each(|(event, order)| event.order = order);
         events.sort_by(|a, b| a.record.key.cmp(&b.record.key));
         events
     }

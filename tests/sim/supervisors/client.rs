@@ -99,14 +99,15 @@ impl Cluster {
     /// Revokes the lease of a host once. If that fails, the lease expires.
     pub(super) fn revoke_work_lease(&mut self, node: usize, role: Role, cause: Option<StopCause>) {
         let Some(lease) = self.host(node).client.lease else { return };
-        let Some(process) = &self.nodes[node].process else { return };
+        if self.nodes[node].process.is_none() {
+            return;
+        }
 
-        let has_causes = read(&process.view).machine.format() >= 3;
         let revoke = match cause {
-            Some(StopCause { text, has_failed }) if has_causes => {
+            Some(StopCause { text, has_failed }) => {
                 Operation::RevokeWithCause { lease, by: 7, cause: text, has_failed }
             }
-            _ => Operation::RevokeLeases { leases: vec![lease], by: Some(7) },
+            None => Operation::RevokeLeases { leases: vec![lease], by: Some(7) },
         };
         self.request(node, role, Call::Submit(revoke));
     }

@@ -12,7 +12,7 @@
 //!
 //! A needless jump ends no lock, and loses neither keys nor their history (`state/jump.rs`).
 
-use quorumd_base::{Feature, Index, NodeId, Rng, Span, WallMillis, log};
+use quorumd_base::{Index, NodeId, Rng, Span, WallMillis, log};
 
 use crate::replica::{Now, Replica};
 use crate::state::{EpochStart, Operation};
@@ -47,10 +47,8 @@ fn is_long(Absence { since, until }: Absence) -> bool {
 impl Replica {
     /// Makes hellos say since when this voter has been without a leader. Called at the start.
     pub(crate) fn claim_absence(&mut self) {
-        if Feature::HistoryChecks.is_in(self.format.current) {
-            let since = self.options.last_contact;
-            self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
-        }
+        let since = self.options.last_contact;
+        self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
     }
 
     /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
@@ -71,9 +69,7 @@ impl Replica {
     /// request that reached another one hours later would outdate all tokens for nothing.
     pub(crate) fn abandon_new_epoch(&mut self) {
         if std::mem::take(&mut self.new_epoch) != NewEpoch::Settled {
-            self.requests.cancel_own(|it| {
-                matches!(it, Operation::Jump { .. } | Operation::StartEpoch { .. })
-            });
+            self.requests.cancel_own(|it| matches!(it, Operation::Jump { .. }));
         }
     }
 
@@ -129,12 +125,7 @@ impl Replica {
         let random = Rng::new(wall.0 ^ self.node.get()).next_u64();
         let start = EpochStart::draw(outage_end.unwrap_or_default(), random);
         let start = lost.map_or(start, |(epoch, revision)| start.after(epoch, revision));
-        let jump = if Feature::JumpKeepsHistory.is_in(self.format.current) {
-            Operation::Jump { start, has_lost_writes: lost.is_some() }
-        } else {
-            Operation::StartEpoch { start: Some(start) }
-        };
-        start.is_exact().then_some(jump)
+        start.is_exact().then_some(Operation::Jump { start, has_lost_writes: lost.is_some() })
     }
 
     /// Returns the time on the slowest clock, if all voters that have connected were long absent.

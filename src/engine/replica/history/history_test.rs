@@ -7,7 +7,7 @@ use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
 use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
 use crate::state::Outcome;
 use crate::storage::RecoveredLog;
-use crate::wire::{FORMAT, Genesis, HelloAnswer};
+use crate::wire::{Genesis, HelloAnswer};
 
 const SECOND: Span = Span::from_secs(1);
 const HOUR: u64 = 3_600_000;
@@ -26,8 +26,8 @@ struct Disk {
 
 fn start(cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
     let mut log = blank_log(node, 3);
-    let (epoch, format, revision) = (Some(Epoch(5)), Some(FORMAT), Some(Revision(100)));
-    log.genesis = log.genesis.map(|genesis| Genesis { epoch, format, revision, ..genesis });
+    let (epoch, revision) = (Some(Epoch(5)), Some(Revision(100)));
+    log.genesis = log.genesis.map(|genesis| Genesis { epoch, revision, ..genesis });
     let Disk { boot, hard_state, entries } = disk;
     let log = RecoveredLog { boot: Boot(boot.get() + 1), hard_state, entries, ..log };
     let recovery = Recovery { log, machine: None };

@@ -5,7 +5,7 @@
 //! confirms only an entry that is committed and still in its log, and only after a quorum has
 //! confirmed that it leads. Without that proof the member stays stopped, and keeps its data.
 
-use quorumd_base::{Feature, Index, Instant, NodeId, ReadContext, log};
+use quorumd_base::{Index, Instant, NodeId, ReadContext, log};
 
 use super::lost::checksum;
 use crate::raft::{Body, Payload};
@@ -36,7 +36,7 @@ impl Replica {
     /// Handles a message on a member that has stopped.
     pub(crate) fn seek_kept_history(&mut self, now: Instant, from: NodeId, message: &PeerMessage) {
         let index = self.raft.commit();
-        if !self.may_lead(from) || !Feature::HistoryProofs.is_in(self.format.current) {
+        if !self.may_lead(from) {
             return;
         }
 

@@ -8,8 +8,8 @@
 //! - An append contradicts a committed entry (`raft/follower.rs`).
 //! - A read index is below what this node had applied when it requested that index.
 //!
-//! The first needs format 6, and works even if both histories have used the same terms. The others
-//! also cover a link that is older than the lost entries.
+//! The first works even if both histories have used the same terms. The others also cover a link
+//! that is older than the lost entries.
 //!
 //! Such a member refuses all requests and ignores its peers, unless a leader turns up that has its
 //! entries (`kept.rs`). The others go on, because the operator may have restored the voters on
@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Index, Instant, NodeId, ReadContext, log};
+use quorumd_base::{Index, Instant, NodeId, ReadContext, log};
 
 use crate::raft::{Entry, Payload};
 use crate::replica::core::NEVER;
@@ -92,7 +92,7 @@ impl Replica {
         let view = self.view();
         let machine = &view.machine;
         let index = machine.applied_index();
-        if index == self.lost_history.claimed || !Feature::HistoryChecks.is_in(machine.format()) {
+        if index == self.lost_history.claimed {
             return;
         }
 

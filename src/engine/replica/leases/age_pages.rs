@@ -5,7 +5,7 @@
 //! renewal that its earlier times covered. Until the page arrives, its leases count from a time
 //! that is too late, which is safe. So no election waits for a page.
 
-use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span, limits};
+use quorumd_base::{Instant, LeaseId, NodeId, Span, limits};
 
 use super::renewal_times::ReportedTimes;
 use crate::replica::Replica;
@@ -40,7 +40,7 @@ pub(super) enum Source {
 impl Replica {
     /// Begins to fetch a peer's ages, if a message with this many of them may lack some.
     pub(super) fn fetch_remaining_ages(&mut self, peer: NodeId, source: Source, received: usize) {
-        if received < limits::LEASE_AGES_MAX || !Feature::AgePages.is_in(self.format.current) {
+        if received < limits::LEASE_AGES_MAX {
             return;
         }
 

@@ -1,11 +1,10 @@
 //! What elections and restarts do to more leases than a vote can name.
 
-use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span, limits};
+use quorumd_base::{Instant, LeaseId, NodeId, Span, limits};
 
-use crate::replica::Options;
 use crate::replica::tests::cluster::{Cluster, lease, put};
 use crate::state::{Bind, Operation};
-use crate::wire::{FORMAT, MembersAction, PeerMessage};
+use crate::wire::{MembersAction, PeerMessage};
 
 const TTL: Span = Span::from_secs(30);
 const SECOND: Span = Span::from_secs(1);
@@ -13,12 +12,8 @@ const MOMENT: Span = Span::from_millis(110);
 const LEASES: usize = limits::LEASE_AGES_MAX + 100;
 
 /// Returns a cluster with many leases that are ten seconds old, its leader, and their end.
-fn crowded(format: u32) -> (Cluster, NodeId, Instant) {
-    let mut cluster = Cluster::with(3, &Options { format, ..Options::default() });
-    let leader = cluster.elect();
-    let term = cluster.replicas[&leader].raft().term();
-    cluster.submit(leader, Operation::RaiseFormat { term, format }, TTL);
-    cluster.advance(SECOND);
+fn crowded() -> (Cluster, NodeId, Instant) {
+    let (mut cluster, leader) = Cluster::with_leader();
 
     for _ in 0..LEASES {
         cluster.submit(leader, Operation::GrantLease(lease(TTL, Bind::None)), TTL);
@@ -50,7 +45,7 @@ fn survivors(cluster: &mut Cluster, end: Instant) -> Vec<LeaseId> {
 #[test]
 #[ignore = "slow"]
 fn all_leases_end_in_time_after_a_restart_of_a_voter_and_the_death_of_the_leader() {
-    let (mut cluster, leader, end) = crowded(FORMAT);
+    let (mut cluster, leader, end) = crowded();
     let next = cluster.node_other_than(leader);
     cluster.order(leader, MembersAction::Transfer { to: Some(next) }, TTL);
 
@@ -71,7 +66,7 @@ fn all_leases_end_in_time_after_a_restart_of_a_voter_and_the_death_of_the_leader
 #[test]
 #[ignore = "slow"]
 fn a_page_undoes_no_renewal_by_the_old_leader_or_the_new_one() {
-    let (mut cluster, leader, end) = crowded(FORMAT);
+    let (mut cluster, leader, end) = crowded();
     let renewed = alive(&cluster).split_off(LEASES - 2);
     cluster.cut.insert((leader, cluster.node_other_than(leader)));
     cluster.keepalive(leader, renewed[0], TTL);
@@ -85,12 +80,4 @@ fn a_page_undoes_no_renewal_by_the_old_leader_or_the_new_one() {
     cluster.settle();
     cluster.lose = |_| false;
     assert_eq!(survivors(&mut cluster, end), renewed);
-}
-
-#[test]
-#[ignore = "slow"]
-fn members_of_an_older_format_get_no_request_for_a_page() {
-    let (mut cluster, leader, end) = crowded(Feature::AgePages.first_format() - 1);
-    cluster.isolate(leader);
-    assert_eq!(survivors(&mut cluster, end).len(), LEASES - limits::LEASE_AGES_MAX);
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Feature, Index, Instant, LeaseId, NodeId, Span, limits, mutant};
+use quorumd_base::{Index, Instant, LeaseId, NodeId, Span, limits, mutant};
 
 use super::age_pages::Source;
 use super::expiry::ExpiryTable;
@@ -102,14 +102,8 @@ impl Replica {
     }
 
     /// Adds what this node knows about leases to a heartbeat or a vote.
-    pub(crate) fn with_leases(&mut self, mut message: Message) -> PeerMessage {
-        match &mut message.body {
-            Body::VoteResponse { leaderless, .. }
-                if !Feature::LeaderlessTime.is_in(self.format.current) =>
-            {
-                *leaderless = Span::ZERO;
-            }
-            _ if !Feature::LeaseAges.is_in(self.format.current) => {}
+    pub(crate) fn with_leases(&mut self, message: Message) -> PeerMessage {
+        match &message.body {
             Body::Heartbeat { .. } if self.raft.membership().is_voter(message.to) => {
                 let waiting = self.admission.unconfirmed().filter(|it| !it.leases.is_empty());
                 let named = waiting.clone().map(|it| it.leases.len() + it.except.len());

@@ -16,18 +16,14 @@ const MOMENT: Span = Span::from_millis(110);
 const WITNESS: NodeId = NodeId(1);
 
 /// Returns three voters, of which one is a witness, and their leader.
-fn elected(format: u32) -> (Cluster, NodeId) {
-    let mut options = Options { format, ..Options::default() };
+fn elected() -> (Cluster, NodeId) {
+    let mut options = Options::default();
     let mut cluster = Cluster::with(3, &options);
     options.raft.is_witness = true;
     let recovery = Recovery { log: blank_log(WITNESS, 3), machine: None };
     let witness = Replica::recover(recovery, options, Rng::new(1), cluster.now).unwrap();
     cluster.replicas.insert(WITNESS, witness);
     let leader = cluster.elect();
-    let term = cluster.replicas[&leader].raft().term();
-    cluster.submit(leader, Operation::RaiseFormat { term, format }, TTL);
-    cluster.settle();
-    assert_eq!(cluster.replicas[&leader].status().format, format);
     assert_ne!(leader, WITNESS);
     (cluster, leader)
 }
@@ -50,7 +46,7 @@ fn assert_ends_after(cluster: &mut Cluster, lease: LeaseId, span: Span) {
 
 #[test]
 fn lease_ends_in_time_if_the_leader_dies_with_its_holder() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.isolate(leader);
     assert_ends_after(&mut cluster, lease, TTL);
@@ -58,7 +54,7 @@ fn lease_ends_in_time_if_the_leader_dies_with_its_holder() {
 
 #[test]
 fn lease_ends_although_a_diverged_leader_has_named_a_later_generation() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
 
     let ages = vec![LeaseAge { lease, generation: 2, age: Span::ZERO, parent: None }];
@@ -75,7 +71,7 @@ caught_by!(
 
 #[test]
 fn leader_that_hears_nobody_is_replaced_as_fast_as_a_dead_one() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut = BTreeSet::from([(WITNESS, leader), (third(leader), leader)]);
     let election = Span::from_secs(1);
@@ -85,18 +81,8 @@ fn leader_that_hears_nobody_is_replaced_as_fast_as_a_dead_one() {
 }
 
 #[test]
-fn votes_of_format_1_give_leases_their_full_time() {
-    let (mut cluster, leader) = elected(1);
-    let lease = cluster.grant(leader, TTL, Bind::None);
-    assert!(cluster.replicas[&leader].view().restart_notice(leader, cluster.now).is_none());
-    cluster.isolate(leader);
-    cluster.advance(TTL + Options::default().raft.election_timeout.less(MOMENT));
-    assert!(lives(&cluster, lease));
-}
-
-#[test]
 fn renewal_counts_that_only_a_voter_of_the_new_leader_has_seen() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut.insert((leader, third(leader)));
     cluster.advance(Span::from_secs(2));
@@ -108,7 +94,7 @@ fn renewal_counts_that_only_a_voter_of_the_new_leader_has_seen() {
 
 #[test]
 fn holders_can_renew_after_a_long_time_without_a_leader() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL.times(10), Bind::None);
     cluster.isolate(leader);
     cluster.isolate(WITNESS);
@@ -122,7 +108,7 @@ fn holders_can_renew_after_a_long_time_without_a_leader() {
 
 #[test]
 fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let long = cluster.grant(leader, limits::RESTART_TTL, Bind::None);
     cluster.advance(Span::from_secs(7));
     let (own, other) =
@@ -139,7 +125,7 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
 
 #[test]
 fn next_leader_does_not_prolong_an_announced_restart() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
     cluster.submit(leader, notice.operation, TTL);
@@ -152,7 +138,7 @@ fn next_leader_does_not_prolong_an_announced_restart() {
 
 #[test]
 fn expiry_that_was_decided_before_the_announcement_is_void() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
     cluster.submit(leader, notice.operation, TTL);
@@ -163,7 +149,7 @@ fn expiry_that_was_decided_before_the_announcement_is_void() {
 
 #[test]
 fn witness_is_neither_elected_nor_chosen_while_another_voter_can_lead() {
-    let (mut cluster, mut leader) = elected(2);
+    let (mut cluster, mut leader) = elected();
     let term = cluster.replicas[&leader].raft().term().get();
     for round in 1..=10 {
         match round {
@@ -180,7 +166,7 @@ fn witness_is_neither_elected_nor_chosen_while_another_voter_can_lead() {
 
 #[test]
 fn witness_with_the_last_entry_leads_for_a_moment_and_delays_no_lease() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
     cluster.cut = BTreeSet::from([(leader, third(leader))]);
     cluster.submit(leader, put("last", "v"), TTL);
@@ -206,7 +192,7 @@ fn leader_is_elected_although_each_write_takes_longer_than_the_election_timeout(
 /// Its vote would say that every lease may have been renewed until its start.
 #[test]
 fn the_vote_of_a_node_that_knows_no_ages_restarts_no_count() {
-    let (mut cluster, first) = Cluster::upgraded();
+    let (mut cluster, first) = Cluster::with_leader();
     let lease = cluster.grant(first, Span::from_secs(30), Bind::None);
     cluster.advance(Span::from_secs(29));
     let next = NodeId(if first == NodeId(3) { 2 } else { 3 });
@@ -253,7 +239,7 @@ fn restart_as_only_candidate(cluster: &mut Cluster, leader: NodeId) {
 /// The new process has never seen a leader, but that does not mean that there was an outage.
 #[test]
 fn leader_that_restarts_and_is_elected_again_delays_no_lease() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     let (lease, end) = aged_lease(&mut cluster, leader);
 
     restart_as_only_candidate(&mut cluster, leader);
@@ -266,7 +252,7 @@ caught_by!(RestartAssumesOutage, leader_that_restarts_and_is_elected_again_delay
 /// A restarted leader knows no ages itself, so it needs those of both other voters.
 #[test]
 fn voter_that_receives_only_heartbeats_reports_its_ages() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     let (lease, end) = aged_lease(&mut cluster, leader);
 
     restart_as_only_candidate(&mut cluster, leader);
@@ -288,7 +274,7 @@ caught_by!(AgesOnlyWithAck, voter_that_receives_only_heartbeats_reports_its_ages
 /// that is the moment of the election.
 #[test]
 fn voter_that_lacks_a_grant_delays_no_lease_after_a_transfer() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     cluster.isolate(WITNESS);
     let (lease, end) = aged_lease(&mut cluster, leader);
     cluster.submit(leader, put("last", "v"), TTL);
@@ -304,7 +290,7 @@ caught_by!(TransferRestartsLease, voter_that_lacks_a_grant_delays_no_lease_after
 
 #[test]
 fn restarted_voter_learns_the_ages_while_it_lags_and_keeps_them() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     let voter = third(leader);
     let granted_at = cluster.now;
     let (lease, end) = aged_lease(&mut cluster, leader);
@@ -333,7 +319,7 @@ caught_by!(LaggingVoterLacksAges, restarted_voter_learns_the_ages_while_it_lags_
 /// snapshot.
 #[test]
 fn renewal_that_is_confirmed_too_late_does_not_prolong_a_lost_lease() {
-    let (mut cluster, leader) = elected(3);
+    let (mut cluster, leader) = elected();
     let hosts = [third(leader), WITNESS];
     let short = hosts.map(|host| cluster.grant(host, TTL, Bind::Process));
     let long = hosts.map(|host| cluster.grant(host, TTL.times(2), Bind::Process));
@@ -357,11 +343,11 @@ caught_by!(
     renewal_that_is_confirmed_too_late_does_not_prolong_a_lost_lease()
 );
 
-/// Before format 3, a node revokes the leases that it has reported lost. The holder may still rely
-/// on the deadline that the earlier boot has reported.
+/// A node revokes a lost lease whose renewal is confirmed too late. The holder may still rely on
+/// the deadline that the earlier boot has reported.
 #[test]
 fn lease_that_the_next_boot_loses_outlasts_the_announced_restart() {
-    let (mut cluster, leader) = elected(2);
+    let (mut cluster, leader) = elected();
     let host = third(leader);
     let lease = cluster.grant(host, TTL, Bind::Process);
     cluster.submit(host, Operation::BindLease { lease, process: "holder".into() }, TTL);
@@ -369,11 +355,18 @@ fn lease_that_the_next_boot_loses_outlasts_the_announced_restart() {
     cluster.submit(host, notice.operation, TTL);
     cluster.settle();
 
-    // The leader goes on renewing the adopted lease, but the host never learns that.
     cluster.restart(host);
     cluster.submit(host, Operation::AdoptLeases { leases: vec![lease] }, TTL);
-    cluster.lose = |message| matches!(message, PeerMessage::KeepaliveAnswer(_));
-    assert_ends_after(&mut cluster, lease, limits::RESTART_TTL);
+    let adopting = MOMENT;
+    cluster.advance(adopting);
+
+    cluster.lose = |message| {
+        matches!(message, PeerMessage::Raft(Message { body: Body::AppendRequest { .. }, .. }))
+    };
+    cluster.isolate(leader);
+    cluster.advance(TTL);
+    cluster.lose = |_| false;
+    assert_ends_after(&mut cluster, lease, limits::RESTART_TTL.less(adopting + TTL));
 }
 
 caught_by!(

@@ -79,8 +79,6 @@ pub(crate) struct KeepaliveResult {
 /// What a keepalive tells the leader about its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SenderState {
-    /// Nothing, because the members write a format before 3.
-    Unreported,
     /// Its last applied entry.
     Applied(Index),
     /// The same, and that it needs the ages of all leases (`renewal_times.rs`).
@@ -146,14 +144,6 @@ impl Keepalives {
         self.held_back.drain(..).map(|(ticket, _)| ticket).chain(confirmed).collect()
     }
 
-    /// Sends nothing. The callers wait as if their leases waited for an entry.
-    pub(crate) fn hold_back(&mut self, now: Instant) {
-        self.held_back.append(&mut self.queued);
-        if self.is_host_due(now) {
-            self.host_due = Some(now + Self::interval(Some(limits::TTL_MIN)));
-        }
-    }
-
     /// Sends the host's next keepalive at once, and ignores late responses to earlier ones. Called
     /// when the leader changed or can be reached again, after [`resend`](Self::resend).
     pub(crate) fn restart(&mut self, now: Instant) {
@@ -216,13 +206,9 @@ impl Keepalives {
         }
 
         // Renewing the host lease must not renew the children that wait for an entry or are lost.
-        let applied = match state {
-            SenderState::Unreported => None,
-            SenderState::Applied(index) | SenderState::WantsAges(index) => Some(index),
-        };
-        let except = match (host, applied) {
-            (Some(_), Some(_)) => self.behind.keys().copied().chain(promises.lost()).collect(),
-            _ => Vec::new(),
+        let except = match host {
+            Some(_) => self.behind.keys().copied().chain(promises.lost()).collect(),
+            None => Vec::new(),
         };
 
         let callers = std::mem::take(&mut self.queued);
@@ -241,18 +227,15 @@ impl Keepalives {
             callers,
         };
         self.in_flight.insert(context, sent);
-        Some(KeepaliveRequest { context, leases, applied, except, wants_ages })
+        let (SenderState::Applied(applied) | SenderState::WantsAges(applied)) = state;
+        Some(KeepaliveRequest { context, leases, applied: Some(applied), except, wants_ages })
     }
 
     /// Handles a response. Returns `None` if no keepalive waits for it, for example if it arrived
     /// twice. [`take_renewals`](Self::take_renewals) returns what it has renewed.
-    ///
-    /// Before format 3, a response does not name the grant of a lease that this node does not know
-    /// yet. The next [`resend`](Self::resend) then requests that lease again.
     pub(crate) fn handle_response(
         &mut self,
         response: &KeepaliveAnswer,
-        is_known: impl Fn(LeaseId) -> bool,
     ) -> Option<KeepaliveResult> {
         let SentKeepalive { sent, leases, except, wants_ages, callers } =
             self.in_flight.remove(&response.context)?;
@@ -278,10 +261,7 @@ impl Keepalives {
         for (ticket, lease) in callers {
             match renewals.get_mut(&lease) {
                 None => gone.push((ticket, lease)),
-                Some(renewal) if is_known(lease) || unapplied.contains_key(&lease) => {
-                    renewal.callers.push(ticket);
-                }
-                Some(_) => self.held_back.push((ticket, lease)),
+                Some(renewal) => renewal.callers.push(ticket),
             }
         }
 
@@ -381,13 +361,13 @@ mod tests {
         let response = KeepaliveAnswer { context, gone, ..Default::default() };
         let gone = vec![(Ticket(10), LeaseId(7)), (Ticket(11), LeaseId(7))];
         assert_eq!(
-            keepalives.handle_response(&response, |_| true),
+            keepalives.handle_response(&response),
             Some(KeepaliveResult { sent: at(0), gone, fell_behind: Vec::new(), has_ages: false })
         );
         let except = vec![LeaseId(7)];
         let renewal = Renewal { lease: HOST, sent: at(0), except, callers: vec![] };
         assert_eq!(keepalives.take_renewals(Index(3)), [renewal], "counted from the sending");
-        assert_eq!(keepalives.handle_response(&response, |_| true), None, "an answer counts once");
+        assert_eq!(keepalives.handle_response(&response), None, "an answer counts once");
     }
 
     #[test]
@@ -397,10 +377,7 @@ mod tests {
         keepalives.queue(Ticket(10), LeaseId(7));
         let context = keepalives.take_due(&promises, STATE, at(0)).expect("both are due").context;
         let unapplied = vec![(LeaseId(2), Index(5)), (LeaseId(7), Index(5))];
-        keepalives
-            .handle_response(&KeepaliveAnswer { context, unapplied, ..Default::default() }, |_| {
-                true
-            });
+        keepalives.handle_response(&KeepaliveAnswer { context, unapplied, ..Default::default() });
         let renewals = keepalives.take_renewals(Index(4));
         assert!(renewals.len() == 1 && renewals[0].except.contains(&LeaseId(2)), "{renewals:?}");
 
@@ -451,6 +428,6 @@ mod tests {
         assert_eq!((lost.leases.len(), again.leases), (2, vec![LeaseId(7)]));
         assert!(again.context > lost.context, "a late answer to the first must not count");
         let late = KeepaliveAnswer { context: lost.context, ..Default::default() };
-        assert_eq!(keepalives.handle_response(&late, |_| true), None);
+        assert_eq!(keepalives.handle_response(&late), None);
     }
 }

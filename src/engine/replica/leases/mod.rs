@@ -47,7 +47,7 @@ pub(super) mod waiter;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{
-    Feature, Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant, read_lock,
+    Index, Instant, LeaseId, NodeId, ReadContext, Term, Token, limits, mutant, read_lock,
     write_lock,
 };
 
@@ -195,10 +195,6 @@ impl Replica {
     /// Sends the keepalives that are due.
     pub(super) fn route_keepalives(&mut self, now: Instant) {
         let Some(leader) = self.leadership.leader else { return };
-        if !Feature::KeepaliveEntries.is_in(self.format.current) && self.falls_behind().is_some() {
-            // The leader would not say which leases the missing entries affect.
-            return self.keepalives.hold_back(now);
-        }
 
         let view = read_lock(&self.view);
         let applied = view.machine.applied_index();
@@ -212,9 +208,7 @@ impl Replica {
             && (lacks_grants || self.leases.times.is_estimate());
         mutant!(LaggingVoterLacksAges, let wants_ages = wants_ages && self.caught_up);
 
-        let state = if !Feature::KeepaliveEntries.is_in(self.format.current) {
-            SenderState::Unreported
-        } else if wants_ages {
+        let state = if wants_ages {
             SenderState::WantsAges(applied)
         } else {
             SenderState::Applied(applied)
@@ -297,8 +291,7 @@ impl Replica {
     pub(super) fn receive_keepalive_response(&mut self, now: Instant, response: &KeepaliveAnswer) {
         let shared = self.shared_view();
         let view = read_lock(&shared);
-        let is_known = |lease| view.machine.lease(lease).is_some();
-        let Some(result) = self.keepalives.handle_response(response, is_known) else { return };
+        let Some(result) = self.keepalives.handle_response(response) else { return };
         self.revoke_run_out(&view, result.fell_behind.into_iter());
         drop(view);
         self.leases.latency.record(result.sent, now);
@@ -356,13 +349,10 @@ impl Replica {
     }
 
     /// Revokes those of `leases` that are lost, and on which nobody can rely any more, if they
-    /// would not expire in time. Before format 3, the host's keepalives cannot leave them out, and
-    /// would renew them forever. Since then, the leader may count from a renewal that waits for an
+    /// would not expire in time, because the leader may count from a renewal that waits for an
     /// entry.
     pub(super) fn revoke_run_out(&mut self, view: &View, leases: impl Iterator<Item = LeaseId>) {
-        let leases = leases.filter(|&it| {
-            !Feature::KeepaliveEntries.is_in(self.format.current) || self.keepalives.is_behind(it)
-        });
+        let leases = leases.filter(|&it| self.keepalives.is_behind(it));
         self.revoke_unused(view, leases.collect());
     }
 
@@ -371,10 +361,6 @@ impl Replica {
     /// although the holder has been told to stop.
     fn revoke_renewed_too_late(&mut self, view: &View, renewals: &[Renewal]) {
         mutant!(UnusableRenewalCounts, return);
-        // Before format 3, each lease was revoked when it ran out.
-        if !Feature::KeepaliveEntries.is_in(self.format.current) {
-            return;
-        }
 
         let mut renewed = BTreeSet::new();
         for renewal in renewals {
@@ -413,13 +399,7 @@ impl Replica {
 
     /// Removes the queue entry of a waiter that has disconnected.
     pub(super) fn withdraw(&mut self, queue: QueueName, token: Token, now: Instant) {
-        let operation = if Feature::Withdraw.is_in(self.format.current) {
-            Operation::Withdraw { queue, token }
-        } else {
-            // This keeps a lock that the waiter got meanwhile: it may know that from another node.
-            Operation::CancelWait { queue, token }
-        };
-        self.requests.submit_own(operation, now);
+        self.requests.submit_own(Operation::Withdraw { queue, token }, now);
     }
 
     /// Removes the waiters whose connections ended with an earlier boot of this node. The lock

@@ -927,9 +927,7 @@ impl LeaseModel {
     ) {
         let (now, lease) = (world.now(to), world.last().lease);
         let node = &mut *world.nodes[to];
-        let machine = &world.log[node.applied].machine;
-        let is_known = |lease| machine.lease(lease).is_some();
-        let Some(answered) = node.keepalives.handle_response(response, is_known) else { return };
+        let Some(answered) = node.keepalives.handle_response(response) else { return };
         if answered.has_ages {
             let before = node.renewed(lease);
             let covered =

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits, mutant};
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, limits, mutant};
 
 use crate::replica::{Promise, PromiseState, Replica, View};
 use crate::state::{Bind, Lease, LeaseKind, NewLease, Operation};
@@ -221,7 +221,7 @@ impl View {
             None if self.machine.candidates(node).next().is_some() => Span::ZERO,
             None => return None,
         };
-        Feature::RestartNotices.is_in(self.machine.format()).then(|| RestartNotice {
+        Some(RestartNotice {
             operation: Operation::GrantLease(NewLease {
                 ttl: limits::RESTART_TTL,
                 bind: Bind::Restart,

@@ -44,7 +44,7 @@ impl Stop {
     }
 
     fn run_and_record(self, announcements: &mut Vec<u64>) -> (StopReason, u64) {
-        let (mut cluster, node) = Cluster::upgraded();
+        let (mut cluster, node) = Cluster::with_leader();
         let ttl = self.ttl;
         let lease = cluster.grant(node, ttl, Bind::None);
 

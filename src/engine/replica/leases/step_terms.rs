@@ -3,7 +3,7 @@
 //! Only the request knows the length of its step. A lease says no more than that it covers all of
 //! its steps, because a candidate may choose a time to live that leaves nothing to spare.
 
-use quorumd_base::{Feature, Span, limits};
+use quorumd_base::{Span, limits};
 
 use super::promises::{on_slowest_clock, ttl_covering};
 
@@ -55,12 +55,6 @@ impl Step {
     /// Returns the shortest time to live that a candidate may choose.
     pub fn least_ttl(self) -> Span {
         ttl_covering(self.length).max(limits::CANDIDATE_TTL_MIN)
-    }
-
-    /// Returns what the cluster's format must have. An older member would take each lease for one
-    /// of the default length, and hand over during its step.
-    pub fn needed_feature(self) -> Option<Feature> {
-        self.chosen_ttl.map(|_| Feature::CandidateTtls)
     }
 
     /// Returns the time to live that a lease needs for the `rest` of earlier steps on this node's

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
 use super::ends::{End, GrantEnds};
 use super::promises::{on_own_clock, reliable_part};
@@ -98,9 +98,7 @@ impl StepRequest {
 
         // Nobody leads, and those ahead may not call again for minutes.
         if machine.may_skip_waiters(queue, token) {
-            // Before format 8, the state machine would shorten the time of a further lock too.
-            let is_shared = lease.keys.len() > 1;
-            return claim(if is_shared { candidacy.ttl.max(lease.ttl) } else { candidacy.ttl });
+            return claim(candidacy.ttl);
         }
 
         // An earlier renewal might cover the step, but would hide a forced takeover.
@@ -284,8 +282,7 @@ impl Steps {
         let is_claim_open = record.claimed == Some(candidate.lease.generation);
         mutant!(StepGrantedWhileShortening, let is_claim_open = false);
         let ttl = candidacy.ttl;
-        let is_too_long = Feature::Claims.is_in(machine.format())
-            && record.may_shorten(&candidate, request.step, now);
+        let is_too_long = record.may_shorten(&candidate, request.step, now);
         let new_ttl = (is_claim_open || is_too_long)
             .then(|| ttl.max(record.ttl_for_earlier(request.step, now)));
 

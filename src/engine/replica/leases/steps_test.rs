@@ -25,7 +25,7 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        let (cluster, leader) = Cluster::upgraded();
+        let (cluster, leader) = Cluster::with_leader();
         let node = cluster.node_other_than(leader);
         let steps = Steps::new(node, cluster.replicas[&node].status().boot);
         Self { cluster, node, steps, worker: None, ttl: None }

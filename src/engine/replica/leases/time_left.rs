@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Instant, LeaseId, NodeId, Span};
+use quorumd_base::{Instant, LeaseId, NodeId, Span};
 
 use crate::replica::requests::callers::Callers;
 use crate::replica::{Replica, Ticket};
@@ -33,13 +33,7 @@ impl Replica {
     pub(crate) fn request_lease_time(&mut self, ticket: Ticket, lease: LeaseId) {
         let context = self.next_context().get();
         self.lease_times.open.insert(context, (ticket, lease));
-        if Feature::LeaseTimeRequests.is_in(self.format.current) {
-            self.lease_times.unsent.push(context);
-        } else {
-            // The leader may not understand the question.
-            let full = self.view().machine.lease(lease).map(|lease| lease.ttl);
-            self.receive_lease_time(context, full);
-        }
+        self.lease_times.unsent.push(context);
     }
 
     pub(crate) fn route_lease_times(&mut self, now: Instant) {

@@ -26,11 +26,6 @@ impl Replica {
         self.node
     }
 
-    /// Returns the newest format that a peer can read, or zero if it has never connected.
-    pub fn format_of(&self, peer: NodeId) -> u32 {
-        self.known_peers().format_of(peer)
-    }
-
     /// Appends a configuration with the new addresses, if this node can do that now.
     pub(crate) fn change_addresses(&mut self, now: Instant, changes: Vec<AddressChange>) {
         if let Some(next) = with_addresses(self.raft.membership(), changes)

@@ -20,11 +20,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{ClusterId, Feature, Index, NodeId, Rng, WallMillis, mutant};
+use quorumd_base::{ClusterId, Index, NodeId, Rng, WallMillis, mutant};
 
 use crate::raft::{Member, Membership};
 use crate::state::EpochStart;
-use crate::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
+use crate::wire::{Claim, ClaimedState, FORMAT_MIN, Genesis, HelloAnswer, HelloRefusal};
 
 /// One member as listed in the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,12 +160,6 @@ impl Bootstrap {
             .collect()
     }
 
-    /// Returns a member whose program cannot wait for a backup, if the cluster has to.
-    pub fn unable_to_wait(&self) -> Option<&String> {
-        let older = self.formats.iter().find(|(_, format)| !Feature::AwaitsRestore.is_in(**format));
-        older.filter(|_| self.awaits_restore).map(|(name, _)| name)
-    }
-
     /// Returns the step before a round of queries. A cluster of one needs no response.
     pub fn begin(&mut self) -> BootstrapStep {
         self.step()
@@ -203,7 +197,7 @@ impl Bootstrap {
             self.forbid_founding();
             return BootstrapStep::Wait;
         }
-        if !self.seeds.contains_key(peer) {
+        if !self.seeds.contains_key(peer) || claim.format < FORMAT_MIN {
             return BootstrapStep::Wait;
         }
         self.known.insert(peer.to_owned(), claim.node);
@@ -227,7 +221,7 @@ impl Bootstrap {
 
     fn step(&mut self) -> BootstrapStep {
         let complete = self.seeds.keys().all(|name| self.known.contains_key(name));
-        if self.coordinator() != &self.name || !complete || self.unable_to_wait().is_some() {
+        if self.coordinator() != &self.name || !complete {
             return BootstrapStep::Wait;
         }
 
@@ -252,18 +246,13 @@ impl Bootstrap {
         let Some(rng) = &mut self.rng else { return BootstrapStep::Wait };
         let cluster = ClusterId(rng.next_u64() | 1);
         let EpochStart { epoch, revision } = EpochStart::draw(self.began, rng.next_u64());
-        let format = self.formats.values().copied().min().unwrap_or(1);
-        let epoch = Feature::UniqueEpochs.is_in(format).then_some(epoch);
-        let is_dated = self.dates_revisions && Feature::InitialRevision.is_in(format);
-        let revision = is_dated.then_some(revision);
-        let format = Feature::InitialFormat.is_in(format).then_some(format);
         BootstrapStep::Adopt(Genesis {
             cluster,
             membership,
             index: Index(0),
-            epoch,
-            format,
-            revision,
+            epoch: Some(epoch),
+            format: self.formats.values().copied().min(),
+            revision: self.dates_revisions.then_some(revision),
             awaits_restore: self.awaits_restore,
         })
     }
@@ -276,7 +265,7 @@ mod tests {
     use quorumd_base::{Boot, NodeId, Rng, WallMillis};
 
     use super::{Bootstrap, BootstrapStep, Seed};
-    use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal};
+    use crate::wire::{Claim, ClaimedState, FORMAT, FORMAT_MIN, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
         let seed =
@@ -290,7 +279,7 @@ mod tests {
 
     fn blank(node: u64) -> Claim {
         let state = ClaimedState::Blank { members_digest: Bootstrap::members_digest(&seeds()) };
-        Claim::new(NodeId(node), Boot(1), 1, state)
+        Claim::new(NodeId(node), Boot(1), FORMAT, state)
     }
 
     #[test]
@@ -352,56 +341,45 @@ mod tests {
     }
 
     #[test]
-    fn cluster_begins_in_the_newest_format_that_all_members_can_read() {
-        for format in [1, 2, 3] {
-            let new = |node| Claim { format: 3, ..blank(node) };
-            let mut first =
-                Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
+    fn cluster_begins_in_the_newest_format_that_all_members_can_read_but_in_no_old_one() {
+        let old = FORMAT_MIN - 1;
+        for (format, expected) in [(old, None), (FORMAT_MIN, Some(8)), (FORMAT, Some(FORMAT))] {
+            let mut first = start("b", 2);
             first.seen("a", &Claim { format, ..blank(1) });
-            first.seen("c", &new(3));
-            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
-                panic!("b has seen all members")
+            first.seen("c", &blank(3));
+            let found = match first.seen("d", &blank(4)) {
+                BootstrapStep::Adopt(genesis) => Some(genesis.first_state().format()),
+                _ => None,
             };
-            assert_eq!(genesis.epoch.is_some(), format >= 2);
-            assert_eq!(genesis.first_state().format(), format);
+            assert_eq!(found, expected, "a reads format {format}");
         }
     }
 
     #[test]
-    fn revisions_begin_at_the_clock_only_if_all_members_can_read_that() {
-        for (format, revision) in [(4, 1), (5, 100_000_000)] {
-            let new = |node| Claim { format: 5, ..blank(node) };
-            let began = WallMillis(1_767_225_700_000);
-            let mut first = Bootstrap::new("b".to_owned(), &new(2), seeds(), began, Rng::new(1));
-            first.date_revisions();
-            first.seen("a", &Claim { format, ..blank(1) });
-            first.seen("c", &new(3));
-            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
-                panic!("b has seen all members")
-            };
-            assert_eq!(genesis.first_state().revision().get(), revision);
-        }
+    fn revisions_can_begin_at_the_clock() {
+        let began = WallMillis(1_767_225_700_000);
+        let mut first = Bootstrap::new("b".to_owned(), &blank(2), seeds(), began, Rng::new(1));
+        first.date_revisions();
+        first.seen("a", &blank(1));
+        first.seen("c", &blank(3));
+        let BootstrapStep::Adopt(genesis) = first.seen("d", &blank(4)) else {
+            panic!("b has seen all members")
+        };
+        assert_eq!(genesis.first_state().revision().get(), 100_000_000);
     }
 
     #[test]
-    fn cluster_waits_for_a_backup_if_any_voter_asks_and_never_forms_without_the_wait() {
-        for (asking, format_of_d, waits) in [
-            (0, 7, Some(false)),
-            (2, 7, Some(true)),
-            (3, 7, Some(true)),
-            (2, 6, None),
-            (3, 6, None),
-        ] {
-            let new = |node| Claim { format: 7, awaits_restore: node == asking, ..blank(node) };
+    fn cluster_waits_for_a_backup_if_any_voter_asks() {
+        for (asking, waits) in [(0, false), (2, true), (3, true)] {
+            let new = |node| Claim { awaits_restore: node == asking, ..blank(node) };
             let mut first =
                 Bootstrap::new("b".to_owned(), &new(2), seeds(), WallMillis(0), Rng::new(1));
             first.seen("a", &new(1));
             first.seen("c", &new(3));
-            let found = match first.seen("d", &Claim { format: format_of_d, ..blank(4) }) {
-                BootstrapStep::Adopt(genesis) => Some(genesis.first_state().awaits_restore()),
-                _ => None,
+            let BootstrapStep::Adopt(genesis) = first.seen("d", &new(4)) else {
+                panic!("b has seen all members")
             };
-            assert_eq!(found, waits, "node {asking} asks, and d has format {format_of_d}");
+            assert_eq!(genesis.first_state().awaits_restore(), waits, "node {asking} asks");
         }
     }
 

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorumd_base::{Boot, ClusterId, Epoch, Feature, Index, NodeId, Term, WallMillis};
+use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Term, WallMillis};
 
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
 use crate::wire::{
-    Absence, Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass, Position,
+    Absence, Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    Position,
 };
 
 /// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
@@ -50,7 +51,7 @@ pub struct KnownPeers {
     /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
     /// unknown peer may be a new member.
     claimed_index: Index,
-    /// The format in which the members write. All nodes that connect must be able to read it.
+    /// The format that all nodes which connect must be able to read.
     format: u32,
 }
 
@@ -73,7 +74,7 @@ impl KnownPeers {
             claims: BTreeMap::new(),
             removed: VecDeque::new(),
             claimed_index: Index(0),
-            format: 1,
+            format: FORMAT_MIN,
         }
     }
 
@@ -92,7 +93,7 @@ impl KnownPeers {
 
         let known = membership.1.members().clone();
         // The state may name a newer one.
-        let format = genesis.first_state().format();
+        let format = genesis.first_state().format().max(FORMAT_MIN);
         let mut known_peers = Self {
             claim,
             genesis: Some(genesis),
@@ -153,13 +154,6 @@ impl KnownPeers {
             return HelloAnswer::Refused(HelloRefusal::Format);
         }
         let response = match (&hello.claim.state, &self.genesis) {
-            // An older program would overlook the wait, and bootstrap a cluster that serves.
-            (ClaimedState::Blank { .. }, None)
-                if self.claim.awaits_restore
-                    && !Feature::AwaitsRestore.is_in(hello.claim.format) =>
-            {
-                Err(HelloRefusal::Format)
-            }
             (ClaimedState::Blank { members_digest }, None) => {
                 return self.respond_to_blank_node(*members_digest);
             }
@@ -347,11 +341,6 @@ impl KnownPeers {
         }
     }
 
-    /// Makes this node claim a list of `voters`.
-    pub(crate) fn set_voter_list(&mut self) {
-        self.claim.has_voter_list = true;
-    }
-
     /// Returns true if the cluster has bootstrapped itself from a list of `voters`. One that
     /// `quorumd init` has made has dated numbers too, once it has lost all data.
     pub(crate) fn is_declared(&self) -> bool {
@@ -366,7 +355,7 @@ impl KnownPeers {
 
     /// Sets whether this node claims to serve applications.
     pub fn set_serves(&mut self, serves: bool) {
-        self.claim.serves = serves && Feature::Rivals.is_in(self.claim.format);
+        self.claim.serves = serves;
     }
 
     /// Tells the time on the wall clock, which the next claim may need.
@@ -378,7 +367,7 @@ impl KnownPeers {
 
     /// Sets the format in which the members write.
     pub(crate) fn set_format(&mut self, format: u32) {
-        self.format = format;
+        self.format = format.max(FORMAT_MIN);
     }
 
     /// Returns the newest format that all members can read; zero if one of them has not connected
@@ -386,14 +375,9 @@ impl KnownPeers {
     pub(crate) fn format_of_all(&self, members: &Membership) -> u32 {
         let readable = |node: &NodeId| match *node == self.claim.node {
             true => self.claim.format,
-            false => self.format_of(*node),
+            false => self.claims.get(node).map_or(0, |claim| claim.format),
         };
         members.members().keys().map(readable).min().unwrap_or(0)
-    }
-
-    /// Returns the newest format that a peer has claimed to read, or zero.
-    pub(crate) fn format_of(&self, peer: NodeId) -> u32 {
-        self.claims.get(&peer).map_or(0, |claim| claim.format)
     }
 
     /// Returns the latest claim of each peer that has connected since this node started.
@@ -478,7 +462,9 @@ mod tests {
 
     use super::{KnownPeers, REMOVED_MARKS_MAX};
     use crate::raft::{Member, Membership};
-    use crate::wire::{Claim, ClaimedState, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
+    use crate::wire::{
+        Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    };
 
     fn claim(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Claim {
         let state = ClaimedState::Member {
@@ -488,7 +474,7 @@ mod tests {
             last_index: Index(last.1),
             membership: Index(0),
         };
-        Claim::new(NodeId(node), Boot(boot), 1, state)
+        Claim::new(NodeId(node), Boot(boot), FORMAT_MIN, state)
     }
 
     fn known_peers() -> KnownPeers {
@@ -648,7 +634,7 @@ mod tests {
         let mut known_peers = known_peers();
         let blank = |name: &str, node| {
             let state = ClaimedState::Blank { members_digest: 5 };
-            let claim = Claim::new(NodeId(node), Boot(1), 1, state);
+            let claim = Claim::new(NodeId(node), Boot(1), FORMAT_MIN, state);
             Hello { name: name.to_owned(), ..hello(claim) }
         };
         let refused = HelloAnswer::Refused;

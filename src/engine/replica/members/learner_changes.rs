@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Index, Term};
+use quorumd_base::{Index, Term};
 
 use crate::raft::{Body, Entry, Message, Payload, ProgressState, Raft};
 use crate::replica::Replica;
@@ -40,9 +40,8 @@ impl Replica {
     pub(crate) fn with_changes(&mut self, mut message: Message) -> PeerMessage {
         let is_replicating =
             |to| self.raft.progress(to).is_some_and(|it| it.state == ProgressState::Replicate);
-        let takes_changes = !self.raft.membership().is_voter(message.to)
-            && Feature::LearnerChanges.is_in(self.format.current)
-            && is_replicating(message.to);
+        let takes_changes =
+            !self.raft.membership().is_voter(message.to) && is_replicating(message.to);
 
         let mut changes = Vec::new();
         if takes_changes && let Body::AppendRequest { entries, .. } = &mut message.body {

@@ -7,9 +7,9 @@ use quorumd_base::{NodeId, Span};
 
 use crate::raft::Member;
 use crate::replica::tests::cluster::{Cluster, lease, put};
-use crate::replica::{Event, Options, Ticket};
+use crate::replica::{Event, Ticket};
 use crate::state::{Bind, Operation, Txn, TxnOperation};
-use crate::wire::{FORMAT, MembersAction, WantedMembers, encode_frame};
+use crate::wire::{MembersAction, WantedMembers, encode_frame};
 
 const TIMEOUT: Span = Span::from_secs(5);
 /// Longer than the pause between two rounds, and shorter than the delay of routine entries.
@@ -18,12 +18,11 @@ const ONE: NodeId = NodeId(4);
 const OTHER: NodeId = NodeId(5);
 
 /// Returns a cluster with the learners 4 to 100, of which `ONE` and `OTHER` run, and its leader.
-fn started(format: u32) -> (Cluster, NodeId) {
-    let mut cluster = Cluster::with(3, &Options { format, ..Options::default() });
+fn started() -> (Cluster, NodeId) {
+    let mut cluster = Cluster::new(3);
     cluster.checks_senders = true;
     let leader = cluster.elect();
     cluster.advance(Span::from_secs(2));
-    assert_eq!(cluster.replicas[&leader].status().format, format);
 
     set_learners(&mut cluster, leader, 4..=100);
     for learner in [ONE, OTHER] {
@@ -64,7 +63,7 @@ fn are_current(cluster: &Cluster, leader: NodeId) -> [bool; 2] {
 
 #[test]
 fn the_entries_of_a_join_reach_the_other_learners_together() {
-    let (mut cluster, leader) = started(FORMAT);
+    let (mut cluster, leader) = started();
     let before = cluster.replicas[&ONE].raft().last_index();
     write_record(&mut cluster, leader, "_joins/n101");
     set_learners(&mut cluster, leader, 4..=101);
@@ -78,7 +77,7 @@ fn the_entries_of_a_join_reach_the_other_learners_together() {
 
 #[test]
 fn other_entries_do_not_wait() {
-    let (mut cluster, leader) = started(FORMAT);
+    let (mut cluster, leader) = started();
     for key in ["app/config", "_paused/web", "_ca/rotation"] {
         write_record(&mut cluster, leader, "_joins/n101");
         write_record(&mut cluster, leader, key);
@@ -106,7 +105,7 @@ fn a_learner_whose_caller_waits_gets_routine_entries_at_once() {
         },
     ];
     for (number, request) in requests.into_iter().enumerate() {
-        let (mut cluster, leader) = started(FORMAT);
+        let (mut cluster, leader) = started();
         // The leader accepts the first request of a node only if that knows the current members.
         set_learners(&mut cluster, leader, 4..=101);
         write_record(&mut cluster, leader, "_joins/n101");
@@ -118,9 +117,9 @@ fn a_learner_whose_caller_waits_gets_routine_entries_at_once() {
     }
 }
 
-/// Returns true if a learner gets new configurations over a link that loses large messages.
-fn follows_changes_in_small_messages(format: u32) -> bool {
-    let (mut cluster, leader) = started(format);
+#[test]
+fn a_learner_gets_only_the_difference_between_two_configurations() {
+    let (mut cluster, leader) = started();
     cluster.lose = |message| {
         message.raft().is_some_and(|it| it.to == ONE) && encode_frame(message).len() > 200
     };
@@ -130,13 +129,7 @@ fn follows_changes_in_small_messages(format: u32) -> bool {
 
     let members = |node| cluster.replicas[&node].raft().membership();
     assert_eq!(members(OTHER), members(leader));
-    members(ONE) == members(leader)
-}
-
-#[test]
-fn a_learner_gets_only_the_difference_between_two_configurations() {
-    assert!(follows_changes_in_small_messages(FORMAT));
-    assert!(!follows_changes_in_small_messages(4), "format 4 has no such message");
+    assert_eq!(members(ONE), members(leader), "its link loses large messages");
 }
 
 /// The log of a new member begins with the configuration of its genesis, which is a later one.

@@ -6,12 +6,19 @@
 //! write in the format that the replicated state names. Each member says in its hello what it can
 //! read, and the leader raises the format when all members can read the next one. So nothing new is
 //! written before, and until then every upgrade can be undone.
+//!
+//! Formats below [`FORMAT_MIN`] are only replayed. While its state has one, a member sends and
+//! appends no request, and begins no read and no renewal. A leader appends the raise to
+//! `FORMAT_MIN` instead. That needs only a quorum, because no node that cannot read this format is
+//! let in. Converting the state at the start would be wrong: a node cannot know whether the end of
+//! its log is committed, so the members would convert at different indexes.
 
-use quorumd_base::{Feature, Index, Instant, is_reserved, limits, log};
+use quorumd_base::{Index, Instant, log, mutant};
 
-use crate::raft::Progress;
-use crate::replica::{Action, Replica};
-use crate::state::{Compare, CompareField, Operation, Txn, TxnOperation};
+use crate::raft::{Progress, Urgency};
+use crate::replica::{Action, Now, Replica, ReplicaStatus, View};
+use crate::state::Operation;
+use crate::wire::{FORMAT_MIN, stamp_command};
 
 /// The format in which the members write.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,39 +29,27 @@ pub(crate) struct Format {
     pub(crate) proposed: u32,
 }
 
-/// Returns true if a member that knows only format 1 could not read what a caller requests, or
-/// would take one of its keys for reserved.
-pub(crate) fn exceeds_format_1(operation: &Operation) -> bool {
-    match operation {
-        Operation::GrantChosenLease { .. } => true,
-        Operation::GrantLease(lease) => lease.ttl > limits::TTL_MAX,
-        Operation::Put { key, value, .. } => record_exceeds(key, value),
-        Operation::RestoreKeys { records, .. } => {
-            records.iter().any(|it| record_exceeds(&it.key, &it.value))
-        }
-        Operation::Txn(txn) => txn_exceeds(txn),
-        _ => false,
+impl View {
+    /// Returns true if the state has a format that is only replayed.
+    pub fn has_old_format(&self) -> bool {
+        self.machine.format() < FORMAT_MIN
     }
 }
 
-fn record_exceeds(key: &[u8], value: &[u8]) -> bool {
-    value.len() > limits::VALUE_BYTES_MAX || (key.starts_with(b"_") && !is_reserved(key))
-}
-
-fn txn_exceeds(txn: &Txn) -> bool {
-    let is_long = |compare: &Compare| match &compare.field {
-        CompareField::Value(value) => value.len() > limits::VALUE_BYTES_MAX,
-        _ => false,
-    };
-    txn.compares.iter().any(is_long)
-        || txn.then.iter().chain(&txn.or_else).any(|operation| match operation {
-            TxnOperation::Delete(_) | TxnOperation::Get(_) => false,
-            TxnOperation::Put { key, value, .. } => record_exceeds(key, value),
-            TxnOperation::Txn(txn) => txn_exceeds(txn),
-        })
+impl ReplicaStatus {
+    /// Returns true if the state had a format that is only replayed.
+    pub fn has_old_format(&self) -> bool {
+        self.format < FORMAT_MIN
+    }
 }
 
 impl Replica {
+    /// Returns true if the state has a format in which members serve. It never loses that again.
+    pub(crate) fn may_serve(&self) -> bool {
+        mutant!(OldFormatServes, return true);
+        self.format.current >= FORMAT_MIN
+    }
+
     /// Notices a change of the format. Returns false if the process must stop, because it cannot
     /// read what the others write.
     pub(crate) fn follow_format(&mut self, current: u32) -> bool {
@@ -66,9 +61,6 @@ impl Replica {
         }
         self.format.current = current;
         self.known_peers().set_format(current);
-        if self.options.has_voter_list && Feature::HistoryChecks.is_in(current) {
-            self.known_peers().set_voter_list();
-        }
         self.published.status = true;
         let known = self.options.format;
         if current > known {
@@ -81,10 +73,25 @@ impl Replica {
         current <= known
     }
 
+    /// Raises a format that is only replayed, if this node leads. The entry is no pending request:
+    /// no limit may refuse it, and each leader appends its own.
+    pub(crate) fn leave_old_format(&mut self, now: Now) {
+        // Entries of earlier terms may raise the format already.
+        let is_old = self.format.current.max(self.format.proposed) < FORMAT_MIN;
+        if !(is_old && self.leadership.leads && self.has_applied_own_term()) {
+            return;
+        }
+        let raise = Operation::RaiseFormat { term: self.raft.term(), format: FORMAT_MIN };
+        let entry = stamp_command(self.next_stamp(now), &self.requests.encode_once(raise));
+        if self.raft.propose_with(now.instant, vec![entry], Urgency::Urgent).is_ok() {
+            self.format.proposed = FORMAT_MIN;
+        }
+    }
+
     /// Raises the format if this node leads and all members can read a newer one.
     pub(crate) fn raise_format(&mut self, now: Instant) {
         let last = self.format.current.max(self.format.proposed);
-        if last == 0 || last >= self.options.format {
+        if last >= self.options.format {
             return;
         }
         let readable = self.known_peers().format_of_all(self.raft.membership());

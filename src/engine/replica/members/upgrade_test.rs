@@ -1,13 +1,15 @@
-//! Tests when the members begin to write in a new format.
+//! Tests when the members begin to write in a new format, and how they leave an old one.
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{LeaseId, NodeId, Span, limits};
+use quorumd_base::{Index, NodeId, Span};
+use quorumd_testkit::caught_by;
 
-use crate::replica::tests::cluster::{Cluster, lease, put};
+use crate::raft::{Body, Payload};
+use crate::replica::tests::cluster::{Cluster, hello, lease, put};
 use crate::replica::{Event, Options, Ticket};
-use crate::state::{Bind, Operation, Outcome, Txn, TxnOperation};
-use crate::wire::{HelloAnswer, HelloRefusal};
+use crate::state::{Bind, Operation, Outcome};
+use crate::wire::{Claim, FORMAT, FORMAT_MIN, HelloAnswer, HelloRefusal, decode_stamped};
 
 const TIMEOUT: Span = Span::from_secs(5);
 
@@ -20,7 +22,7 @@ fn formats(cluster: &Cluster) -> BTreeMap<NodeId, u32> {
 
 #[test]
 fn the_format_rises_when_the_last_member_can_read_the_next_one() {
-    let mut cluster = Cluster::with(3, &Options { format: 2, ..Options::default() });
+    let mut cluster = Cluster::begun_in(FORMAT_MIN, 3, &Options::default());
     let leader = cluster.elect();
     let known_peers = cluster.replicas[&leader].shared_known_peers();
     let others: Vec<NodeId> = cluster.replicas.keys().copied().filter(|&it| it != leader).collect();
@@ -30,8 +32,8 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
         claims.push(known_peers.lock().expect("no test panics with it").claim());
     }
     // One member has not connected to this leader yet. Then it is still the old version.
-    let old = crate::wire::Claim { format: 1, ..claims[1].clone() };
-    for (claim, format) in [(&claims[0], 1), (&old, 1), (&claims[1], 2)] {
+    let old = Claim { format: FORMAT_MIN, ..claims[1].clone() };
+    for (claim, format) in [(&claims[0], FORMAT_MIN), (&old, FORMAT_MIN), (&claims[1], FORMAT)] {
         known_peers.lock().expect("no test panics with it").mark_claim(claim);
         let ticket = cluster.submit(others[0], put("k", "1"), TIMEOUT);
         cluster.advance(Span::from_secs(1));
@@ -39,7 +41,7 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
         assert!(formats(&cluster).values().all(|&it| it == format), "{:?}", formats(&cluster));
     }
     // From now on, a node of the old version is refused.
-    let hello = crate::replica::tests::cluster::hello(&format!("n{}", others[1]), old);
+    let hello = hello(&format!("n{}", others[1]), old);
     let response = known_peers.lock().expect("no test panics with it").answer_hello(&hello);
     assert_eq!(response, HelloAnswer::Refused(HelloRefusal::Format));
 }
@@ -50,34 +52,8 @@ fn run(cluster: &mut Cluster, node: NodeId, operation: Operation) -> Option<Outc
     cluster.answer(node, ticket).expect("the request is answered").clone().ok()
 }
 
-fn raise(cluster: &mut Cluster, leader: NodeId) {
-    let term = cluster.replicas[&leader].raft().term();
-    run(cluster, leader, Operation::RaiseFormat { term, format: 2 });
-}
-
 #[test]
-fn what_exceeds_format_1_waits_for_the_upgrade() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    let long = "v".repeat(limits::VALUE_BYTES_MAX + 1);
-    let or_else =
-        vec![TxnOperation::Put { key: "k".into(), value: long.clone().into(), lease: None }];
-    let operations = [
-        put("k", &long),
-        put("__k", ""),
-        Operation::Txn(Txn { or_else, ..Txn::default() }),
-        Operation::GrantLease(lease(limits::STORED_TTL_MAX, Bind::None)),
-        Operation::GrantChosenLease { id: LeaseId(7), lease: lease(TIMEOUT, Bind::None) },
-    ];
-    for is_upgraded in [false, true] {
-        let applied = operations.clone().map(|it| run(&mut cluster, leader, it).is_some());
-        assert_eq!(applied, [is_upgraded; 5]);
-        raise(&mut cluster, leader);
-    }
-}
-
-#[test]
-fn the_leader_is_asked_for_the_time_of_a_lease_from_format_2_on() {
+fn the_leader_is_asked_for_the_time_of_a_lease() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let node = cluster.node_other_than(leader);
@@ -97,9 +73,7 @@ fn the_leader_is_asked_for_the_time_of_a_lease_from_format_2_on() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!([node, node].map(|node| ask(&mut cluster, node)), [60, 60]);
-    raise(&mut cluster, leader);
-    assert_eq!([node, leader].map(|node| ask(&mut cluster, node)), [50, 45]);
+    assert_eq!([node, leader].map(|node| ask(&mut cluster, node)), [60, 55]);
     cluster.keepalive(leader, lease, TIMEOUT);
     cluster.settle();
     assert_eq!(ask(&mut cluster, node), 60);
@@ -110,11 +84,97 @@ fn the_leader_is_asked_for_the_time_of_a_lease_from_format_2_on() {
 /// A node that did not stop would misread the entries after this one.
 #[test]
 fn a_node_that_cannot_read_the_format_stops() {
-    let mut cluster = Cluster::with(3, &Options { format: 1, ..Options::default() });
+    let mut cluster = Cluster::with(3, &Options { format: FORMAT_MIN, ..Options::default() });
     let leader = cluster.elect();
     let term = cluster.replicas[&leader].raft().term();
-    cluster.submit(leader, Operation::RaiseFormat { term, format: 2 }, TIMEOUT);
+    cluster.submit(leader, Operation::RaiseFormat { term, format: FORMAT }, TIMEOUT);
     cluster.expects_fatal = true;
     cluster.settle();
     assert!(cluster.fatal[&leader].contains("install the version of the other members"));
+}
+
+const OLD: u32 = 3;
+const DEAD: NodeId = NodeId(3);
+
+/// Returns the commands in the log of a node.
+fn operations(cluster: &Cluster, node: NodeId) -> Vec<Operation> {
+    let raft = cluster.replicas[&node].raft();
+    let entries = (1..=raft.last_index().get()).filter_map(|index| raft.entry(Index(index)));
+    let commands = entries.filter_map(|entry| match &entry.payload {
+        Payload::Command(bytes) => Some(decode_stamped(bytes).unwrap().1.operation),
+        _ => None,
+    });
+    commands.collect()
+}
+
+#[test]
+fn a_quorum_leaves_an_old_format_before_it_serves() {
+    let mut cluster = Cluster::begun_in(OLD, 3, &Options::default());
+    cluster.isolate(DEAD);
+    let nodes = [NodeId(1), NodeId(2)];
+    let writes = nodes.map(|node| (node, cluster.submit(node, put("k", "v"), TIMEOUT)));
+    let leader = cluster.elect();
+
+    for (node, ticket) in writes {
+        assert!(matches!(cluster.answer(node, ticket), Some(Ok(_))));
+    }
+    let term = cluster.replicas[&leader].raft().term();
+    let first = Operation::RaiseFormat { term, format: FORMAT_MIN };
+    assert_eq!(operations(&cluster, leader)[0], first);
+    assert_eq!(Vec::from_iter(formats(&cluster).into_values()), [FORMAT_MIN, FORMAT_MIN, OLD]);
+}
+
+caught_by!(OldFormatServes, a_quorum_leaves_an_old_format_before_it_serves());
+
+#[test]
+fn a_member_that_returns_with_an_old_format_serves_once_it_has_caught_up() {
+    let mut cluster = Cluster::begun_in(OLD, 3, &Options::default());
+    cluster.checks_senders = true;
+    cluster.isolate(DEAD);
+    let leader = cluster.elect();
+    run(&mut cluster, leader, put("early", "v"));
+
+    let tickets = [cluster.submit(DEAD, put("late", "v"), TIMEOUT), cluster.read(DEAD, TIMEOUT)];
+    cluster.heal();
+    cluster.advance(Span::from_secs(3));
+    assert!(tickets.iter().all(|&it| matches!(cluster.answer(DEAD, it), Some(Ok(_)))));
+    assert!(cluster.value(DEAD, "early").is_some() && cluster.replicas[&DEAD].status().ready);
+    assert!(formats(&cluster).values().all(|&it| it == FORMAT), "{:?}", formats(&cluster));
+}
+
+#[test]
+fn nothing_is_served_until_the_raise_is_committed_and_the_next_leader_repeats_it() {
+    let mut cluster = Cluster::begun_in(OLD, 3, &Options::default());
+    cluster.lose = |message| {
+        let Some(Body::AppendRequest { entries, .. }) = message.raft().map(|it| &it.body) else {
+            return false;
+        };
+        entries.iter().any(|entry| matches!(entry.payload, Payload::Command(_)))
+    };
+    let leader = cluster.elect();
+    let reads = [1, 2, 3].map(NodeId).map(|node| (node, cluster.read(node, TIMEOUT)));
+    cluster.advance(TIMEOUT);
+    for (node, ticket) in reads {
+        assert!(matches!(cluster.answer(node, ticket), Some(Err(_))), "{node} has read");
+        assert!(!cluster.replicas[&node].status().ready);
+    }
+
+    cluster.isolate(leader);
+    cluster.lose = |_| false;
+    let next = cluster.elect();
+    assert!(run(&mut cluster, next, put("k", "v")).is_some());
+    assert_eq!(formats(&cluster)[&next], FORMAT_MIN);
+}
+
+#[test]
+fn a_peer_that_reads_only_old_formats_is_refused_although_the_state_has_one() {
+    let cluster = Cluster::begun_in(OLD, 3, &Options::default());
+    let known_peers = |node| cluster.replicas[&NodeId(node)].shared_known_peers();
+    let claim = known_peers(2).lock().unwrap().claim();
+    let respond = |format| {
+        let hello = hello("n2", Claim { format, ..claim.clone() });
+        known_peers(1).lock().unwrap().answer_hello(&hello)
+    };
+    assert_eq!(respond(FORMAT_MIN - 1), HelloAnswer::Refused(HelloRefusal::Format));
+    assert!(matches!(respond(FORMAT_MIN), HelloAnswer::Accepted { .. }));
 }

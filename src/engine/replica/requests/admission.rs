@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd_base::{
-    Feature, Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis, mutant,
+    Instant, LeaseId, NodeId, Priority, ReadContext, RequestId, WallMillis, mutant,
 };
 
 use super::attachments::Attachments;
@@ -21,7 +21,6 @@ use crate::raft::Urgency;
 use crate::replica::Now;
 use crate::replica::log_clock::LogClock;
 use crate::replica::members::routine::urgency;
-use crate::replica::members::upgrade::exceeds_format_1;
 use crate::state::{Command, Operation, RevisionEvents, StateMachine};
 use crate::wire::{ForwardRefusal, ForwardedCommand, KeepaliveRequest, decode_command};
 
@@ -116,12 +115,7 @@ impl Admission {
             Verdict::Ignored => return Ok(()),
         }
 
-        // A rolling upgrade announces restarts before the format can carry their priority.
-        let priority = match &command.operation {
-            Operation::GrantLease(lease) if lease.bind.is_of_daemon() => Priority::System,
-            _ => forwarded.priority,
-        };
-        let demand = self.check(origin, &command, priority, machine, pressure)?;
+        let demand = self.check(origin, &command, forwarded.priority, machine, pressure)?;
 
         let request = command.request;
         let accepted = Accepted {
@@ -177,20 +171,6 @@ impl Admission {
         machine: &StateMachine,
         pressure: Pressure,
     ) -> Result<Demand, ForwardRefusal> {
-        // Every member must be able to apply the entry, so the cluster's format must allow it.
-        if !Feature::EtcdLimits.is_in(machine.format()) && exceeds_format_1(&command.operation) {
-            return Err(ForwardRefusal::Malformed);
-        }
-        let needed = [
-            command.operation.needed_feature(),
-            command.agent.map(|_| Feature::Agents),
-            command.fence.as_ref().map(|_| Feature::Fences),
-            command.operation.has_owner().then_some(Feature::Owners),
-        ];
-        if needed.into_iter().flatten().any(|it| !it.is_in(machine.format())) {
-            return Err(ForwardRefusal::Malformed);
-        }
-
         if pressure.disk_full {
             return Err(ForwardRefusal::DiskFull);
         }
@@ -272,9 +252,7 @@ impl Admission {
     pub(crate) fn put_new_epoch_first(&mut self) -> bool {
         let starts_epoch = |accepted: &Accepted| {
             let command = decode_command(&accepted.command);
-            command.is_ok_and(|it| {
-                matches!(it.operation, Operation::Jump { .. } | Operation::StartEpoch { .. })
-            })
+            command.is_ok_and(|it| matches!(it.operation, Operation::Jump { .. }))
         };
         let found = self.accepted.iter().position(starts_epoch);
         found.inspect(|&position| self.accepted[..=position].rotate_right(1)).is_some()

@@ -10,7 +10,7 @@ use crate::state::{
     Acquire, Bind, Condition, Holder, Mode, Operation, Outcome, QueueKind, QueueName, Selection,
     StateMachine, WaitPolicy,
 };
-use crate::wire::{FORMAT, ForwardRefusal};
+use crate::wire::{FORMAT, FORMAT_MIN, ForwardRefusal};
 
 const TTL: Span = Span::from_secs(600);
 const QUOTA: usize = 100_000;
@@ -73,7 +73,7 @@ fn a_burst_stops_at_the_limit_of_its_priority() {
     assert!(small_values.iter().all(|&count| count > 1_000), "{small_values:?}");
 }
 
-/// Two members with a small quota, which start in format 3.
+/// Two members with a small quota, which start in the oldest format that is served in.
 struct Pair {
     cluster: Cluster,
     leader: NodeId,
@@ -83,11 +83,9 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         let options = Options { store_bytes_max: QUOTA as u64, ..Options::default() };
-        let mut cluster = Cluster::with(2, &options);
+        let mut cluster = Cluster::begun_in(FORMAT_MIN, 2, &options);
         let leader = cluster.elect();
-        let mut pair = Self { follower: cluster.node_other_than(leader), leader, cluster };
-        pair.raise_format(3);
-        pair
+        Self { follower: cluster.node_other_than(leader), leader, cluster }
     }
 
     fn raise_format(&mut self, format: u32) {
@@ -122,7 +120,7 @@ fn a_full_store_refuses_only_data_and_raises_its_format() {
         assert_eq!(pair.run(System, operation), Err(RequestError::QuotaExceeded));
     }
 
-    // Released supervisors claim no priority.
+    // Coordination keys have room of their own.
     for key in [
         "quorumd-reboot",
         "quorumd-reset",
@@ -162,7 +160,7 @@ fn history_yields_to_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn a_full_queue_admits_its_holder_and_from_format_4_on_a_forwarded_supervisor() {
+fn a_full_queue_admits_its_holder_and_a_forwarded_supervisor() {
     let mut pair = Pair::new();
     let Ok(Outcome::Acquired { lease, .. }) = pair.run(Application, campaign(0)) else {
         panic!("the election is free");
@@ -177,9 +175,6 @@ fn a_full_queue_admits_its_holder_and_from_format_4_on_a_forwarded_supervisor() 
     let found = pair.run(Application, campaign_as(Holder::Existing(lease), 0));
     assert!(matches!(found, Ok(Outcome::Acquired { ahead: 0, .. })), "{found:?}");
     let full = Err(RequestError::Unavailable(UnavailableReason::Queue));
-    assert_eq!(pair.run(System, campaign(0)), full, "a released leader cannot read a priority");
-
-    pair.raise_format(FORMAT);
     assert_eq!(pair.run(Application, campaign(0)), full);
     let queued = pair.run(Supervisor, campaign(0));
     assert!(matches!(queued, Ok(Outcome::Acquired { ahead: 10_000, .. })), "{queued:?}");

@@ -220,26 +220,35 @@ impl PendingRequests {
         RequestId { node: self.node, boot: self.boot, sequence: self.next }
     }
 
+    /// Returns a command of the node itself, for a leader that appends it and never repeats it.
+    pub(super) fn encode_once(&mut self, operation: Operation) -> Bytes {
+        self.encode_next(operation, Submitter::default())
+    }
+
+    /// Gives the next number to a command.
+    fn encode_next(&mut self, operation: Operation, submitter: Submitter) -> Bytes {
+        let Submitter { idempotency, uid, agent, fence } = submitter;
+        let (request, floor) = (self.next_id(), self.floor());
+        self.next = self.next.next();
+        encode_command(&Command { request, floor, idempotency, agent, fence, uid, operation })
+    }
+
     fn add(
         &mut self,
         operation: Operation,
-        Submitter { idempotency, uid, agent, fence }: Submitter,
+        submitter: Submitter,
         priority: Priority,
         now: Instant,
         ticket: Option<Ticket>,
     ) -> Sequence {
         let sequence = self.next;
-        self.next = self.next.next();
         if ticket.is_none() && is_batch(&operation) {
             self.pending_batches.insert(sequence);
         }
 
-        let request = RequestId { node: self.node, boot: self.boot, sequence };
-        let floor = self.pending.first_key_value().map_or(sequence, |(&first, _)| first);
-        let command = Command { request, floor, idempotency, agent, fence, uid, operation };
         let pending = Pending {
             ticket,
-            command: encode_command(&command),
+            command: self.encode_next(operation, submitter),
             priority,
             received: now,
             attempts: 0,

@@ -6,22 +6,12 @@
 //! still know every earlier entry of this request when the new entry is applied. Otherwise the
 //! leader refuses the request as if it did not lead, and the node tries again.
 
-use quorumd_base::{Feature, Index, NodeId};
+use quorumd_base::{Index, NodeId};
 
 use crate::replica::Replica;
 use crate::wire::ForwardRefusal;
 
 impl Replica {
-    /// Returns the applied index that this node sends with its requests.
-    pub(crate) fn forwarded_index(&self) -> Index {
-        let machine = &self.view().machine;
-        if Feature::ForgetRemovedNodes.is_in(machine.format()) {
-            machine.applied_index()
-        } else {
-            Index(0)
-        }
-    }
-
     /// Returns true if the state would detect a duplicate among the requests of a node that has
     /// applied the log up to `applied`, if they were appended now.
     pub(crate) fn detects_duplicates(&self, node: NodeId, applied: Index) -> bool {

@@ -11,8 +11,8 @@ use crate::wire::{ForwardedCommand, MembersAction, PeerMessage, WantedMembers, e
 const SECOND: Span = Span::from_secs(1);
 const TIMEOUT: Span = Span::from_secs(60);
 
-/// A cluster in format 3, with a node whose write was applied by all others. The node is
-/// partitioned, and still waits for the outcome.
+/// A cluster with a node whose write was applied by all others. The node is partitioned, and still
+/// waits for the outcome.
 struct Scene {
     cluster: Cluster,
     leader: NodeId,
@@ -27,7 +27,6 @@ impl Scene {
         let mut cluster = Cluster::with(4, options);
         cluster.checks_senders = true;
         let leader = cluster.elect();
-        assert_eq!(cluster.replicas[&leader].status().format, crate::wire::FORMAT);
         let node = cluster.node_other_than(leader);
         let applied = cluster.replicas[&node].status().applied;
         cluster.cut.insert((leader, node));

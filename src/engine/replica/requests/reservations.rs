@@ -256,7 +256,7 @@ fn needed_permissions(
             }
             permissions
         }
-        // A daemon ends only its own leases by itself. `apply` checks that from format 3 on.
+        // A daemon ends only its own leases by itself. `apply` checks that too.
         Operation::RevokeLeases { leases, by: None } => {
             let all = leases.iter().filter_map(|&lease| machine.lease(lease));
             all.filter(|lease| lease.node != origin.node).map(|_| Permission::Never).collect()

@@ -11,7 +11,7 @@ const TTL: Span = Span::from_secs(10);
 
 #[test]
 fn a_node_ends_its_own_lease_although_a_leader_has_forbidden_that() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let node = cluster.node_other_than(leader);
     let lease = cluster.grant(node, TTL, Bind::Connection);
     let exists = |it: &Cluster| it.replicas[&leader].view().machine.lease(lease).is_some();
@@ -34,7 +34,7 @@ fn a_node_ends_its_own_lease_although_a_leader_has_forbidden_that() {
 
 #[test]
 fn a_node_gives_up_ending_the_lease_of_another_node() {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let node = cluster.node_other_than(leader);
     let lease = cluster.grant(leader, TTL, Bind::Connection);
 

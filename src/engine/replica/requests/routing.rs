@@ -1,10 +1,7 @@
 //! Sends requests and reads to the leader. If this node leads, it appends the requests
 //! to its own log. Without a leader they wait.
 
-use quorumd_base::{
-    Feature, Index, Instant, NodeId, Priority, Sequence, Span, WallMillis, limits, mutant,
-    read_lock,
-};
+use quorumd_base::{Index, Instant, NodeId, Sequence, Span, WallMillis, limits, mutant, read_lock};
 
 use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
@@ -14,7 +11,7 @@ use crate::replica::history::epoch::NewEpoch;
 use crate::replica::log_clock::stamp;
 use crate::replica::retention::Retention;
 use crate::replica::{Action, Now, Replica, RequestError, Ticket};
-use crate::state::{Operation, Outcome, StateMachine};
+use crate::state::{Operation, Outcome, Stamp, StateMachine};
 use crate::wire::{ForwardRefusal, ForwardedCommand, PeerMessage, decode_stamp, stamp_command};
 
 /// How long nothing is forwarded to a node that replied that it does not lead, unless the leader
@@ -148,6 +145,7 @@ impl Replica {
 
     /// Sends the queued requests to the leader, or appends them if this node leads.
     pub(crate) fn route_requests(&mut self, now: Now) {
+        let applied = self.view().machine.applied_index();
         if self.leadership.leads {
             if self.raft.transferring().is_some() {
                 // The requests wait until another node leads, or until the leadership transfer
@@ -163,7 +161,7 @@ impl Replica {
                 commands.extend(self.requests.take_queued(usize::MAX, now.instant));
             }
             let node = self.node;
-            self.receive_forwarded(node, &commands, self.forwarded_index());
+            self.receive_forwarded(node, &commands, applied);
             self.append_accepted(now);
             return;
         }
@@ -174,20 +172,14 @@ impl Replica {
             return;
         }
         while self.requests.has_queued() {
-            let mut commands = self.requests.take_queued(limits::APPEND_BYTES_MAX, now.instant);
+            let commands = self.requests.take_queued(limits::APPEND_BYTES_MAX, now.instant);
             if commands.is_empty() {
                 break;
-            }
-            // A leader of an older version may not understand priorities.
-            if !Feature::Priorities.is_in(self.format.current) {
-                for command in &mut commands {
-                    command.priority = Priority::Application;
-                }
             }
 
             // The leader responds only to refuse. This node learns the outcome when it applies the
             // entry (`complete_own_request` in `apply.rs`).
-            self.send(leader, PeerMessage::Forward { commands, applied: self.forwarded_index() });
+            self.send(leader, PeerMessage::Forward { commands, applied });
         }
     }
 
@@ -204,7 +196,7 @@ impl Replica {
         self.return_outdated_requests();
 
         // A leader uses `NotLeader` too, for "not yet": this refusal makes the sender retry.
-        if !self.leadership.leads || !self.detects_duplicates(from, applied) {
+        if !self.leadership.leads || !self.may_serve() || !self.detects_duplicates(from, applied) {
             self.raft.expedite(from, self.raft.membership_index());
             let attempts = commands.iter().map(|it| (it.sequence, it.attempt)).collect();
             self.refuse(from, attempts, ForwardRefusal::NotLeader);
@@ -285,12 +277,7 @@ impl Replica {
             return;
         }
 
-        // The time is part of the entry, so that all replicas apply the entry with the same time.
-        let log_time = {
-            let view = read_lock(&self.view);
-            self.admission.log_time(newest_stamp(&self.raft, &view.machine), now)
-        };
-        let stamp = stamp(log_time, now.wall, self.format.current);
+        let stamp = self.next_stamp(now);
         let stamped =
             self.admission.accepted().iter().map(|it| stamp_command(stamp, &it.command)).collect();
 
@@ -319,6 +306,13 @@ impl Replica {
                 self.refuse_accepted(reason);
             }
         }
+    }
+
+    /// Returns the time for the entries that this leader appends next. It is part of each entry, so
+    /// that all replicas apply the entry with the same time.
+    pub(crate) fn next_stamp(&mut self, now: Now) -> Stamp {
+        let newest = newest_stamp(&self.raft, &self.view().machine);
+        stamp(self.admission.log_time(newest, now), now.wall)
     }
 
     /// Tells the node `to` that these attempts, each a request number and an attempt number, were

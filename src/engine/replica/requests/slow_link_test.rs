@@ -13,7 +13,7 @@ const TICKET: Ticket = Ticket(1_000);
 
 /// Returns a cluster, one of its followers, and a lease of that follower.
 fn follower_with_lease() -> (Cluster, NodeId, LeaseId) {
-    let (mut cluster, leader) = Cluster::upgraded();
+    let (mut cluster, leader) = Cluster::with_leader();
     let node = cluster.node_other_than(leader);
     let ticket = cluster.submit(node, Operation::GrantLease(lease(TTL, Bind::None)), TIMEOUT);
     cluster.advance(Span::from_secs(1));

@@ -1,14 +1,14 @@
 //! Holds back a leader's snapshot until other voters have confirmed the leader's state.
 //!
-//! A snapshot copies a wrong state, and the copy then outvotes the members that are right. So from
-//! format 3 on, the leader compares digests first (`divergence.rs`). It offers a snapshot when a
-//! quorum has the leader's digest at the index of the snapshot or at a later one.
+//! A snapshot copies a wrong state, and the copy then outvotes the members that are right. So the
+//! leader compares digests first (`divergence.rs`). It offers a snapshot when a quorum has the
+//! leader's digest at the index of the snapshot or at a later one.
 //!
 //! No such quorum exists if the cluster needs the receiver for its majority, as when one of three
 //! voters is dead. So a voter also gets an unconfirmed snapshot, but only if nothing was committed
 //! during the whole wait, and no voter disputes the leader's state.
 
-use quorumd_base::{Feature, Index, Instant, NodeId, log};
+use quorumd_base::{Index, Instant, NodeId, log};
 
 use crate::replica::Replica;
 use crate::wire::SnapshotOffer;
@@ -49,9 +49,7 @@ impl Replica {
         let (index, (since, commit)) = (held.offer.start.index, held.since);
 
         self.compare_new_digests(now);
-        let offer = if !Feature::DigestRequests.is_in(self.format.current)
-            || self.digests.agreed() >= index
-        {
+        let offer = if self.digests.agreed() >= index {
             Some(held.offer)
         } else if now.since(since) < timeout.times(WAIT_TIMEOUTS) {
             self.start_comparison(now, timeout.divided_by(2));
@@ -76,9 +74,7 @@ impl Replica {
 
         let is_stalled =
             self.sender.commit_waits.is_some_and(|(since, _)| now.since(since) >= timeout);
-        let is_needed = Feature::NeededSnapshots.is_in(self.format.current)
-            && is_stalled
-            && self.raft.membership().is_voter(to);
+        let is_needed = is_stalled && self.raft.membership().is_voter(to);
         let offer = offer.map(|offer| SnapshotOffer { is_needed, ..offer });
 
         let steps = self.sender.opened(to, offer, now);

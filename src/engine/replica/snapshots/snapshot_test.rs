@@ -400,8 +400,6 @@ fn nothing_is_appended_or_saved_while_a_state_is_installed() {
 #[test]
 fn low_disk_takes_a_snapshot_only_when_the_majority_needs_it() {
     let (mut cluster, leader, behind) = with_one_cut_off();
-    let term = cluster.replicas[&leader].raft().term();
-    cluster.submit(leader, Operation::RaiseFormat { term, format: 3 }, TIMEOUT);
     write_past(&mut cluster, leader);
     cluster.event(behind, Event::DiskLow { low: true });
     cluster.heal();

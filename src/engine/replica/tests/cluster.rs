@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorumd_base::{
-    Boot, ClusterId, Index, Instant, LeaseId, NodeId, Priority, Revision, Rng, Span, WallMillis,
+    Boot, ClusterId, Epoch, Index, Instant, LeaseId, NodeId, Priority, Revision, Rng, Span,
+    WallMillis,
 };
 use quorumd_testkit::disk::Disk;
 
@@ -73,6 +74,7 @@ pub(crate) struct Cluster {
     pub(crate) held_jobs: VecDeque<(NodeId, SnapshotJob)>,
     network: VecDeque<(NodeId, NodeId, PeerMessage)>,
     tickets: u64,
+    first_format: u32,
 }
 
 impl Cluster {
@@ -81,6 +83,11 @@ impl Cluster {
     }
 
     pub(crate) fn with(size: u64, options: &Options) -> Self {
+        Self::begun_in(options.format, size, options)
+    }
+
+    /// Returns a cluster whose state has this format.
+    pub(crate) fn begun_in(first_format: u32, size: u64, options: &Options) -> Self {
         let nodes: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         let mut cluster = Self {
             replicas: BTreeMap::new(),
@@ -110,9 +117,10 @@ impl Cluster {
             held_jobs: VecDeque::new(),
             network: VecDeque::new(),
             tickets: 0,
+            first_format,
         };
         for node in nodes {
-            let log = blank_log(node, size);
+            let log = blank_log_in(first_format, node, size);
             let store = StateStore::create_or_open(Disk::new(), &log.identity);
             let (store, _) = store.expect("a new disk is sound");
             cluster.stores.insert(node, (store, OpenSnapshots::default()));
@@ -310,7 +318,7 @@ impl Cluster {
                 commit: raft.commit(),
             },
             entries: (1..=raft.last_index().get()).map(entry).collect(),
-            ..blank_log(node, self.replicas.len() as u64)
+            ..blank_log_in(self.first_format, node, self.replicas.len() as u64)
         };
         let recovery = Recovery { log, machine: Some(stopped.view().machine.clone()) };
 
@@ -350,14 +358,11 @@ impl Cluster {
         self.settle();
     }
 
-    /// Returns three members that write the newest format, and their leader.
-    pub(crate) fn upgraded() -> (Self, NodeId) {
+    /// Returns three members and their leader.
+    pub(crate) fn with_leader() -> (Self, NodeId) {
         let mut cluster = Self::new(3);
         let leader = cluster.elect();
-        let term = cluster.replicas[&leader].raft().term();
-        cluster.submit(leader, Operation::RaiseFormat { term, format: FORMAT }, Span::from_secs(1));
         cluster.advance(Span::from_secs(1));
-        assert!(cluster.replicas.values().all(|replica| replica.status().format == FORMAT));
         (cluster, leader)
     }
 
@@ -513,6 +518,10 @@ fn perform(
 
 /// Returns the log of `node` in a new cluster of `size` nodes.
 pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
+    blank_log_in(FORMAT, node, size)
+}
+
+fn blank_log_in(format: u32, node: NodeId, size: u64) -> RecoveredLog {
     let membership = crate::fixtures::voters(size);
     RecoveredLog {
         identity: Identity { node, name: format!("n{node}"), cluster_name: "test".to_owned() },
@@ -521,8 +530,8 @@ pub(crate) fn blank_log(node: NodeId, size: u64) -> RecoveredLog {
             cluster: ClusterId(1),
             membership,
             index: Index(0),
-            epoch: None,
-            format: None,
+            epoch: Some(Epoch(1)),
+            format: Some(format),
             revision: None,
             awaits_restore: false,
         }),

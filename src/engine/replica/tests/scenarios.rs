@@ -321,31 +321,6 @@ fn a_lease_that_nobody_keeps_ends_once_after_its_time_and_not_before() {
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_its_full_time_again() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.elect();
-    let node = cluster.node_other_than(leader);
-    let grant = Operation::GrantLease(lease(Span::from_secs(5), Bind::None));
-    let ticket = cluster.submit(node, grant, TIMEOUT);
-    cluster.settle();
-    let lease = granted(cluster.answer(node, ticket));
-    cluster.advance(Span::from_secs(4));
-    cluster.isolate(leader);
-    // Check-quorum and an election take less than three seconds. The lease was four seconds old.
-    cluster.advance(Span::from_secs(3));
-    let kept = cluster.keepalive(node, lease, TIMEOUT);
-    cluster.advance(Span::from_millis(100));
-    assert!(matches!(cluster.answer(node, kept), Some(Ok(Outcome::Done { .. }))));
-    cluster.heal();
-    cluster.advance(Span::from_secs(1));
-    let view = cluster.replicas[&leader].shared_view();
-    assert!(
-        view.read().expect("no panic").machine.lease(lease).is_some(),
-        "the old leader ended the lease"
-    );
-}
-
-#[test]
 fn a_full_disk_of_the_leader_refuses_writes_and_serves_reads() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

@@ -354,7 +354,7 @@ impl Hosts {
                 return Some(Event::Saved);
             }
             Action::Send { to, message } => {
-                if message.raft().is_none() {
+                if is_request(&message) {
                     self.last_requests.insert((node, to), message.clone());
                 }
                 self.network.push_back((node, to, message));
@@ -522,10 +522,9 @@ impl Hosts {
     }
 
     fn show_message(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, fate: &str) {
-        let is_request = message.raft().is_none();
         let shown = match self.shown {
             Shown::None => false,
-            Shown::Requests => is_request,
+            Shown::Requests => is_request(message),
             Shown::All => true,
         };
         if shown {
@@ -533,6 +532,12 @@ impl Hosts {
             self.line(format!("n{from} -> n{to} {what}{fate}"));
         }
     }
+}
+
+/// Returns false for the messages that members exchange although nobody has requested anything.
+fn is_request(message: &PeerMessage) -> bool {
+    use PeerMessage::{Digest, Ping, Pong};
+    message.raft().is_none() && !matches!(message, Digest(_) | Ping { .. } | Pong { .. })
 }
 
 fn role(role: Role) -> &'static str {

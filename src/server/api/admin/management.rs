@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Feature, ManageStep, NodeId, limits};
+use quorumd_base::{ManageStep, NodeId, limits};
 use quorumd_client::messages::ServiceKind;
 use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
@@ -47,9 +47,6 @@ pub(crate) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
             "only a service with a service file can be unmanaged: write such a file, or stop the \
              work with `quorumctl pause`",
         ));
-    }
-    if !Feature::Unmanaged.is_in(context.node.view().machine.format()) {
-        return Err(ApiError::precondition_unmet("`unmanage` needs all members upgraded"));
     }
 
     if step == ManageStep::Force {

@@ -3,7 +3,7 @@
 //! `enroll/` decides what a token allows, and makes sure that it is used only once.
 
 use http::StatusCode;
-use quorumd_base::{Feature, Span};
+use quorumd_base::Span;
 use quorumd_client::messages::{
     DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
     TokenView, TokensAnswer,
@@ -28,7 +28,7 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
     let params = request.params(&["hosts", "ephemeral"])?;
     let hosts = params.number("hosts")?.unwrap_or(1);
     let ephemeral = params.duration("ephemeral")?;
-    let timeout = params.timeout()?;
+    params.timeout()?;
     if request.idempotency()?.is_some() {
         let sentence = "a token is returned only once: \"Idempotency-Key\" is not accepted";
         return Err(ApiError::invalid(sentence));
@@ -52,11 +52,8 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
         ephemeral,
     };
 
-    if ephemeral.is_some() {
-        if payload.ttl.is_some() {
-            return Err(ApiError::invalid("an ephemeral token does not expire: omit \"ttl\""));
-        }
-        context.require(Feature::EphemeralLearners, "an ephemeral token", timeout).await?;
+    if ephemeral.is_some() && payload.ttl.is_some() {
+        return Err(ApiError::invalid("an ephemeral token does not expire: omit \"ttl\""));
     }
     check_not_split(context).await?;
     let (token, seen) = create_token(&context.node, &order).await?;

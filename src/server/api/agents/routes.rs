@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
-use quorumd_base::{Feature, limits};
 use quorumd_client::messages::{HexId, NodeState, StatusAnswer};
 
 use super::{names, session};
@@ -11,6 +10,7 @@ use crate::api::context::Context;
 use crate::api::elections;
 use crate::api::health::status::starting_view;
 use crate::api::queues::agent_grants;
+use crate::api::rights::old_format;
 use crate::api::routes::route::{self, Route, Usage};
 use crate::api::tables::budget::{Class, idempotency_keys_max};
 use crate::host::{AgentRuleOptions, RequiredRight};
@@ -109,7 +109,7 @@ impl Offer {
     }
 
     pub(super) async fn serve(self, context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-        context.require(Feature::Agents, "an agent", limits::TIMEOUT_DEFAULT).await?;
+        old_format::check(&context.node).await?;
         match self {
             Self::EndGrant => return agent_grants::end(context, request).await,
             Self::Status => return status(context, &request),

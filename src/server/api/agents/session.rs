@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use quorumd_base::Feature;
 use quorumd_engine::replica::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -36,7 +35,6 @@ pub(super) fn is_ready(context: &Context) -> bool {
     check_ready(&status).is_ok()
         && !status.is_isolated()
         && !context.node.awaits_restore()
-        && Feature::Agents.is_in(status.replica.format)
         && split_block(&context.node).is_none()
 }
 

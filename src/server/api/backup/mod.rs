@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
-use quorumd_base::{Epoch, Feature, Revision, Span, WallMillis, limits};
+use quorumd_base::{Epoch, Revision, Span, WallMillis, limits};
 use quorumd_client::messages::RestoreAnswer;
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
@@ -201,7 +201,7 @@ impl Upload {
     ) -> Result<(u64, Revision), ApiError> {
         let id = random_u64();
         let (keys, epoch) = self.stage(id, timeout).await?;
-        let finish = Operation::FinishRestore { id, keys, epoch };
+        let finish = Operation::FinishRestore { id, keys, epoch: Some(epoch) };
         let outcome = self
             .context
             .node
@@ -222,50 +222,34 @@ impl Upload {
 
     /// Submits all keys, and returns their number and the new epoch. If this fails, nothing was
     /// restored.
-    async fn stage(&mut self, id: u64, timeout: Span) -> Result<(u64, Option<Epoch>), ApiError> {
+    async fn stage(&mut self, id: u64, timeout: Span) -> Result<(u64, Epoch), ApiError> {
         let BackupBlock::Header(header) = self.next().await? else {
             unreachable!("the header is the first block");
         };
-        let start = self.epoch_start(&header, timeout).await?;
-        let begin = match start {
-            Some(EpochStart { revision, .. }) => Operation::BeginRestoreAt { id, revision },
-            None => Operation::BeginRestore { id },
-        };
-        self.submit(begin, timeout).await?;
+        let EpochStart { epoch, revision } = self.epoch_start(&header, timeout).await?;
+        self.submit(Operation::BeginRestoreAt { id, revision }, timeout).await?;
         let added = self.add_keys(id, timeout).await;
         if added.is_err() {
             // Frees the memory of the keys. If this fails too, the cluster does it some minutes
             // later.
             let _ = self.submit(Operation::AbortRestore { id }, timeout).await;
         }
-        added.map(|()| (header.keys, start.map(|start| start.epoch)))
+        added.map(|()| (header.keys, epoch))
     }
 
-    /// Returns the numbers that follow those of the backup. Returns `None` in format 1, which only
-    /// counts on from the numbers of the store.
+    /// Returns the numbers that follow those of the backup.
     async fn epoch_start(
         &self,
         header: &BackupHeader,
         timeout: Span,
-    ) -> Result<Option<EpochStart>, ApiError> {
+    ) -> Result<EpochStart, ApiError> {
         self.context.node.barrier(Consistency::Linearizable, timeout).await?;
         let start =
             EpochStart::draw(Clock.now().wall, random_u64()).after(header.epoch, header.revision);
         if !start.is_exact() {
             return Err(ApiError::invalid("the backup has an impossible revision or epoch"));
         }
-        let machine = &self.context.node.view().machine;
-        if Feature::UniqueEpochs.is_in(machine.format()) {
-            return Ok(Some(start));
-        }
-        let next_revision = machine.revision().get() + limits::RESTORE_REVISIONS;
-        if header.epoch > machine.epoch() || header.revision.get() >= next_revision {
-            return Err(ApiError::conflict(
-                "the backup is ahead of this cluster, which can continue from it only when all \
-                 members are upgraded: see `quorumctl status --cluster`",
-            ));
-        }
-        Ok(None)
+        Ok(start)
     }
 
     async fn add_keys(&mut self, id: u64, timeout: Span) -> Result<(), ApiError> {
@@ -283,9 +267,6 @@ impl Upload {
 
     /// Returns the writes for the jobs of which the block knows a later run than the cluster.
     fn prepare_activity_records(&self, records: &mut [BackupRecord]) -> Vec<Operation> {
-        if !Feature::RestoreKeepsActivity.is_in(self.context.node.view().machine.format()) {
-            return Vec::new();
-        }
         records.iter_mut().for_each(activity::forget_reboots);
         let now = Timestamp::now();
         let newer = |it| activity::newer_job_record(it, &self.context.node.view().machine, now);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use quorumd_base::{Feature, Priority, Span, is_reserved, limits, lock};
+use quorumd_base::{Priority, Span, is_reserved, limits, lock};
 use quorumd_engine::replica::{RequestError, View};
 use quorumd_engine::state::{Outcome, QueueKind};
 use serde::Serialize;
@@ -32,7 +32,7 @@ use crate::api::tables::new_records::NewRecords;
 use crate::api::tables::options::Options;
 use crate::api::tables::poll_cache::PollCache;
 use crate::api::tables::usage;
-use crate::node::{Consistency, Node, NodeStatus, Topic};
+use crate::node::{Node, NodeStatus, Topic};
 use crate::sidecar::http::params::Freshness;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
@@ -211,25 +211,6 @@ impl Context {
         Ok(())
     }
 
-    /// Refuses a request for `what` until the cluster's format has this feature.
-    pub async fn require(
-        &self,
-        feature: Feature,
-        what: &str,
-        timeout: Span,
-    ) -> Result<(), ApiError> {
-        let is_supported = || feature.is_in(self.node.view().machine.format());
-        if !is_supported() {
-            self.node.barrier(Consistency::Linearizable, timeout).await?;
-        }
-        if !is_supported() {
-            return Err(ApiError::unavailable(format!(
-                "{what} works once all members are upgraded"
-            )));
-        }
-        Ok(())
-    }
-
     /// Returns the revision and the epoch for the response to a write.
     pub fn stamp(&self, outcome_revision: quorumd_base::Revision) -> StoreVersion {
         StoreVersion { revision: outcome_revision, epoch: self.node.view().machine.epoch() }
@@ -306,9 +287,7 @@ impl Context {
     /// Refuses keys that are empty, too long or reserved for the daemon.
     pub fn check_written_key(&self, key: &[u8]) -> Result<(), ApiError> {
         self.check_key(key)?;
-        let is_too_early =
-            key.starts_with(b"_") && !Feature::EtcdLimits.is_in(self.node.status().replica.format);
-        if is_reserved(key) || is_too_early { Err(ApiError::reserved()) } else { Ok(()) }
+        if is_reserved(key) { Err(ApiError::reserved()) } else { Ok(()) }
     }
 
     /// Refuses values that are too long.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, Response, StatusCode};
-use quorumd_base::{Feature, Instant, LeaseId, Span, Token};
+use quorumd_base::{Instant, LeaseId, Span, Token};
 use quorumd_client::messages::{LeadAnswer, Place};
 use quorumd_engine::replica::{
     AgentStep, CandidateLease, RequestError, Step, StepAction, StepRequest,
@@ -144,10 +144,6 @@ fn step_request(
 impl Campaign<'_> {
     async fn serve(&self, request: StepRequest) -> ApiResult {
         check_not_split(self.context).await?;
-        self.context.require(Feature::Steps, "/v1/lead", self.timeout).await?;
-        if let Some(feature) = request.step.needed_feature() {
-            self.context.require(feature, "\"ttl\"", self.timeout).await?;
-        }
         match &self.origin {
             Origin::Local(_) => self.serve_local(request).await,
             Origin::Agent(order) if order.is_resumed => self.serve_resumed(request).await,

@@ -34,9 +34,6 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
         (GET, wanted) => {
             return response(all(&call).filter(|it| [ANY, it.alarm].contains(&wanted)).collect());
         }
-        (ACTIVATE, _) if !call.is_upgraded() => {
-            return Err(Fault::unsupported("alarms can be raised once all members are upgraded"));
-        }
         (ACTIVATE, NO_SPACE | CORRUPTION) => {
             Operation::Put { key, value: Bytes::new(), lease: None, condition }
         }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorumd_base::{Feature, LeaseId, Revision, Span};
+use quorumd_base::{LeaseId, Revision, Span};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{LeaseUse, Operation, Outcome};
 use tokio::sync::mpsc;
@@ -136,11 +136,6 @@ impl Call {
         let ends_lease = matches!(operation.lease_use(), LeaseUse::Leave(..) | LeaseUse::Revoke(_));
         let uid = (!ends_lease).then_some(self.client.caller.uid);
         Ok(self.context.submit(&self.requester(), uid, operation).await?)
-    }
-
-    /// Returns true if all members know the longer values, longer leases and chosen ids of etcd.
-    pub(super) fn is_upgraded(&self) -> bool {
-        Feature::EtcdLimits.is_in(self.context.node.view().machine.format())
     }
 
     pub(super) fn requester(&self) -> Requester<'_> {

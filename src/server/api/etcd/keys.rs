@@ -48,7 +48,7 @@ pub(super) fn read_put(
     call.context.check_written_key(&request.key)?;
     // The limit is that of etcd, unless the operator has lowered the one of the local API.
     let is_default = call.context.options.value_bytes_max == limits::VALUE_BYTES_MAX;
-    if !(is_default && call.is_upgraded()) {
+    if !is_default {
         call.context.check_value(&request.value)?;
     } else if request.value.len() > limits::STORED_VALUE_BYTES_MAX {
         return Err(TOO_LARGE);

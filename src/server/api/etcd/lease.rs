@@ -49,8 +49,7 @@ pub(super) async fn grant_lease(
     seconds: i64,
 ) -> Result<LeaseId, Fault> {
     let ttl = Span::from_secs(unsigned(seconds));
-    let is_upgraded = call.is_upgraded();
-    if ttl > if is_upgraded { limits::STORED_TTL_MAX } else { limits::TTL_MAX } {
+    if ttl > limits::STORED_TTL_MAX {
         return Err(LEASE_TOO_LONG);
     }
     alarm::check_growth(call)?;
@@ -59,17 +58,10 @@ pub(super) async fn grant_lease(
     check_not_split(&call.context).await.map_err(|_| super::wire::fault::SPLIT_CLUSTER)?;
 
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
-    let operation = match (chosen, is_upgraded) {
-        (Some(id), true) => Operation::GrantChosenLease { id, lease },
-        // Clients may request the same id again after its end, which a numbered lease forbids.
-        (None, true) => Operation::GrantChosenLease { id: LeaseId(random_u64() >> 1 | 1), lease },
-        (None, false) => Operation::GrantLease(lease),
-        (Some(_), false) => {
-            return Err(Fault::unsupported("do not send an ID until all members are upgraded"));
-        }
-    };
+    // Clients may request the same id again after its end, which a numbered lease forbids.
+    let id = chosen.unwrap_or_else(|| LeaseId(random_u64() >> 1 | 1));
 
-    match call.outcome_of(operation).await? {
+    match call.outcome_of(Operation::GrantChosenLease { id, lease }).await? {
         Outcome::Granted { lease, .. } => Ok(lease),
         Outcome::Refused(Refusal::PreconditionFailed { .. }) => Err(LEASE_EXISTS),
         Outcome::Refused(refusal) => Err(refusal.into()),

@@ -24,7 +24,7 @@ use super::wire::authority::AnyAuthority;
 use super::wire::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::api::context::Context;
-use crate::api::rights::restore_wait;
+use crate::api::rights::{old_format, restore_wait};
 use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::Phase;
@@ -243,6 +243,7 @@ async fn check_available(call: &Call, method: &Method) -> Result<(), Fault> {
     call.check_leader().await?;
     let service = method.path.split('/').next();
     if !matches!(service, Some("auth" | "cluster" | "health" | "maintenance")) {
+        old_format::check(&call.context.node).await?;
         restore_wait::check(&call.context.node).await?;
     }
     Ok(())

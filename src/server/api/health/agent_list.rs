@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Feature, Span, limits};
+use quorumd_base::{Span, limits};
 use quorumd_client::messages::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
 use quorumd_engine::replica::MemberStatus;
 use serde::{Deserialize, Serialize};
@@ -101,9 +101,6 @@ async fn request_page(
     if member.node == node.status().replica.node {
         tokio::task::yield_now().await;
         return Ok(own_page(services, cursor));
-    }
-    if !Feature::AgentLists.is_in(node.status().replica.format) {
-        return Err("other members are queried once all members are upgraded".to_owned());
     }
 
     let request = member_status::request_agents(node, member, encode(&cursor));

@@ -40,7 +40,7 @@ const STATUS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 1024;
 /// A leader names so many silent members, which keeps its status short enough.
 const SILENT_MAX: usize = 100;
 
-/// What a node adds to its status for other members. Older versions ignore it.
+/// What a node adds to its status for other members.
 #[derive(Default, Serialize, Deserialize)]
 struct Extras {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -3,7 +3,7 @@
 //! A member reports its own faults to the leader, which adds its observations and sends the list to
 //! all members. So a healthy cluster sends nothing, and a faulty one a bounded message per member.
 //! The log would not do, because some of these faults prevent writes. A missing report is never a
-//! problem, so older versions cause no false alarm.
+//! problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -41,7 +41,7 @@ pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     }
 
     let encounters = node.encounters();
-    if let Some(name) = encounters.rivals.serving(status.revision, Instant::now()) {
+    if let Some(name) = encounters.rivals.serving(Instant::now()) {
         notes.push(HealthCode::SplitBrain.note(format!(
             "two clusters serve: this one, and that of a node {name} whose address is in the \
              journal or in `voters`; decide which one to keep, and stop the daemons of the other; \

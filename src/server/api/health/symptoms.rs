@@ -98,6 +98,12 @@ fn why_not_ready(status: &NodeStatus) -> Option<String> {
         Some("this node is not ready without a leader".to_owned())
     } else if status.replica.disk_hangs {
         Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
+    } else if status.replica.has_old_format() {
+        Some(format!(
+            "this node serves nothing while its data has the old format {}: it has to catch up, \
+             or the other members need an upgrade too",
+            status.replica.format
+        ))
     } else if !status.replica.ready && status.replica.why_behind().is_none() {
         Some("this node has not caught up with the leader".to_owned())
     } else if status.replaces_voter() {

@@ -1,10 +1,9 @@
 //! Reads the lock or election that a write names. The state machine decides if its token holds.
 
-use quorumd_base::{Feature, Token, limits};
+use quorumd_base::{Token, limits};
 use quorumd_engine::state::{Fence, QueueKind, QueueName};
 
-use crate::api::context::Context;
-use crate::api::rights::permit::{Requester, use_queue};
+use crate::api::rights::permit::use_queue;
 use crate::host::RequiredRight;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
@@ -38,23 +37,4 @@ pub fn parse(params: &Params<'_>) -> Result<Option<Box<Fence>>, ApiError> {
 pub fn with_right(mut wanted: Vec<RequiredRight>, fence: Option<&Fence>) -> Vec<RequiredRight> {
     wanted.extend(fence.map(|fence| use_queue(&fence.queue)));
     wanted
-}
-
-/// Refuses a fence until all members can check it.
-pub async fn check_format(
-    context: &Context,
-    requester: &Requester<'_>,
-    fence: Option<&Fence>,
-) -> Result<(), ApiError> {
-    let is_supported = || Feature::Fences.is_in(context.node.view().machine.format());
-    if fence.is_none() || is_supported() {
-        return Ok(());
-    }
-
-    // Unlike in `Context::require`, a timeout here says that nothing was applied.
-    context.wait_for_newest(requester).await?;
-    if !is_supported() {
-        return Err(ApiError::unavailable("a fenced write works once all members are upgraded"));
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Feature, Revision, Span, limits, log};
+use quorumd_base::{Revision, Span, limits, log};
 use quorumd_client::messages::{
     ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, Jump, JumpsAnswer,
     KeyChange as ChangeView, KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
@@ -291,13 +291,10 @@ async fn erase(
     selection: &Selection,
     timeout: Span,
 ) -> Result<Outcome, RequestError> {
-    let compacted = match node.submit(Operation::Compact { revision }, None, timeout).await? {
-        Outcome::Refused(Refusal::Compacted { .. }) => Outcome::Done { revision },
+    match node.submit(Operation::Compact { revision }, None, timeout).await? {
+        Outcome::Refused(Refusal::Compacted { .. }) => {}
         refused @ Outcome::Refused(_) => return Ok(refused),
-        outcome => outcome,
-    };
-    if !Feature::RetainedVersions.is_in(node.view().machine.format()) {
-        return Ok(compacted);
+        _ => {}
     }
     node.submit(Operation::Forget { selection: selection.clone() }, None, timeout).await
 }

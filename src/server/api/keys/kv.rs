@@ -171,8 +171,7 @@ pub(crate) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    fence::check_format(context, &requester, fence.as_deref()).await?;
-    context.check_lease_owners(&requester.since(started), lease).await?;
+    context.check_lease_owners(&requester, lease).await?;
     let requester = requester.since(started);
 
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;
@@ -216,11 +215,8 @@ pub(crate) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
     let wanted = fence::with_right(vec![write_key(&key)], fence.as_deref());
     let permit = context.permit(&request.subject, wanted)?;
 
-    let requester = permit.requester(timeout);
-    let started = Instant::now();
-    fence::check_format(context, &requester, fence.as_deref()).await?;
     let operation = Operation::Delete { selection: Selection::Key(key), condition };
-    remove(context, &request, &permit, operation, fence, requester.since(started).timeout).await
+    remove(context, &request, &permit, operation, fence, timeout).await
 }
 
 /// `DELETE /v1/kv?prefix=`

@@ -44,8 +44,7 @@ pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    fence::check_format(context, &requester, fence.as_deref()).await?;
-    context.check_lease_owners(&requester.since(started), leases).await?;
+    context.check_lease_owners(&requester, leases).await?;
 
     let patience = requester.since(started).timeout;
     let prefixes = prefixes_of(&txn);

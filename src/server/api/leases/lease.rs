@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use quorumd_base::{Feature, LeaseId, Revision, Span, limits};
+use quorumd_base::{LeaseId, Revision, Span, limits};
 use quorumd_client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage,
     LeaseState, RevokeAnswer,
@@ -179,7 +179,7 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     }
     let by = request.subject.uid();
     let has_cause = has_failed || !cause.is_empty();
-    let operation = if has_cause && Feature::EndCauses.is_in(context.node.view().machine.format()) {
+    let operation = if has_cause {
         Operation::RevokeWithCause { lease, by, cause, has_failed }
     } else {
         Operation::RevokeLeases { leases: vec![lease], by: Some(by) }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
-use quorumd_base::{Feature, LeaseId, is_reserved, limits};
+use quorumd_base::{LeaseId, is_reserved, limits};
 use quorumd_client::messages::RevokeLeasesAnswer;
 use quorumd_engine::state::{Lease, LeaseKind, Operation, QueueName, parse_queue_key};
 
@@ -65,12 +65,11 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
 
         // The state machine refuses only a single lease that has ended meanwhile.
         let by = request.subject.uid();
-        let operation =
-            if includes_locks || !Feature::KeepsOtherLocks.is_in(node.view().machine.format()) {
-                Operation::RevokeLeases { leases: leases.clone(), by: Some(by) }
-            } else {
-                Operation::RevokeIdle { leases: leases.clone(), by }
-            };
+        let operation = if includes_locks {
+            Operation::RevokeLeases { leases: leases.clone(), by: Some(by) }
+        } else {
+            Operation::RevokeIdle { leases: leases.clone(), by }
+        };
         match node.submit_as(Some(by), operation, None, timeout).await {
             Ok(_) => {
                 let view = node.view();

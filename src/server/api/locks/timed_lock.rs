@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Feature, Span, Token, limits};
+use quorumd_base::{Span, Token, limits};
 use quorumd_client::messages::{AcquireRequest, TimedLockAnswer};
 use quorumd_engine::replica::TimedRequest;
 use quorumd_engine::state::{
@@ -29,7 +29,6 @@ use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::protocol::LEEWAY_HEADER;
-use crate::sidecar::workers::NamedPid;
 
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let arrived = Clock.moment();
@@ -49,9 +48,9 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     refuse_pid(context, &request)?;
     let agents_worker = worker_of(context, &request);
     let agents_owner = owner_of(context, &request);
-    // Only an agent that requests the leeway removes that header before it responds.
+    // Only an agent asks for that header, which is not meant for its caller.
     let wants_leeway = request.parts.headers.contains_key(LEEWAY_HEADER);
-    let mut pid = context.workers.named_by(&request.caller, &params)?;
+    let pid = context.workers.named_by(&request.caller, &params)?;
     let listed_pid = listed_pid(context, &request, &pid);
 
     let account = request.account();
@@ -63,17 +62,12 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     timed.owner = agents_owner;
 
     check_not_split(context).await?;
-    context.require(Feature::Claims, "a lock with \"for\"", timeout).await?;
     if let Some(token) = extended {
         check_extension(context, &permit.requester(timeout), &queue, token).await?;
         timed = timed.extending(token);
     }
     let may_wait = wait > Span::ZERO && extended.is_none();
     let _slot = may_wait.then(|| context.stream_slot(request.caller.uid)).transpose()?;
-
-    if pid.worker().is_some() && !Feature::Lapses.is_in(context.node.view().machine.format()) {
-        pid = NamedPid::Ignored("a lock ends with its process once all members are upgraded");
-    }
 
     let granted = serve(context, timed, pid.clone(), permit, timeout).await?;
     let Some((token, until, leeway)) = granted else {

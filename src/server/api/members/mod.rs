@@ -187,7 +187,7 @@ pub(super) async fn lead(
 struct EmptyBody {}
 
 /// Waits until this node knows the leader's current members, so that the change is based on them.
-/// Also returns the leader's index for them, which in format 1 can differ from this node's.
+/// Also returns the leader's index for them.
 async fn leader_members(
     context: &Context,
     timeout: Span,

@@ -5,7 +5,7 @@
 //! member that has granted it.
 
 use http::Response;
-use quorumd_base::{Feature, Span, Token};
+use quorumd_base::{Span, Token};
 use quorumd_engine::replica::{GivenUp, Leeway, Worker, with_tombstone};
 use quorumd_engine::state::{
     IdempotencyKey, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, StateMachine,
@@ -93,11 +93,6 @@ pub(in crate::api) async fn end(context: &Context, request: ApiRequest) -> ApiRe
     let (has_exited, timeout) = (params.flag("exited")?, params.timeout()?);
     let (token, generation) = (params.number("token")?.map(Token), params.number("generation")?);
     let report = read_header::<GivenUp>(headers, GIVEN_UP_HEADER);
-    if report.is_some_and(|it| it.has_unanswered) && !has_owners(context) {
-        // Another member may already have granted the lock in the next format.
-        context.node.barrier(Consistency::Linearizable, timeout).await?;
-    }
-    let report = report.filter(|_| has_owners(context));
     let worker = worker_of(context, &request).filter(|_| token.is_some() || report.is_some());
     let Some(worker) = worker else {
         return Err(ApiError::invalid(format!("\"token\" or {GRANT_HEADER} is missing")));
@@ -149,10 +144,6 @@ pub(in crate::api) async fn settle(
     release: impl Fn(&StateMachine) -> Option<Operation>,
 ) -> Result<bool, ApiError> {
     let node = &context.node;
-    if number.is_some() && !has_owners(context) {
-        // Another member may already serve the agent's requests in the next format.
-        node.barrier(Consistency::Linearizable, timeout).await?;
-    }
     let tombstone = number.and_then(|number| tombstone(context, request, number));
     let next_write = || {
         let machine = &node.view().machine;
@@ -177,14 +168,10 @@ pub(in crate::api) async fn settle(
 /// Returns `None` at the limit of idempotency keys, which must not prevent a release.
 fn tombstone(context: &Context, request: &ApiRequest, number: u64) -> Option<IdempotencyKey> {
     let rules = context.services.host.access();
-    let rule = rules.agent_rule(&request.subject).filter(|_| has_owners(context))?;
+    let rule = rules.agent_rule(&request.subject)?;
     let key = IdempotencyKey::tombstone(request.caller.uid, context.node.owner(), number);
     let machine = &context.node.view().machine;
     let has_room = machine.idempotency_keys_of(key.uid) < idempotency_keys_max(rule)
         && machine.has_room_for(&key, context.priority, machine.wall());
     has_room.then_some(key)
-}
-
-fn has_owners(context: &Context) -> bool {
-    Feature::Owners.is_in(context.node.view().machine.format())
 }

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use quorumd_base::{
-    DRAINED_KEY, Feature, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token,
-    is_reserved_prefix, limits,
+    DRAINED_KEY, KeyRange, MOVE_PREFIX, NamePattern, PAUSE_PREFIX, Token, is_reserved_prefix,
+    limits,
 };
 use quorumd_client::messages::Reservation;
 use quorumd_engine::replica::{Origin, Reservations};
@@ -28,9 +28,6 @@ pub fn name(key: &[u8]) -> Option<&[u8]> {
 pub fn check_writable_key(context: &Context, key: &[u8]) -> Result<(), ApiError> {
     let is_below = |prefix: &str| key.len() > prefix.len() && key.starts_with(prefix.as_bytes());
     let places_services = is_below(MOVE_PREFIX) || key == DRAINED_KEY.as_bytes();
-    if places_services && !Feature::Services.is_in(context.node.status().replica.format) {
-        return Err(ApiError::precondition_unmet("moves and drains need all members upgraded"));
-    }
     if places_services || is_below(PAUSE_PREFIX) {
         return context.check_key(key);
     }

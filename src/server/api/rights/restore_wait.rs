@@ -57,7 +57,7 @@ pub(crate) async fn check(node: &Node) -> Result<(), ApiError> {
     check_local(node)
 }
 
-async fn catch_up(node: &Node) {
+pub(super) async fn catch_up(node: &Node) {
     // If this fails, the local state decides. Boxing keeps it from enlarging every request.
     let _ = Box::pin(node.barrier(Consistency::Linearizable, CATCH_UP_WITHIN)).await;
 }

@@ -18,7 +18,7 @@ use crate::api::health::{self, cluster, metrics, status};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
 use crate::api::leases::{lease, lease_list, user_leases};
 use crate::api::locks::{barrier, lock};
-use crate::api::rights::{access, restore_wait};
+use crate::api::rights::{access, old_format, restore_wait};
 use crate::api::{backup, members, services};
 use crate::host::RequiredRight;
 use crate::sidecar::http::foreign;
@@ -316,10 +316,12 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     }
     match route.access {
         Access::Administrator => {
-            drop(context.permit(&request.subject, vec![RequiredRight::Admin])?)
+            drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);
+            old_format::check(&context.node).await?;
         }
         Access::Anyone => {}
         Access::Rules => {
+            old_format::check(&context.node).await?;
             context.services.enrolment.until_split_is_decided().await;
             let method = route.method.as_str();
             restore_wait::check_route(context, &request.subject, method, route.pattern).await?;

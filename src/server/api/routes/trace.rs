@@ -1,7 +1,6 @@
-//! Leaves a line in the journal for an operator's request that may take effect without one: its
-//! outcome is unknown, or it is a takeover that the cluster's format cannot record.
+//! Leaves a line in the journal for an operator's request whose outcome is unknown, because it may
+//! take effect without one.
 
-use quorumd_base::Feature;
 use quorumd_client::messages::Code;
 use tokio::runtime::Handle;
 
@@ -16,40 +15,34 @@ pub(super) struct Trace {
     uid: u32,
     /// Has no part of the path, which may be a secret that was given in place of a name.
     request: String,
-    is_takeover: bool,
-    outcome: Option<&'static str>,
+    is_outcome_known: bool,
 }
 
 impl Trace {
     /// The caller has the right that the route requires.
     pub(super) fn begin(node: &Node, request: &ApiRequest, route: &Route) -> Option<Self> {
-        let is_takeover = route.method == http::Method::DELETE
-            && (request.takeover_by().is_some() || route.pattern == "/v1/users/{rest}/leases")
-            && !Feature::Audit.is_in(node.status().replica.format);
         let is_action = route.access == Access::Administrator && !route.method.is_safe();
-        (is_takeover || is_action).then(|| Self {
+        is_action.then(|| Self {
             node: node.clone(),
             uid: request.caller.uid,
             request: format!("{} {}", route.method, route.pattern),
-            is_takeover,
-            outcome: Some("whose outcome is unknown"),
+            is_outcome_known: false,
         })
     }
 
     pub(super) fn end(mut self, result: &ApiResult) {
-        match result {
-            Err(error) if matches!(error.code(), Code::OutcomeUnknown | Code::Timeout) => {}
-            Ok(_) if self.is_takeover => self.outcome = Some("which took over the work of others"),
-            Ok(_) | Err(_) => self.outcome = None,
-        }
+        let code = result.as_ref().err().map(|error| error.code());
+        self.is_outcome_known = !matches!(code, Some(Code::OutcomeUnknown | Code::Timeout));
     }
 }
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        if let (Some(outcome), Ok(runtime)) = (self.outcome, Handle::try_current()) {
+        if !self.is_outcome_known
+            && let Ok(runtime) = Handle::try_current()
+        {
             let (node, uid) = (self.node.clone(), self.uid);
-            let action = format!("sent {}, {outcome}", self.request);
+            let action = format!("sent {}, whose outcome is unknown", self.request);
             runtime.spawn(async move { node.audit(uid, action).await });
         }
     }

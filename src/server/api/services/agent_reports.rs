@@ -4,7 +4,7 @@
 //! its own rule, for names that the rule may use. A report is believed only from the holder.
 
 use bytes::Bytes;
-use quorumd_base::{AgentName, Feature, Priority, Span, limits};
+use quorumd_base::{AgentName, Priority, Span, limits};
 use quorumd_client::messages::{
     CandidateState, EndReason, PastHolder, Remark, ServiceId, ServiceReport,
 };
@@ -34,13 +34,11 @@ pub(crate) struct OwnRecord<'a> {
 }
 
 impl<'a> OwnRecord<'a> {
-    /// Returns `None` for a local caller, and until all members are upgraded. The caller has
-    /// checked that the rule may use the name.
+    /// Returns `None` for a local caller. The caller has checked that the rule may use the name.
     pub(crate) fn of(context: &'a Context, id: &'a ServiceId, timeout: Span) -> Option<Self> {
         let host = &context.agent.as_ref()?.name;
-        let is_supported = Feature::RuleRecords.is_in(context.node.view().machine.format());
         let rule = AgentName::parse(host)?.without_host().to_string();
-        is_supported.then_some(Self { context, host, rule, id, timeout })
+        Some(Self { context, host, rule, id, timeout })
     }
 
     /// Adds the record if it is missing. Elections must go on without it, so a failure is left to a

@@ -1,7 +1,7 @@
 //! Compares the service files that the hosts of a service report.
 //!
 //! Every rollout makes the files differ for a while, so a difference begins as a note. Hosts that
-//! report no file, such as those with an older supervisor, are left out.
+//! report no file are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumd_base::{Feature, SERVICE_REPORT_PREFIX, Span, Stage, limits};
+use quorumd_base::{SERVICE_REPORT_PREFIX, Span, Stage, limits};
 use quorumd_client::messages::{Exclusion, HealthNote, Remark, ServiceId};
 use quorumd_engine::replica::{RequestError, Role};
 use quorumd_engine::state::{Condition, Operation, Record, Selection};
@@ -43,9 +43,7 @@ pub(crate) async fn attend(context: Arc<Context>) -> Infallible {
 
     loop {
         let status = node.status();
-        if let Some(reason) = status.replica.behind
-            && Feature::BehindHosts.is_in(status.replica.format)
-        {
+        if let Some(reason) = status.replica.behind {
             if marked_at.is_none_or(|at| at.elapsed() >= MARK_EVERY) {
                 marked_at = Some(Instant::now());
                 let key = key.clone();

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use quorumd_base::{Feature, Revision, SERVICE_REPORT_PREFIX, Span, age_ms};
+use quorumd_base::{Revision, SERVICE_REPORT_PREFIX, Span, age_ms};
 use quorumd_client::messages::health::HealthCode;
 use quorumd_client::messages::{HealthNote, ServiceId};
 use quorumd_engine::replica::RequestError;
@@ -31,8 +31,7 @@ type Departures = Vec<(String, u64)>;
 
 /// Lists a service whose report `host` has just withdrawn, unless it has another host.
 pub(super) async fn record(node: &Node, host: &str, id: &ServiceId, timeout: Span) {
-    let is_supported = Feature::DepartedServices.is_in(node.view().machine.format());
-    if !is_supported || !id.kind.fails_over() || is_reported(node, &all_hosts(node), id) {
+    if !id.kind.fails_over() || is_reported(node, &all_hosts(node), id) {
         return;
     }
 

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorumd_base::{
-    AgentName, DRAINED_KEY, Feature, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX,
-    Stage, Token,
+    AgentName, DRAINED_KEY, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
+    Token,
 };
 use quorumd_client::messages::{
     CandidateState, Drained, Move, PastHolder, Place, Remark, ServiceId, ServiceKind, ServiceReport,
@@ -30,8 +30,6 @@ pub(super) struct Hosts {
     pub(super) now_ms: u64,
     /// True if this node receives no changes.
     pub(super) is_outdated: bool,
-    /// True if every host that follows something has a marker while it lives.
-    pub(super) marks_followers: bool,
     pub(super) members: BTreeSet<String>,
     pub(super) drained: Drained,
     pub(super) rebooting: BTreeSet<String>,
@@ -271,7 +269,6 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     let hosts = Hosts {
         now_ms: millis_since_1970(SystemTime::now()),
         is_outdated: status.replica.why_outdated().is_some(),
-        marks_followers: Feature::StandbyMarkers.is_in(status.replica.format),
         members: status.replica.members.iter().map(|member| member.name.clone()).collect(),
         drained,
         rebooting,

@@ -26,7 +26,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_base::timing::election_outage;
-use quorumd_base::{DRAINED_KEY, Feature, Span, limits};
+use quorumd_base::{DRAINED_KEY, Span, limits};
 use quorumd_client::messages::{
     CandidateState, ReportAnswer, ServiceId, ServiceKind, ServiceReport, ServiceView,
     ServicesAnswer,
@@ -268,11 +268,6 @@ fn permitted_report(
     context.permit(&request.subject, rights)?;
     let id = room::entry_of_user(&context.node, id, request.caller.uid);
     context.check_key(&report_key(&context.node.status().name, &id))?;
-    if !Feature::Services.is_in(context.node.view().machine.format()) {
-        return Err(ApiError::precondition_unmet(
-            "services are listed once all members are upgraded",
-        ));
-    }
     Ok((id, timeout))
 }
 

@@ -7,7 +7,7 @@
 //! A supervisor that `follows` something is in no queue either, so its reports renew such a marker.
 
 use bytes::Bytes;
-use quorumd_base::{Feature, LeaseId, SERVICE_REPORT_PREFIX, Span};
+use quorumd_base::{LeaseId, SERVICE_REPORT_PREFIX, Span};
 use quorumd_client::messages::{ServiceId, ServiceKind};
 use quorumd_engine::state::{Bind, Condition, NewLease, Operation, Outcome};
 
@@ -24,10 +24,6 @@ pub(super) fn election_of(id: &ServiceId) -> Option<ServiceId> {
 
 /// Keeps this host listed for at least `ttl`. After a failure, the next request tries again.
 pub(crate) async fn mark(node: &Node, id: &ServiceId, ttl: Span, timeout: Span) {
-    if !Feature::StandbyMarkers.is_in(node.view().machine.format()) {
-        return;
-    }
-
     let seconds = rounded_seconds(ttl);
     let key = Bytes::from(format!("{}{seconds}/{}", prefix(node), id.name));
     let marker = node.view().machine.get(&key, None).ok().flatten();

@@ -391,8 +391,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     let is_expected = entry.expected.iter().any(|it| it == host);
     let is_application = entry.id.kind == ServiceKind::Election;
     // A pause empties the queue, but the refused requests of an application still mark its host.
-    let would_be_marked =
-        hosts.marks_followers && report.is_some_and(ServiceReport::is_of_application);
+    let would_be_marked = report.is_some_and(ServiceReport::is_of_application);
 
     // The queue counts before the report, because a report outlives the supervisor that wrote it.
     let state = match report.map(|report| report.state) {
@@ -406,7 +405,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         _ if entry.is_in_queue(host) => Standby,
         _ if hosts.rebooting.contains(host) => Rebooting,
         Some(Rebooting) if age_ms < REBOOT_MS => Rebooting,
-        Some(Following) if hosts.marks_followers && !is_expected && age_ms > SILENT_MS => Absent,
+        Some(Following) if !is_expected && age_ms > SILENT_MS => Absent,
         Some(state @ (Following | Unfit)) => state,
         Some(state @ (Standby | Starting)) if is_expected && is_application => state,
         Some(Standby) if entry.pause.is_some() && would_be_marked => Absent,

@@ -17,7 +17,7 @@ const NOW_MS: u64 = 100_000_000;
 fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
-    let mut hosts = Hosts { now_ms: NOW_MS, marks_followers: true, ..Hosts::default() };
+    let mut hosts = Hosts { now_ms: NOW_MS, ..Hosts::default() };
     for (revision, (host, line)) in (1..).zip(["a", "b", "c"].into_iter().zip(reports.split(", ")))
     {
         let words: Vec<&str> = line.split(' ').collect();

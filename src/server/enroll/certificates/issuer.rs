@@ -211,12 +211,11 @@ impl Issuer {
         let pending = current.as_ref().map(|it| &it.record).filter(is_pending);
         let replaces = self.predecessor(&token, &order.name, pending)?;
 
-        let names_key = token.more_hosts > 0 || ownership::is_recorded(&self.node);
         let join = JoinRecord {
             address: order.address.clone(),
             role,
             token: order.token.clone(),
-            key: names_key.then(|| own_key.clone()),
+            key: Some(own_key.clone()),
             replaces,
             added: None,
             expires_ms: now

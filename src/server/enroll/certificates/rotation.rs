@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorumd_base::{Feature, Revision, log};
+use quorumd_base::{Revision, log};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -26,7 +26,6 @@ use super::{renew, tokens};
 use crate::enroll::members::joins;
 use crate::enroll::state::error::EnrollError;
 use crate::enroll::state::options::{EnrollOptions, LiveOptions};
-use crate::enroll::state::ownership;
 use crate::enroll::state::records::{
     AUTHORITY, JOINS, JoinRecord, NODES, NodeRecord, Phase, ROTATION, RotationRecord, SIGNERS,
     SignerRecord,
@@ -188,15 +187,14 @@ async fn report(node: &Node, key: &str) -> Result<(), String> {
 /// Returns what this node has to report while it runs.
 pub(crate) fn own_record(node: &Node) -> NodeRecord {
     let credentials = node.tls().credentials();
-    let reports_start = Feature::CertificateStarts.is_in(node.view().machine.format());
-    let first_key = if ownership::is_recorded(node) { credentials.first_key() } else { None };
+    let first_key = credentials.first_key();
     NodeRecord {
         trusts: credentials.trusted().iter().map(Pin::to_string).collect(),
         issuer: credentials.issuer().map(|pin| pin.to_string()),
         not_after_ms: millis_since_1970(credentials.not_after()),
         node: first_key.map(|_| node.status().replica.node.get()),
         first_key: first_key.map(|pin| pin.to_string()),
-        not_before_ms: reports_start.then(|| millis_since_1970(credentials.not_before())),
+        not_before_ms: Some(millis_since_1970(credentials.not_before())),
         stopped: false,
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorumd_base::{DRAINED_KEY, Feature, NodeId, Revision, Span, limits, log};
+use quorumd_base::{DRAINED_KEY, NodeId, Revision, Span, limits, log};
 use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 
@@ -172,7 +172,6 @@ async fn remove_silent(
     let replica = &status.replica;
     let progress: BTreeMap<_, _> =
         replica.members.iter().filter_map(|it| Some((it.node, it.progress?))).collect();
-    let may_record = Feature::LearnerAbsences.is_in(replica.format);
     let mut wanted = membership::unchanged(status);
     let mut names = Vec::new();
 
@@ -188,12 +187,10 @@ async fn remove_silent(
             && measured.is_some_and(|it| it.total_ms >= record.ephemeral_ms)
             && removed_after(node, id).is_some();
 
-        let is_due =
-            may_record && !expired && silence::is_worth_recording(record.silence, measured, limit);
+        let is_due = !expired && silence::is_worth_recording(record.silence, measured, limit);
         if expired != record.expired || is_due {
             let key = key_of(id);
-            let silence = measured.filter(|_| may_record);
-            let record = EphemeralRecord { expired, silence, ..record };
+            let record = EphemeralRecord { expired, silence: measured, ..record };
             Change::default().only_if(&key, revision).put(&key, &record).submit_to(node).await?;
         } else if expired {
             wanted.learners.remove(&id);

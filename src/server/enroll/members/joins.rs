@@ -34,7 +34,6 @@ pub(crate) struct PendingJoin {
 
 /// Returns the pending joins that this node knows, ordered by name.
 pub(crate) fn list_joins(node: &Node) -> Vec<PendingJoin> {
-    // Joins under a revoked token are included, because a leader of an older version adds them.
     not_added(node).into_iter().map(|(name, join)| view(name, join.record)).collect()
 }
 
@@ -128,7 +127,7 @@ pub(super) fn note_added(
 }
 
 /// Returns true if the host must not be added. The token counts too, because a revocation can be
-/// interrupted before it has marked the records, and older versions mark none.
+/// interrupted before it has marked the records, and stored records may lack the mark.
 pub(super) fn is_cancelled(node: &Node, join: &JoinRecord) -> bool {
     match join.added {
         Some(added) => added == JoinRecord::NOBODY,

@@ -3,7 +3,7 @@
 //! A member reports its first key (`pki/first_key.rs`) through its links, which are tied to its
 //! incarnation. A removed host has no links, so it can report nothing until it is added again.
 
-use quorumd_base::{Feature, NodeId};
+use quorumd_base::NodeId;
 
 use super::records::{JOINS, JoinRecord, NODES, NodeRecord};
 use super::store::find;
@@ -18,19 +18,14 @@ pub(crate) enum Owner {
     /// An earlier member of this name, unless the current one has taken over the certificate and
     /// is about to report it.
     Predecessor,
-    /// No first key is recorded: the cluster has an older format, or no CA of its own.
+    /// No first key is recorded: the member has yet to report it, or the cluster has no CA.
     Unknown,
-}
-
-/// Returns true if the records of this cluster contain first keys.
-pub(crate) fn is_recorded(node: &Node) -> bool {
-    Feature::FirstKeys.is_in(node.view().machine.format())
 }
 
 /// Returns true if `member` has yet to report its first key.
 pub(crate) fn is_unreported(node: &Node, name: &str, member: NodeId) -> bool {
     let report = find::<NodeRecord>(node, &format!("{NODES}{name}"));
-    is_recorded(node) && report.is_none_or(|report| report.record.node != Some(member.get()))
+    report.is_none_or(|report| report.record.node != Some(member.get()))
 }
 
 /// Returns the owner of a certificate that has the name of `member`.

@@ -96,7 +96,7 @@ pub(crate) struct JoinRecord {
     pub role: Role,
     /// The id of the token that the host used.
     pub token: String,
-    /// The pin of the host's key. Before `Feature::FirstKeys`, absent if the token names this host.
+    /// The pin of the host's key. Before format 4, absent if the token names this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The incarnation that the host replaces, if any.
@@ -214,10 +214,10 @@ pub(crate) struct NodeRecord {
     pub issuer: Option<String>,
     /// When the member's certificate expires, in milliseconds since 1970.
     pub not_after_ms: u64,
-    /// The incarnation that wrote this record. Absent before `Feature::FirstKeys`.
+    /// The incarnation that wrote this record. Absent before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// The pin of the certificate's first key. Absent before `Feature::FirstKeys`.
+    /// The pin of the certificate's first key. Absent before format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_key: Option<String>,
     /// When the certificate begins. `None` before format 4.

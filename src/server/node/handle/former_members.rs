@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumd_base::{FORMER_PREFIX, Feature, NodeId, limits};
+use quorumd_base::{FORMER_PREFIX, NodeId, limits};
 use quorumd_engine::raft::{Membership, Payload};
 use quorumd_engine::state::{Operation, Record, Selection, StateMachine, Txn, TxnOperation};
 use quorumd_engine::storage::RecoveredLog;
@@ -94,10 +94,7 @@ impl Node {
             let replica = &status.replica;
             seen.add(&replica.membership);
             let mut unstored = seen.unstored(&replica.membership, &self.view().machine);
-            if unstored.is_empty()
-                || replica.leader != Some(replica.node)
-                || !Feature::FormerMembers.is_in(replica.format)
-            {
+            if unstored.is_empty() || replica.leader != Some(replica.node) {
                 changes.changed().await;
                 continue;
             }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use quorumd_base::{Epoch, NodeId, Span, log};
 use quorumd_engine::raft::Member;
 use quorumd_engine::wire::{
-    Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
+    Claim, ClaimedState, FORMAT_MIN, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest,
+    LinkClass,
 };
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -217,7 +218,7 @@ impl Node {
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
             HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }
-                if claim.format < self.view().machine.format() =>
+                if claim.format < self.view().machine.format().max(FORMAT_MIN) =>
             {
                 Err(IntroductionError::Refused(HelloRefusal::Format))
             }

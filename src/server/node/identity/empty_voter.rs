@@ -65,8 +65,6 @@ pub enum Obstacle {
     NotMember(String),
     /// No member responds, and `bootstrap: never` is set.
     Forbidden,
-    /// A voter has `bootstrap: restore`, which the program of this voter does not know.
-    UnableToWait(String),
 }
 
 impl fmt::Display for Obstacle {
@@ -104,11 +102,6 @@ impl fmt::Display for Obstacle {
                  `never`: mount its volume and restart it, or start the other voters; only if all \
                  data is lost for good, start all voters with `bootstrap: restore` and restore a \
                  backup, or without a backup, start all voters once with `bootstrap: auto`"
-            ),
-            Self::UnableToWait(name) => write!(
-                f,
-                "no new cluster is bootstrapped, because a voter has `bootstrap: restore`, and \
-                 {name} is too old to wait for a backup: upgrade {name}"
             ),
             Self::NotMember(voter) => write!(
                 f,
@@ -156,7 +149,7 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         {
             return genesis;
         }
-        node.starting.waits(phase(node, &bootstrap, &responses));
+        node.starting.waits(phase(node, &responses));
 
         tokio::select! {
             () = tokio::time::sleep(pauses.pause()) => {}
@@ -185,7 +178,7 @@ fn found(bootstrap: &mut Bootstrap, responses: &Responses) -> BootstrapStep {
 }
 
 /// Returns what the node waits for, the most telling reason first.
-fn phase(node: &BlankNode<'_>, bootstrap: &Bootstrap, responses: &Responses) -> StartPhase {
+fn phase(node: &BlankNode<'_>, responses: &Responses) -> StartPhase {
     let own = &node.name;
     let sender_of = |wanted| responses.iter().find(|(_, it)| **it == wanted).map(|(name, _)| name);
     let is_refused = |refusal| sender_of(Ok(HelloAnswer::Refused(refusal))).is_some();
@@ -200,8 +193,7 @@ fn phase(node: &BlankNode<'_>, bootstrap: &Bootstrap, responses: &Responses) -> 
     } else {
         let dialer = signs.survivor.clone().map(Obstacle::Member).or(signs.dialer.clone());
         let forbidden = (node.starting.past == Past::DeclaredOnce).then_some(Obstacle::Forbidden);
-        let too_old = bootstrap.unable_to_wait().cloned().map(Obstacle::UnableToWait);
-        let obstacle = dialer.filter(|_| !signs.is_quiet()).or(forbidden).or(too_old);
+        let obstacle = dialer.filter(|_| !signs.is_quiet()).or(forbidden);
         obstacle.filter(|_| !is_refused(HelloRefusal::Format))
     };
     if let Some(obstacle) = obstacle {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
-use quorumd_base::{Boot, Epoch, Feature, JOIN_PREFIX, NodeId, limits, lock, read_lock};
+use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
@@ -160,11 +160,7 @@ impl NodePeerAuth {
             _ => Age::MayBeNew,
         };
         encounters.rivals.record(name, claim, age, Instant::now());
-        if Feature::Rivals.is_in(own.format.min(claim.format)) {
-            HelloAnswer::Rival { claim: own }
-        } else {
-            refusal
-        }
+        HelloAnswer::Rival { claim: own }
     }
 
     /// Notes that this node refuses a peer whose data is older than before.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use quorumd_base::{Feature, NodeId, limits, log};
+use quorumd_base::{NodeId, limits, log};
 use quorumd_engine::raft::Member;
 use quorumd_engine::raft::Role;
 use quorumd_engine::replica::{AddressChange, Event, Seed};
@@ -110,7 +110,7 @@ impl Runner {
         members.into_iter().filter_map(seen).take(limits::MEMBERS_MAX).collect()
     }
 
-    fn send_addresses(&self, peer: NodeId, mut ips: Vec<Member>) {
+    fn send_addresses(&self, peer: NodeId, ips: Vec<Member>) {
         let hints = &self.shared.introducer.hints;
         let node = self.replica.node();
         let membership = self.replica.raft().membership();
@@ -126,14 +126,7 @@ impl Runner {
             voters.extend(others.filter_map(announced).take(limits::VOTERS_MAX));
         }
 
-        // The cluster's format would not do: without a leader, a node may not know the current one.
-        let format = self.replica.format_of(peer);
-        if !Feature::PeerIps.is_in(format) {
-            ips.clear();
-        }
-        if Feature::Addresses.is_in(format) {
-            self.links.send(peer, PeerMessage::Addresses { own, voters, ips });
-        }
+        self.links.send(peer, PeerMessage::Addresses { own, voters, ips });
     }
 
     /// Stores the addresses that a peer has sent, and relays its own if that is new.

@@ -14,8 +14,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use quorumd_base::{
-    DRAINED_KEY, Feature, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY,
-    RESET_KEY, limits, log,
+    DRAINED_KEY, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY, RESET_KEY,
+    limits, log,
 };
 use quorumd_engine::replica::{AuditRecord, Intervention, Takeover};
 use quorumd_engine::state::{Event, EventKind, Operation, QueueKind};
@@ -89,14 +89,13 @@ impl Node {
         action.truncate(action.floor_char_boundary(limits::INFO_BYTES_MAX));
         let operation = Operation::Audit { action: action.clone() };
         let node = self.with_priority(Priority::System);
-        let is_supported = Feature::Audit.is_in(self.view().machine.format());
 
         // The task outlives a caller that disconnects, and an outage of the majority.
         let (told, is_told) = tokio::sync::oneshot::channel::<()>();
         tokio::spawn(async move {
             let mut submitted =
                 pin!(node.submit_as(Some(uid), operation, None, limits::TIMEOUT_MAX));
-            let attempt = async { is_supported && submitted.as_mut().await.is_ok() };
+            let attempt = async { submitted.as_mut().await.is_ok() };
             let is_stored = tokio::time::timeout(Duration::from_secs(1), attempt).await;
             if is_stored != Ok(true) {
                 log::info!(uid, "operator action on this host: {}", printable(&action));

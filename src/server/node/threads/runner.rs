@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 
-use quorumd_base::{Feature, Instant, NodeId, Span, Term, log, read_lock, write_lock};
+use quorumd_base::{Instant, NodeId, Span, Term, log, read_lock, write_lock};
 use quorumd_engine::raft::{Member, PersistToken};
 use quorumd_engine::replica::{
     Action, AuditRecord, Event, Now, Replica, ReplicaStatus, SnapshotJob, Ticket, View,
@@ -261,9 +261,7 @@ impl Runner {
         let Some(leader) = self.replica.raft().leader() else { return };
         let leads = leader == self.replica.node();
         for &peer in self.contacts.keys().filter(|peer| leads || **peer == leader) {
-            if Feature::Concerns.is_in(self.replica.format_of(peer)) {
-                self.links.send(peer, PeerMessage::Concerns { term, concerns: concerns.to_vec() });
-            }
+            self.links.send(peer, PeerMessage::Concerns { term, concerns: concerns.to_vec() });
         }
     }
 

@@ -4,7 +4,6 @@
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use quorumd_base::Feature;
 use quorumd_engine::wire::{
     PeerMessage, WireError, encode_fragment_into, encode_frame_into, encode_receipt_into,
     encode_receipt_request_into,
@@ -18,18 +17,15 @@ const WRITE_BYTES: usize = 256 * 1024;
 
 /// What one connection still has to send, apart from the messages in the outbox.
 pub(crate) struct Framer {
-    /// `None` if the peer can read only whole messages, and sends no receipts.
-    window: Option<Window>,
+    window: Window,
     /// The message whose first fragments were sent, and the rest of its frame.
     unfinished: Option<(PeerMessage, Bytes)>,
     receipts_owed: u64,
 }
 
 impl Framer {
-    /// `format` is the newest one that both nodes can read.
-    pub(crate) fn new(format: u32, now: Instant) -> Self {
-        let window = Feature::Fragments.is_in(format).then(|| Window::new(now));
-        Self { window, unfinished: None, receipts_owed: 0 }
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { window: Window::new(now), unfinished: None, receipts_owed: 0 }
     }
 
     /// Appends the frames that may be sent now, up to the size of one write. `share` is this node's
@@ -51,23 +47,19 @@ impl Framer {
             encode_frame_into(&message, buffer);
         }
 
-        if let Some(window) = &mut self.window {
-            window.adjust(share, now);
-        }
+        self.window.adjust(share, now);
 
         // The last messages must not wait for receipts of a peer that hangs.
         let is_unlimited = outbox.is_closed();
         while buffer.len() < WRITE_BYTES {
-            if self.window.as_mut().is_some_and(|window| window.take_request(now)) {
+            if self.window.take_request(now) {
                 encode_receipt_request_into(buffer);
             }
 
-            let window = if is_unlimited { None } else { self.window.as_ref() };
-            let Some(allowance) = window.map_or(Some(usize::MAX), Window::allowance) else { break };
+            let allowance = if is_unlimited { Some(usize::MAX) } else { self.window.allowance() };
+            let Some(allowance) = allowance else { break };
             let Some(bytes) = self.append_bulky(buffer, outbox, allowance) else { break };
-            if let Some(window) = &mut self.window {
-                window.sent(bytes, now);
-            }
+            self.window.sent(bytes, now);
         }
     }
 
@@ -110,14 +102,13 @@ impl Framer {
 
     /// Handles a receipt of the peer.
     pub(crate) fn receipt(&mut self, share: u32, now: Instant) -> Result<(), WireError> {
-        let window = self.window.as_mut().ok_or(WireError::UnknownKind("frame"))?;
-        window.receipt(share as usize, now)
+        self.window.receipt(share as usize, now)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorumd_engine::wire::{FrameDecoder, LinkDecoder, LinkFrame};
+    use quorumd_engine::wire::{LinkDecoder, LinkFrame};
 
     use super::*;
     use crate::peer::harness::{append, message};
@@ -134,7 +125,7 @@ mod tests {
     #[test]
     fn an_urgent_message_overtakes_an_append_that_waits_for_receipts() {
         let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
-        let mut framer = Framer::new(Feature::Fragments.first_format(), Instant::now());
+        let mut framer = Framer::new(Instant::now());
         assert!(outbox.push(append(0, 1 << 20)));
         let first = written(&mut framer, &outbox, &mut decoder);
         assert!(first.iter().all(|frame| *frame == LinkFrame::ReceiptRequest), "{first:?}");
@@ -149,21 +140,11 @@ mod tests {
     #[test]
     fn a_small_append_is_one_frame_and_waits_for_nothing() {
         let (outbox, mut decoder) = (Outbox::new(8), LinkDecoder::default());
-        let mut framer = Framer::new(Feature::Fragments.first_format(), Instant::now());
+        let mut framer = Framer::new(Instant::now());
         assert_eq!(written(&mut framer, &outbox, &mut decoder), [LinkFrame::ReceiptRequest]);
         assert!(outbox.push(append(0, 100)));
         let mut buffer = BytesMut::new();
         framer.fill(&mut buffer, &outbox, SHARE, Instant::now());
         assert_eq!(buffer, quorumd_engine::wire::encode_frame(&append(0, 100)));
-    }
-
-    #[test]
-    fn a_released_daemon_gets_only_whole_messages() {
-        let (outbox, mut buffer) = (Outbox::new(8), BytesMut::new());
-        assert!(outbox.push(append(0, 1 << 20)) && outbox.push(message(1, 7)));
-        Framer::new(2, Instant::now()).fill(&mut buffer, &outbox, SHARE, Instant::now());
-        let mut decoder = FrameDecoder::new();
-        let all: Vec<_> = std::iter::from_fn(|| decoder.next(&mut buffer)).take(3).collect();
-        assert!(all == [Ok(message(1, 7)), Ok(append(0, 1 << 20))]);
     }
 }

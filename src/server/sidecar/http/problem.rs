@@ -470,12 +470,8 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             ),
             Refusal::TooLarge(limit) => match limit {
                 Limit::LeaseKeys => {
-                    let max = limits::LEASE_KEYS_MAX;
-                    let what = format!(
-                        "the number of keys attached to this lease ({} before format 2)",
-                        limits::LEASE_KEYS_FORMAT_1_MAX
-                    );
-                    Self::too_large(&what, max, "keys")
+                    let what = "the number of keys attached to this lease";
+                    Self::too_large(what, limits::LEASE_KEYS_MAX, "keys")
                 }
                 Limit::RestoreLeasedKeys => {
                     let max = limits::RESTORE_LEASED_KEYS_MAX;

@@ -24,7 +24,7 @@ struct Agent {
 
 impl Agent {
     fn new() -> Self {
-        let (mut cluster, leader) = Cluster::upgraded();
+        let (mut cluster, leader) = Cluster::with_leader();
         cluster.agent = Some(AGENT);
         let members = [leader, cluster.node_other_than(leader)];
         Self { cluster, members, candidate: AgentCandidate::default() }

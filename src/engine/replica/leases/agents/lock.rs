@@ -99,8 +99,8 @@ impl AgentLock {
         self.tokens.iter().copied()
     }
 
-    /// Returns what ends the lock before format 7: the last token, with its generation if each one
-    /// has come from a grant under this number.
+    /// Returns what ends a lock whose lease has no owner: the last token, with its generation if
+    /// each one has come from a grant under this number.
     pub fn last_grant(&self) -> Option<(Token, Option<u64>)> {
         self.last_grant
     }

@@ -34,7 +34,7 @@ fn owner(kernel: u64, number: u64, process: Option<&str>) -> Option<Owner> {
 
 impl Scene {
     fn new() -> Self {
-        let mut cluster = Cluster::upgraded().0;
+        let mut cluster = Cluster::with_leader().0;
         cluster.agent = Some(AGENT);
         Self { cluster, owner: owner(1, 1, Some("a")), key: None }
     }

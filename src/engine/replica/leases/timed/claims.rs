@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, mutant};
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, mutant};
 
 use crate::state::{Applied, Claim, Command, Lease, LeaseChange, Operation, Outcome, StateMachine};
+use crate::wire::FORMAT_MIN;
 
 /// One boot of a node.
 pub(super) type Daemon = (NodeId, Boot);
@@ -17,9 +18,9 @@ pub(super) type Daemon = (NodeId, Boot);
 #[derive(Debug, Default)]
 pub(crate) struct OpenClaims {
     by_lease: BTreeMap<LeaseId, Vec<OpenClaim>>,
-    /// True if the format lets daemons end their grants. Before that, a keepalive through an older
-    /// daemon can promise the whole lease without a claim.
-    has_lapses: bool,
+    /// True once this table has begun with a state in which members serve. Entries of older
+    /// formats do not show all grants.
+    is_complete: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -34,12 +35,12 @@ struct OpenClaim {
 }
 
 impl OpenClaims {
-    /// Continues with a state that was loaded or installed, or whose format has changed.
+    /// Continues with a state that was loaded or installed, or has left an old format.
     pub(crate) fn assume_unseen(&mut self, machine: &StateMachine, now: Instant) {
         self.by_lease.retain(|&lease, _| machine.lease(lease).is_some());
         for lease in machine.leases().filter(|lease| lease.is_timed) {
             let last_seen = self.of(lease.id).last().map_or(Claim::NONE_YET, |it| it.generation);
-            let unseen = self.has_lapses.then(|| lease.generation.saturating_sub(last_seen));
+            let unseen = self.is_complete.then(|| lease.generation.saturating_sub(last_seen));
             match (unseen, lease.last_claim) {
                 (Some(0), _) => {}
                 (_, None) => self.open(lease, None, now),
@@ -51,7 +52,7 @@ impl OpenClaims {
                 }
             }
         }
-        self.has_lapses = Feature::Lapses.is_in(machine.format());
+        self.is_complete = machine.format() >= FORMAT_MIN;
     }
 
     /// Follows an applied entry.
@@ -62,7 +63,7 @@ impl OpenClaims {
         machine: &StateMachine,
         now: Instant,
     ) {
-        if self.has_lapses != Feature::Lapses.is_in(machine.format()) {
+        if !self.is_complete && machine.format() >= FORMAT_MIN {
             self.assume_unseen(machine, now);
         }
 
@@ -112,15 +113,15 @@ impl OpenClaims {
     pub(super) fn granted_ttl(&self, lease: &Lease, now: Instant) -> Span {
         match self.current(lease) {
             Some(OpenClaim { sent: Some(sent), .. }) => lease.ttl.less(now.since(*sent)),
-            Some(claim) if self.has_lapses => claim.runs_out.since(now),
-            _ => lease.ttl,
+            Some(claim) => claim.runs_out.since(now),
+            None => lease.ttl,
         }
     }
 
-    /// Returns the generation of a daemon's open claim, if the daemon can report its end.
+    /// Returns the generation of a daemon's open claim.
     pub(super) fn generation_of(&self, daemon: Daemon, lease: LeaseId) -> Option<u64> {
         let claim = self.of(lease).iter().find(|claim| claim.daemon == Some(daemon))?;
-        self.has_lapses.then_some(claim.generation)
+        Some(claim.generation)
     }
 
     /// Returns true if a grant of another daemon may still last.

@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{ClockReading, Sidecar};
 
-/// An agent accepts a grant that lacks this much. Members up to 0.6.0 send no leeway, and their
-/// grants always lack a round trip.
+/// An agent accepts a grant that lacks this much. A grant without leeway always lacks a round trip.
 const SHORTFALL_MAX: Span = Span::from_millis(20);
 
 /// What the clocks of an agent have shown, before it sent this to a member as JSON.

@@ -35,7 +35,7 @@ fn covered(lease: &Lease, sent: Instant, now: Instant) -> Span {
 }
 
 impl Lease {
-    /// Returns when a timed lock ends. `None` for a waiter, and before format 6.
+    /// Returns when a timed lock ends. `None` unless its lease records a claim.
     pub fn timed_end(&self) -> Option<TimedEnd> {
         let claimed = self.last_claim?.at;
         let after = |span: Span| WallMillis(claimed.0.saturating_add(span.as_millis()));
@@ -194,7 +194,8 @@ impl TimedRequest {
     /// Returns the generation up to which the entry may be removed if this daemon grants nothing.
     pub(super) fn dispensable_generation(&self, lease: &Lease) -> Option<u64> {
         match &self.purpose {
-            // Before format 6, the first claim could be that of a retry through another daemon.
+            // A stored lease may lack the key. Its first claim could then be that of a retry
+            // through another daemon.
             Purpose::Acquire(_, Some(_)) if lease.idempotency.is_none() => Some(Claim::NONE_YET),
             Purpose::Acquire(..) => Some(Claim::FIRST),
             Purpose::Extend | Purpose::Keepalive => None,

@@ -33,7 +33,7 @@ type Request = (NodeId, TimedRequest);
 
 impl Scene {
     fn new() -> Self {
-        let cluster = Cluster::upgraded().0;
+        let cluster = Cluster::with_leader().0;
         let daemon = |node| (node, TimedGrants::new(node, cluster.replicas[&node].status().boot));
         Self { daemons: [HERE, THERE].map(daemon).into(), cluster, rate: 10, key: None }
     }
