@@ -4,6 +4,7 @@
 //! versions. The submodules test the data that earlier versions have stored.
 
 mod archive;
+mod floor;
 mod stored;
 
 use quorumd::engine::wire::FORMAT;

@@ -23,9 +23,9 @@ use tokio_rustls::TlsConnector;
 use crate::support::harness::{CLUSTER, Cluster, DAY, Options, wait_until};
 
 /// A peer that a daemon must refuse.
-struct UnauthorizedPeer {
+pub struct UnauthorizedPeer {
     tls: TlsConfigs,
-    hello: Hello,
+    pub hello: Hello,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl ResolvesClientCert for NoCertificate {
 impl UnauthorizedPeer {
     /// Creates a peer that claims to be `name`. Its certificate is signed by `authority` and is
     /// valid from a day before `issued_at` until a day after.
-    fn new(authority: &Authority, roots: &str, name: &str, issued_at: SystemTime) -> Self {
+    pub fn new(authority: &Authority, roots: &str, name: &str, issued_at: SystemTime) -> Self {
         let validity = Validity { not_before: issued_at - DAY, not_after: issued_at + DAY };
         let issued = authority.issue(name, validity).unwrap();
         let (certificate, key) = (&issued.certificate_pem, &issued.key_pem);
@@ -69,7 +69,7 @@ impl UnauthorizedPeer {
     }
 
     /// Dials a node and sends the hello. Returns true if the node accepts it.
-    async fn is_accepted(&self, to: SocketAddr) -> bool {
+    pub async fn is_accepted(&self, to: SocketAddr) -> bool {
         let name = ServerName::try_from("quorumd.invalid").unwrap();
         let socket = TcpStream::connect(to).await.unwrap();
         let connector = TlsConnector::from(self.tls.client.clone());
