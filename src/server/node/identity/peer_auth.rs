@@ -397,7 +397,7 @@ mod tests {
 
     use quorumd_base::{Boot, Index, NodeId};
     use quorumd_engine::replica::KnownPeers;
-    use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
+    use quorumd_engine::wire::{Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass};
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::{NodePeerAuth, Past, PeerReport};
@@ -405,7 +405,7 @@ mod tests {
 
     fn claim(node: u64) -> Claim {
         let state = crate::fixtures::member_state();
-        Claim::new(NodeId(node), Boot(1), 1, state)
+        Claim::new(NodeId(node), Boot(1), FORMAT, state)
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
