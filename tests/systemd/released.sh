@@ -133,7 +133,7 @@ released_cluster_units() {
     MACHINES=web1 end_service new
 
     command_unit reports elect
-    command_unit crawler lock --slots 2 --info crawler
+    command_unit crawler lock --slots 2 --info crawler # as in the changelog
     inside web2 systemctl start reports crawler
     inside web2 curl -fsS --unix-socket /run/quorumd/quorumd.sock -X POST 'http://q/v1/lead/steps?for=1m&id=web2' >/dev/null
     until_so 20 "the commands and the application run" is 3 "ctl services | grep -c ' running '"
@@ -148,6 +148,26 @@ released_cluster_units() {
     accepts web2
     inside web2 systemctl stop reports crawler plain
     shown "a command that looks like an older unit needs the operator's word on the other hosts"
+}
+
+released_agent_units() {
+    local MACHINES=web1
+    blank_machine web4
+    inside web4 dpkg -i /shared/released.deb >/dev/null 2>&1
+    MACHINES="web1 web2 web3" follow_page guides/agents.md 'Add an agent'
+    MACHINES="web1 web4" worker_unit orders
+    service_file orders 'units: [orders]'
+    inside web1 systemctl start quorumd-service@orders
+    until_so 20 "the service runs" works orders
+    accepts web2
+
+    inside web4 systemctl start quorumd-elect@orders
+    until_so 20 "the older unit waits" prints 'token .*@shop' ctl elect orders --list
+    refuses web2 ' election/orders behind the agents of @shop waits for a service'
+    inside web4 systemctl stop quorumd-elect@orders
+    accepts web2
+    end_service orders
+    shown "an older unit that has only waited behind an agent refuses the upgrade"
 }
 
 released_silence() {
