@@ -47,11 +47,8 @@ fn upgrade_without(cluster: &mut Cluster, late: usize) {
             node.status().filter(|status| status["ready"] == true)
         });
         assert_eq!(status["format"], FLOOR);
-
-        // Only format 8 lets a candidate choose its TTL.
-        let election = format!("/v1/lead/of-{}?id=a", node.name);
-        post(&node.socket, &format!("{election}&for=1h&ttl=2h"), "").expect(200);
-        ask(&node.socket, &format!("DELETE {election}"), &[], b"").expect(200);
+        node.put("floor", "8").expect(201);
+        ask(&node.socket, "DELETE /v1/kv/floor", &[], b"").expect(200);
     }
     for node in quorum {
         assert_eq!(cluster.nodes[node].status().unwrap()["format"], FLOOR, "a member is missing");
@@ -231,6 +228,10 @@ fn check_serves_nothing_alone(format: u32) {
     node.put("k?timeout=100ms", "v").expect(503);
     let status = node.status().unwrap();
     assert_eq!((&status["ready"], &status["format"]), (&false.into(), &format.into()));
+
+    node.get("/v1/backup").expect(503);
+    node.get("/v1/cluster?timeout=100ms").expect(200);
+    post(&node.socket, "/v1/reload", "").expect(200);
 }
 
 #[test]
