@@ -1,7 +1,7 @@
-//! Reads the states that released versions pass in sentences.
+//! Reads the states that are passed in sentences.
 //!
-//! The released types cannot get new fields, and their readers expect these sentences. No other
-//! code may decide by the text of a message, and new states get a field or a code of their own.
+//! These sentences are stored, and release 0.7.0 expects them. No other code may decide by the text
+//! of a message, and new states get a field or a code of their own.
 
 use quorumd_base::{UNMANAGED_DETAIL, limits};
 

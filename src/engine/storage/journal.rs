@@ -73,7 +73,7 @@ const RECORD_HEAD_BYTES: usize = 4 + 4 + 4 + 8 + 8 + 8;
 /// Invariants:
 /// - A write never touches a page with a record that the newest durable record needs.
 /// - The last two needed records lie in different segments, and no needed record follows them
-///   there. Earlier versions rely on this too when they continue the file.
+///   there.
 #[derive(Debug)]
 pub(super) struct Journal {
     backend: Box<dyn StorageBackend>,

@@ -322,31 +322,6 @@ fn a_garbled_page_after_an_upgrade_damages_no_record_of_the_earlier_version() {
     }
 }
 
-/// Earlier versions write directly after the last but one record. They must overwrite nothing that
-/// is needed there, also after records were packed.
-#[test]
-#[cfg_attr(not(debug_assertions), ignore = "needs debug assertions")]
-fn an_earlier_version_can_continue_the_file_at_any_point() {
-    let disk = Disk::new();
-    let (mut store, _) = open(&disk).unwrap();
-    let mut model = Model::default();
-    for index in 1..=140 {
-        let batch = append(vec![entry(index, vec![7; 300])]);
-        store.write(&batch).unwrap();
-        model.apply(&batch);
-        let (copy, mut after) = (Disk::with_content(disk.content()), model.clone());
-        Mutation::LogRecordsSharePage.with(|| {
-            let (mut store, _) = open(&copy).unwrap();
-            for index in index + 1..index + 12 {
-                let batch = append(vec![entry(index, vec![8; 5_000])]);
-                store.write(&batch).unwrap();
-                after.apply(&batch);
-            }
-        });
-        assert_eq!(Model::of(&open(&copy).unwrap().1), after);
-    }
-}
-
 /// Runs long enough between two power cuts that records are packed, and their segments reused.
 #[test]
 fn a_garbled_page_during_any_write_damages_no_earlier_record() {

@@ -49,7 +49,7 @@ fn claims(site: &AgentCluster, grant: &Answer) -> Option<u64> {
     let target = format!("/v1/locks/x?token={}", grant.json()["token"]);
     let probe = site.connect(0, "shop").ask(&format!("POST {target}&for=1s"), &[], "");
     ask(site.cluster.socket(0), &format!("DELETE {target}"), &[], b"");
-    assert_eq!(probe.header("quorumd-agent-leeway"), None, "as for a released agent");
+    assert_eq!(probe.header("quorumd-agent-leeway"), None, "this agent has asked for none");
 
     // Each claim raises the generation, and the probe is one too.
     (probe.status == 200).then(|| probe.number("quorumd-agent-generation") - Claim::FIRST)

@@ -230,7 +230,7 @@ fn a_caller_learns_only_the_latest_fault_of_each_member() {
     assert!(!said.contains("Connection refused"), "{said}");
 }
 
-/// The directory of a released agent does not show that a caller has a lease.
+/// An empty directory does not show that a caller has a lease.
 #[test]
 fn a_renewal_ends_the_patience_of_a_starting_agent() {
     let mut mocked = Mocked::start(&[]);

@@ -14,7 +14,7 @@
 //! before, or if a member of a running cluster has dialed it.
 //!
 //! If any member claims to await a restore, the identity says so, and the cluster waits for a
-//! backup from its first entry. No cluster forms then while a member is too old to read that.
+//! backup from its first entry.
 //!
 //! `node/` queries the other nodes. This file decides what their responses mean.
 

@@ -200,7 +200,7 @@ fn service_files_may_differ_only_during_a_rollout() {
         ("running holds new =x old, standby waits =y, standby waits =y", "running failed!"),
         ("running holds =x old, standby =y old removed", "running"),
         ("standby =x old paused, standby =y old", "paused"),
-        // An older supervisor reports no file.
+        // A stored report may name no file.
         ("running holds =x old, standby waits old", "running"),
         // A file without work.
         ("running holds = old, standby waits = old", "running"),

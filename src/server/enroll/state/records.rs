@@ -114,7 +114,7 @@ pub(crate) struct JoinRecord {
 }
 
 impl JoinRecord {
-    /// Marks a cancelled join in `added`. Older versions take the host for removed, and give up.
+    /// Marks a cancelled join in `added`.
     pub(crate) const NOBODY: u64 = 0;
 
     /// Returns true if only this record says that the host is ephemeral.

@@ -323,7 +323,7 @@ fn a_link_that_is_dialed_with_large_segments_gets_small_ones() {
     }
     let Some(site) = Site::without_agent() else { return };
     let before = ports(0..VOTERS);
-    // An older member or a TCP proxy announces this size. It is the value of the first TCP option,
+    // A TCP proxy announces this size. It is the value of the first TCP option,
     // which `tcp option maxseg` refuses to raise.
     let large = format!("{DIAL} @th,176,16 set 1460");
     filter(&format!("{large}; {}", forgotten(&before)));
