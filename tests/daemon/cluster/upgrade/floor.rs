@@ -37,9 +37,10 @@ fn operation(entry: &Entry) -> Option<Operation> {
 
 /// Starts `n1` and one other voter, and lets the remaining voter return after they have served.
 fn upgrade_without(cluster: &mut Cluster, late: usize) {
-    let terms = cluster.nodes.iter().map(|node| stored_log(node).hard_state.term);
-    let old_term = terms.max().unwrap();
     let quorum = cluster.others(late);
+    // The late voter may have campaigned in the term in which the others will elect a leader.
+    let terms = quorum.map(|node| stored_log(&cluster.nodes[node]).hard_state.term);
+    let old_term = terms[0].max(terms[1]);
     quorum.into_iter().for_each(|node| cluster.run(node));
 
     for node in quorum.map(|node| &cluster.nodes[node]) {
