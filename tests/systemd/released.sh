@@ -70,6 +70,7 @@ released_units() {
     inside web2 systemctl start quorumd-lock@old
     until_so 20 "web2 has the lock" active web2 quorumd-lock@old
     inside web1 systemctl start quorumd-lock@old
+    until_so 20 "web1 waits" active web1 quorumd-lock-keeper@old
     refuses web1 'quorumd-lock-keeper@old.service is active'
     on_all systemctl stop quorumd-lock@old
     shown "so does a lock for which this host only waits"
