@@ -97,11 +97,12 @@ const OPTIONS: &[Habit] = &[
 
 const LEAD: &str = "use `quorumctl elect NAME -- COMMAND`, or in a program POST \
                     /v1/lead/NAME?for=5s; `quorumctl status` shows the Raft leader";
-const ADDRESS: &str = "move the address file to /etc/quorumd/services, and replace \
+const ADDRESS: &str = "since 0.8.0, move the address file to /etc/quorumd/services, and replace \
                        quorumd-address@NAME with quorumd-service@NAME; `quorumctl status` shows \
                        which host has a virtual IP";
-const UNIT: &str = "list the unit in a service file, and replace quorumd-elect@ or quorumd-lock@ \
-                    with quorumd-service@NAME; or run its program with --restart -- COMMAND";
+const UNIT: &str = "since 0.8.0, list the unit in a service file, and replace quorumd-elect@ or \
+                    quorumd-lock@ with quorumd-service@NAME; or run its program with \
+                    --restart -- COMMAND";
 const FROM_FILE: &str = "to store a file, use `quorumctl put KEY - < FILE`";
 
 /// Returns the line in the words of `definition`, or advice. What it does not know stays as it is.

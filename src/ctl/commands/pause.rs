@@ -10,7 +10,7 @@ use quorumd_client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use quorumd_supervisor::Queue;
 use quorumd_supervisor::candidate::pause::pause_key;
 use quorumd_supervisor::candidate::queue::entry_line;
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::timeout;
@@ -68,6 +68,11 @@ impl Pause {
             }
             holder => holder?.is_some(),
         };
+        if !was_held && let Some(service) = service_of_address(client, &name).await {
+            let message =
+                format!("this would not stop the service: run `quorumctl pause {service}`");
+            return Err(Failure::new(USAGE, message));
+        }
         if let Ok(lock) = client.lock_view(&name).await
             && lock.holders.iter().any(|holder| holder.timed.is_some())
         {
@@ -169,6 +174,15 @@ async fn is_of_agents(client: &Client, id: &ServiceId) -> bool {
     id.kind == ServiceKind::Election
         && !client.election(&id.to_string()).await.is_ok_and(|it| it.leader.is_some())
         && matches!(client.get(pause_key(id.name.as_bytes())).await, Ok(Some(_)))
+}
+
+/// Returns NAME for `address/NAME` if that is a service, whose virtual IP has no name of its own.
+async fn service_of_address(client: &Client, name: &[u8]) -> Option<String> {
+    let typed = str::from_utf8(name).ok().and_then(ServiceId::parse);
+    let address = typed.filter(|id| id.kind == ServiceKind::Address)?;
+    let id = ServiceId { kind: ServiceKind::Service, name: address.name };
+    let all = client.services(&ReadOptions::default()).await.ok()?;
+    all.services.iter().any(|view| view.id() == id).then_some(id.name)
 }
 
 async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {

@@ -223,6 +223,7 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
     assert!(site.log().starts_with("n1 +a, n1 -a, n3 +a, n3 -a, n2 +a, n2 -a, "), "{}", site.log());
     site.expect(4, "move db --to n4");
     site.expect(3, "move other");
+    site.expect(2, "pause address/db");
     site.expect(0, "pause db");
 
     // No host acquires the service just to pass it on during a move or a pause. After the failed
