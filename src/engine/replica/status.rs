@@ -155,6 +155,12 @@ pub enum RequestError {
     /// Not applied: this node has no state yet.
     #[error("this node has not received its first state yet; nothing was applied")]
     NotReady,
+    /// Not applied: the state has a format in which no member serves.
+    #[error(
+        "this node keeps its data in the old format {0}, and serves once a quorum of upgraded \
+         members has raised that; nothing was applied"
+    )]
+    OldFormat(u32),
     /// The request was sent, and no outcome arrived in time.
     #[error(
         "the request was sent, but no outcome arrived in time; it may or may not be applied: \

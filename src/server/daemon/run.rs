@@ -424,12 +424,14 @@ fn status_line(status: &NodeStatus) -> String {
         (Role::Leader, _) => "leader".to_owned(),
         (Role::Learner, Some(leader)) => format!("learner, follows {leader}"),
         (_, Some(leader)) => format!("follows {leader}"),
+        (_, None) if replica.has_old_format() => "no leader".to_owned(),
         (_, None) => "no leader: reads of the last known state only".to_owned(),
     };
     let connected = status.links.iter().filter(|link| link.connected.is_some()).count();
     let ready = match replica.ready {
         true if status.awaits_restore => "waits for a backup",
         true => "ready",
+        false if replica.has_old_format() => "not ready until an upgraded quorum raises the format",
         false => "not ready",
     };
     let disk = if replica.disk_full { "; disk nearly full" } else { "" };

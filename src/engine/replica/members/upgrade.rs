@@ -57,7 +57,7 @@ impl Replica {
             return true;
         }
         if self.format.current != 0 {
-            log::info!(format = current, "all members write a newer format from now on");
+            log::info!(format = current, "the cluster writes a newer format from now on");
         }
         self.format.current = current;
         self.known_peers().set_format(current);

@@ -94,16 +94,16 @@ fn full_disk_consequence(status: &NodeStatus) -> &'static str {
 
 /// Says why this node is not ready, unless it is behind, which has a note of its own.
 fn why_not_ready(status: &NodeStatus) -> Option<String> {
-    if status.replica.leader.is_none() {
+    if status.replica.has_old_format() {
+        Some(format!(
+            "this node serves nothing while its data has the old format {}: it has to catch up, \
+             or more members have to run with an upgraded version",
+            status.replica.format
+        ))
+    } else if status.replica.leader.is_none() {
         Some("this node is not ready without a leader".to_owned())
     } else if status.replica.disk_hangs {
         Some(format!("a write to the disk of {} hangs", status.storage.data_dir))
-    } else if status.replica.has_old_format() {
-        Some(format!(
-            "this node serves nothing while its data has the old format {}: it has to catch up, \
-             or the other members need an upgrade too",
-            status.replica.format
-        ))
     } else if !status.replica.ready && status.replica.why_behind().is_none() {
         Some("this node has not caught up with the leader".to_owned())
     } else if status.replaces_voter() {
@@ -141,8 +141,12 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     }
 
     if status.replica.leader.is_none() {
-        let detail = "no leader is known: writes and linearizable reads wait, local reads work, \
-                      and services stop on this host";
+        let detail = if status.replica.has_old_format() {
+            "no leader is known"
+        } else {
+            "no leader is known: writes and linearizable reads wait, local reads work, and \
+             services stop on this host"
+        };
         note(HealthCode::NoLeader, detail.to_owned());
     }
     if let Some(reason) = why_not_ready(status) {

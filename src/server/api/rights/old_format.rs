@@ -15,8 +15,9 @@ pub(crate) async fn check(node: &Node) -> Result<(), ApiError> {
     }
 
     catch_up(node).await;
-    if node.view().has_old_format() {
-        return Err(RequestError::NotReady.into());
+    let view = node.view();
+    if view.has_old_format() {
+        return Err(RequestError::OldFormat(view.machine.format()).into());
     }
     Ok(())
 }

@@ -396,7 +396,7 @@ impl From<RequestError> for ApiError {
         let code = match error {
             RequestError::Forbidden => Code::Forbidden,
             RequestError::NoLeader => Code::NoLeader,
-            RequestError::NotReady => Code::NotReady,
+            RequestError::NotReady | RequestError::OldFormat(_) => Code::NotReady,
             RequestError::OutcomeUnknown => Code::OutcomeUnknown,
             RequestError::QuotaExceeded => Code::QuotaExceeded,
             RequestError::Timeout => Code::Timeout,
@@ -555,6 +555,7 @@ mod tests {
             (RequestError::Forbidden, 403, Code::Forbidden, Applied::No),
             (RequestError::NoLeader, 503, Code::NoLeader, Applied::No),
             (RequestError::NotReady, 503, Code::NotReady, Applied::No),
+            (RequestError::OldFormat(7), 503, Code::NotReady, Applied::No),
             (RequestError::OutcomeUnknown, 504, Code::OutcomeUnknown, Applied::Maybe),
             (RequestError::QuotaExceeded, 507, Code::QuotaExceeded, Applied::No),
             (RequestError::Timeout, 504, Code::Timeout, Applied::Maybe),

@@ -226,7 +226,9 @@ fn check_serves_nothing_alone(format: u32) {
     for target in LOCAL_READS.into_iter().chain(["/readyz", "/v1/kv/h/mark?timeout=100ms"]) {
         node.get(target).expect(503);
     }
-    node.put("k?timeout=100ms", "v").expect(503);
+    let refusal = node.put("k?timeout=100ms", "v").expect(503).text();
+    assert!(refusal.contains(&format!("old format {format}")), "{refusal}");
+    until_problem(node, "not_ready", "old format");
     let status = node.status().unwrap();
     assert_eq!((&status["ready"], &status["format"]), (&false.into(), &format.into()));
 
