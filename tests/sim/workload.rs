@@ -228,7 +228,7 @@ impl Cluster {
         let bulk = bulk.as_mut().map(|bulk| bulk.next(&mut self.rng, newest));
         let restore = restorer.as_mut().and_then(|restorer| {
             let host = &self.nodes[node];
-            let view = read(&host.process.as_ref()?.view);
+            host.process.as_ref()?;
             restorer.next(host.clock.now(self.now).wall, &mut self.rng)
         });
         if let Some(operation) = bulk.or(restore) {

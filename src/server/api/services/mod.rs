@@ -173,7 +173,7 @@ async fn store_report(
     let before = report_of(&context.node.view().machine, &host, id);
     let group = Group::of(id.kind, &report);
 
-    match before.filter(|before| Group::of(id.kind, &before) == group) {
+    match before.filter(|before| Group::of(id.kind, before) == group) {
         Some(before) => {
             report.failure = report.failure.or(before.failure.clone());
             // A crash or a reboot does not begin a new rollout.
