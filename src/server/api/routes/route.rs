@@ -317,7 +317,7 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     match route.access {
         Access::Administrator => {
             drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);
-            // These use nothing from the store, and an operator needs them to bring a quorum together.
+            // These use nothing from the store, and help an operator to bring a quorum together.
             if !matches!(route.pattern, "/v1/cluster" | "/v1/reload") {
                 old_format::check(&context.node).await?;
             }
