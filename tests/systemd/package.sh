@@ -51,7 +51,7 @@ package() {
     inside "$holder" install -D /dev/null /var/lib/quorumd-backup/old
     inside "$holder" dpkg --purge quorumd >/dev/null 2>&1
     is "" "inside $holder find /var/lib/quorumd /etc/quorumd -type f"
-    inside "$holder" test ! -e /var/lib/quorumd-backup
+    inside "$holder" test -e /var/lib/quorumd-backup/old
     inside "$holder" test ! -e /etc/needrestart/conf.d/quorumd.conf
-    shown "purging the package removes data, backups and configuration, also from mount points"
+    shown "purging the package removes data and configuration, also from mount points, and keeps the backups"
 }
