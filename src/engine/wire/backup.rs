@@ -9,7 +9,7 @@
 //! another backup. `state/backup.rs` restores the keys.
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorumd_base::{Epoch, Revision, WallMillis, limits};
+use quorumd_base::{ClusterId, Epoch, Revision, WallMillis, limits};
 
 use super::WireError;
 use super::codec::{Value, message, one_of};
@@ -18,7 +18,10 @@ use super::values::Fixed;
 use crate::state::BackupRecord;
 
 const MAGIC: &[u8; 22] = b"quorumd backup format ";
-const VERSION: u32 = 1;
+/// The version of a backup whose header has the id of its cluster. With a version of its own, an
+/// older program asks for an upgrade, instead of calling the file damaged.
+const VERSION: u32 = 2;
+const VERSION_WITHOUT_ID: u32 = 1;
 
 /// A backup that `etcdctl snapshot save` has written is filled with zeros up to a multiple of the
 /// first number of bytes. A checksum with the second number of bytes follows.
@@ -57,6 +60,8 @@ pub enum BackupBlock {
 pub struct BackupHeader {
     /// The name of the cluster.
     pub cluster_name: String,
+    /// The id of the cluster, from format 9 on. It tells a cluster from the one that replaces it.
+    pub cluster_id: Option<ClusterId>,
     /// The revision at which the keys were read.
     pub revision: Revision,
     /// The epoch of the revision.
@@ -65,6 +70,12 @@ pub struct BackupHeader {
     pub wall: WallMillis,
     /// The number of keys.
     pub keys: u64,
+}
+
+impl BackupHeader {
+    fn version(&self) -> u32 {
+        if self.cluster_id.is_some() { VERSION } else { VERSION_WITHOUT_ID }
+    }
 }
 
 one_of! {
@@ -82,6 +93,7 @@ message! {
         3 epoch,
         4 wall,
         5 keys,
+        6 cluster_id,
     }
 }
 
@@ -99,7 +111,7 @@ pub enum BackupError {
     Truncated,
     /// The file has a format that this program does not know.
     #[error(
-        "the backup has format {0}, but this program supports only format {VERSION}: upgrade it"
+        "the backup has format {0}, but this program supports at most format {VERSION}: upgrade it"
     )]
     UnknownVersion(u32),
 }
@@ -120,7 +132,7 @@ impl BackupWriter {
     /// Returns the beginning of a backup.
     pub fn header(&mut self, header: BackupHeader) -> Bytes {
         let mut buffer = BytesMut::from(&MAGIC[..]);
-        buffer.extend_from_slice(&VERSION.to_le_bytes());
+        buffer.extend_from_slice(&header.version().to_le_bytes());
         self.append(&BackupBlock::Header(header), buffer)
     }
 
@@ -164,7 +176,8 @@ enum Position {
     /// The text that names the format.
     #[default]
     Start,
-    Header,
+    /// A header of this version.
+    Header(u32),
     /// This many keys, and then the end.
     Records(u64),
     /// The end was read.
@@ -207,7 +220,7 @@ impl BackupReader {
             Position::Complete => Err(WireError::Malformed("bytes after the end").into()),
             Position::Start if self.database_left > 0 => Err(BackupError::Truncated),
             Position::Start => Err(BackupError::Foreign),
-            Position::Header | Position::Records(_) => Err(BackupError::Truncated),
+            Position::Header(_) | Position::Records(_) => Err(BackupError::Truncated),
         }
     }
 
@@ -243,17 +256,22 @@ impl BackupReader {
         }
         self.buffer.advance(MAGIC.len());
         let version = self.buffer.get_u32_le();
-        if version != VERSION {
+        if !(VERSION_WITHOUT_ID..=VERSION).contains(&version) {
             return Err(BackupError::UnknownVersion(version));
         }
-        self.position = Position::Header;
+        self.position = Position::Header(version);
         Ok(true)
     }
 
     /// Errors if a block is missing before this one, or if its keys are not in order.
     fn check_order(&mut self, block: &BackupBlock) -> Result<(), BackupError> {
         self.position = match (self.position, block) {
-            (Position::Header, BackupBlock::Header(header)) => Position::Records(header.keys),
+            (Position::Header(version), BackupBlock::Header(header)) => {
+                if version != header.version() {
+                    return Err(WireError::Malformed("the header has another version").into());
+                }
+                Position::Records(header.keys)
+            }
             (Position::Records(left), BackupBlock::Records { records })
                 if records.len() as u64 <= left =>
             {

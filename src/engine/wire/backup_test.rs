@@ -1,7 +1,7 @@
 //! Reads backups that are damaged, truncated, foreign or newer. None of them may look complete.
 
 use bytes::Bytes;
-use quorumd_base::{Epoch, Revision, WallMillis};
+use quorumd_base::{ClusterId, Epoch, Revision, WallMillis};
 use quorumd_testkit::fuzz::{mutate, run_cases};
 
 use super::frame::write_frame;
@@ -15,6 +15,7 @@ pub(super) fn record(key: &str, value: &str) -> BackupRecord {
 pub(super) fn header(keys: u64) -> BackupHeader {
     BackupHeader {
         cluster_name: "prod".to_owned(),
+        cluster_id: None,
         revision: Revision(300),
         epoch: Epoch(2),
         wall: WallMillis(1_700_000_000_000),
@@ -31,6 +32,13 @@ pub(super) fn blocks() -> Vec<Bytes> {
         writer.records(vec![record("c/d", "3")]),
         writer.end(),
     ]
+}
+
+/// Returns a backup without keys that has the id of its cluster.
+pub(super) fn identified() -> Vec<u8> {
+    let mut writer = BackupWriter::default();
+    let header = BackupHeader { cluster_id: Some(ClusterId(7)), ..header(0) };
+    [writer.header(header), writer.end()].concat()
 }
 
 /// Reads a whole backup, of which `step` bytes arrive at a time.
@@ -53,6 +61,18 @@ fn backup_is_read_as_it_was_written() {
         assert_eq!(read.len(), 4);
         assert_eq!(read[0], BackupBlock::Header(header(3)));
         assert_eq!(read[2], BackupBlock::Records { records: vec![record("c/d", "3")] });
+    }
+}
+
+#[test]
+fn only_a_backup_with_an_id_has_version_2() {
+    for (mut bytes, version) in [(blocks().concat(), 1), (identified(), 2)] {
+        assert_eq!(bytes[22], version);
+        assert!(read(&bytes, 7).is_ok());
+
+        bytes[22] = 3 - version;
+        let error = WireError::Malformed("the header has another version");
+        assert_eq!(read(&bytes, 7), Err(BackupError::Damaged(error)));
     }
 }
 
@@ -116,8 +136,8 @@ fn foreign_and_newer_files_are_refused() {
         assert_eq!(read(foreign, 5), Err(BackupError::Foreign), "{foreign:?}");
     }
     let mut newer = whole.clone();
-    newer[22] = 2;
-    assert_eq!(read(&newer, 100), Err(BackupError::UnknownVersion(2)));
+    newer[22] = 3;
+    assert_eq!(read(&newer, 100), Err(BackupError::UnknownVersion(3)));
 
     // Another backup with the same keys has another header.
     let mut other = BackupWriter::default();

@@ -9,7 +9,7 @@ use quorumd_base::{
     Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Term, Token, WallMillis, limits,
 };
 
-use super::backup_test::blocks as backup_blocks;
+use super::backup_test::{blocks as backup_blocks, identified as identified_backup};
 use super::samples_test as samples;
 use super::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
@@ -126,6 +126,7 @@ fn generated() -> String {
     owners(&mut line);
     line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
     rivals(&mut line);
+    line("backup-v2", &identified_backup());
     lines
 }
 
@@ -540,7 +541,7 @@ fn committed_vectors_are_decoded() {
                 let mut buffer = BytesMut::from(&first[..]);
                 encode_frame(&FrameDecoder::new().next(&mut buffer).unwrap().unwrap()).into()
             }
-            "backup-v1" => {
+            "backup-v1" | "backup-v2" => {
                 let (mut reader, mut writer) = (BackupReader::default(), BackupWriter::default());
                 let mut again = Vec::new();
                 reader.add(&first);

@@ -70,7 +70,8 @@ fn a_terminal_shows_the_progress_and_an_error_replaces_it() {
 fn large_backup(keys: u64) -> Vec<u8> {
     let mut writer = BackupWriter::default();
     let (cluster_name, revision, epoch) = ("other".to_owned(), Revision(9), Epoch(1));
-    let header = BackupHeader { cluster_name, revision, epoch, wall: WallMillis(0), keys };
+    let header =
+        BackupHeader { cluster_name, cluster_id: None, revision, epoch, wall: WallMillis(0), keys };
     let mut file = writer.header(header).to_vec();
     let record = |number| BackupRecord {
         key: format!("large/{number:07}").into(),

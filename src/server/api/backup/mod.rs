@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
-use quorumd_base::{Epoch, Revision, Span, WallMillis, limits};
+use quorumd_base::{Epoch, Feature, Revision, Span, WallMillis, limits};
 use quorumd_client::messages::RestoreAnswer;
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
@@ -108,8 +108,12 @@ pub(super) async fn collect(
 
         if !page.more {
             store_version.revision = page.revision;
+            let is_identified =
+                Feature::IdentifiedBackups.is_in(context.node.view().machine.format());
+            let status = context.node.status();
             let header = BackupHeader {
-                cluster_name: context.node.status().cluster_name.clone(),
+                cluster_name: status.cluster_name.clone(),
+                cluster_id: is_identified.then_some(status.replica.cluster),
                 revision: store_version.revision,
                 epoch: store_version.epoch,
                 wall: WallMillis(millis_since_1970(SystemTime::now())),
