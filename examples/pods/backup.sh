@@ -1,5 +1,6 @@
 #!/bin/sh
 # Saves a backup in the current directory, points `latest` at it, and keeps $KEEP backups.
+# A voter decides which are deleted, by the rules of `quorumctl backup save --keep`.
 #
 # Only a missing backup fails the job. Kubernetes repeats a failed job, and the backups of those
 # attempts would displace older ones.
@@ -12,9 +13,13 @@ quorumctl() {
     timeout 180 kubectl -n quorumd exec -i "$voter" -c quorumd -- quorumctl "$@"
 }
 
+voters() {
+    kubectl -n quorumd get pods -l app=quorumd -o name
+}
+
 # Tries each voter. The file is read back, because `kubectl exec` may lose the end of its output.
 save() {
-    for voter in $(kubectl -n quorumd get pods -l app=quorumd -o name); do
+    for voter in $(voters); do
         if quorumctl backup save - </dev/null >"$1" && quorumctl backup inspect - <"$1"; then
             return
         fi
@@ -23,12 +28,42 @@ save() {
     exit 1
 }
 
-# The latest backup always stays, even if a wrong clock has given the others later dates.
-prune() {
-    [ -e latest ] || return 0
-    printf '%s\n' quorumd-*.backup | grep -vxF "$(readlink latest)" | sort -r | tail -n "+$KEEP" |
-        xargs rm -f || echo "cannot delete the old backups" >&2
+# Prints the name and the first bytes of each backup, which tell its cluster.
+heads() {
+    for name in quorumd-*.backup; do
+        case $name in *[!A-Za-z0-9._:+-]*) continue ;; esac
+        if [ -f "$name" ] && [ ! -L "$name" ]; then
+            echo "$name"
+            od -A n -v -t x1 -N 512 "$name" || echo unreadable
+            echo ';'
+        fi
+    done
 }
+
+# Reads lines with a backup, and the files to delete if that backup is intact.
+delete() {
+    while read -r successor names; do
+        [ -n "$names" ] || continue
+        if [ "$successor" = "$latest" ] || quorumctl backup inspect - <"$successor" >/dev/null; then
+            echo "$names" | xargs rm -f || echo "cannot delete the old backups" >&2
+        else
+            echo "keeping the earlier backups of its cluster: cannot verify $successor" >&2
+        fi
+    done
+}
+
+# Begins with the voter that has saved the backup, if there is one.
+prune() (
+    [ -e latest ] || return 0
+    latest=$(readlink latest) || return 0
+    for voter in ${voter:-} $(voters); do
+        if surplus=$(heads | quorumctl backup surplus --keep "$KEEP" "$latest"); then
+            echo "$surplus" | delete
+            return
+        fi
+    done
+    echo "no voter could name the old backups, so all of them stay" >&2
+)
 
 # Makes the voters raise QuorumdJobOverdue unless the next report comes within $INTERVAL. With a
 # record of earlier runs, `once` would count from another time than now, or report nothing.

@@ -4,9 +4,12 @@
 
 mod nightly;
 mod progress;
+mod prune;
+mod retention;
+#[cfg(test)]
+mod retention_test;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -23,6 +26,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
+use self::prune::{Surplus, prune};
 use super::node::size;
 use crate::confirm::ask_to_continue;
 use crate::output::table;
@@ -32,8 +36,6 @@ use crate::session::Session;
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum number of prefixes that `inspect` shows. Further keys are counted together.
 const PREFIXES_MAX: usize = 1_000;
-/// The ending of the files that `save` writes into a directory.
-const ENDING: &str = ".backup";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -55,6 +57,9 @@ pub(crate) enum BackupCommand {
     Restore(Restore),
     /// Save all keys to a file
     Save(Save),
+    /// Name the files that the backup job of the pods can delete
+    #[command(hide = true)]
+    Surplus(Surplus),
 }
 
 #[derive(Args, Debug)]
@@ -80,7 +85,7 @@ pub(crate) struct Save {
     /// File to write; "-" for standard output; with --keep, a directory
     file: PathBuf,
     /// Write a new file with a timestamp in its name, and delete all but the newest N backups in
-    /// the directory
+    /// the directory. The newest backup of a cluster that was replaced always stays
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Save this node's local copy, which may be stale; works without a leader
@@ -102,6 +107,7 @@ impl BackupCommand {
             }
             Self::Restore(restore) => restore.run(session).await,
             Self::Save(save) => save.run(session).await.map_err(Failure::into_read_failure),
+            Self::Surplus(surplus) => surplus.run(&session.client).await.map(|()| SUCCESS),
         }
     }
 }
@@ -112,8 +118,9 @@ impl Save {
         let progress = Progress::start("the daemon is collecting the keys");
         let mut backup = session.client.backup(&options).await?;
 
+        let dated_name = retention::name_at(&now());
         let path = match self.keep {
-            Some(_) => self.file.join(format!("quorumd-{}{ENDING}", now().replace(':', "-"))),
+            Some(_) => self.file.join(&dated_name),
             None => self.file.clone(),
         };
         let to_stdout = self.keep.is_none() && path.as_os_str() == "-";
@@ -149,8 +156,7 @@ impl Save {
 
         // Old backups are deleted last, so that a failed backup costs none of them.
         if let Some(keep) = self.keep {
-            delete_old(&self.file, &path, keep as usize)
-                .map_err(|error| failed(&self.file, &error))?;
+            prune(&session.client, &self.file, &dated_name, keep).await?;
         }
         Ok(SUCCESS)
     }
@@ -264,23 +270,6 @@ async fn read(source: &mut Source, file: &Path) -> Result<Option<Bytes>, Failure
 
 fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::new(FAILED, format!("{}: {error}", path.display()))
-}
-
-/// Deletes all but the newest backups in a directory. Their names sort by time.
-///
-/// If a backup is dated after the one that was just `saved`, either date may be the wrong one. Such
-/// a backup is neither counted nor deleted.
-fn delete_old(directory: &Path, saved: &Path, keep: usize) -> io::Result<()> {
-    let mut backups = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with("quorumd-") && name.ends_with(ENDING) && path.as_path() <= saved {
-            backups.push(path);
-        }
-    }
-    backups.sort();
-    backups.iter().rev().skip(keep).try_for_each(fs::remove_file)
 }
 
 /// The content of a backup.

@@ -12,6 +12,7 @@ pub mod memory;
 pub mod never_back;
 pub mod partition;
 pub mod pause;
+pub mod pruning;
 pub mod recover;
 pub mod renumber;
 pub mod snapshot;

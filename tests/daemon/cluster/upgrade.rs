@@ -15,7 +15,7 @@ use crate::support::http::get;
 use crate::support::workload::Load;
 
 /// The format of the last release.
-const RELEASED_FORMAT: u32 = 8;
+pub(super) const RELEASED_FORMAT: u32 = 8;
 
 /// Restarts a node with a version that can read this format, while clients write through the other
 /// nodes. No write may fail.

@@ -5,6 +5,6 @@ pub mod examples;
 pub mod group;
 mod image;
 mod metrics;
-mod pods;
+pub mod pods;
 pub mod readme;
 pub mod tutorial;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::UNIX_EPOCH;
 
@@ -34,15 +34,7 @@ impl Job {
         }
         symlink("quorumd-1980.backup", volume.join("latest")).unwrap();
 
-        let path = format!(
-            "{}:{}:{}",
-            repository("tests/pods/mock").display(),
-            program("quorumctl").parent().unwrap().display(),
-            std::env::var("PATH").unwrap(),
-        );
-        let mut command = Command::new("sh");
-        command.arg(repository("examples/pods/backup.sh")).current_dir(&volume);
-        command.env("PATH", path).env("QUORUMD_SOCKET", cluster.socket(0));
+        let mut command = job_command(&volume, cluster.socket(0));
         command.envs(variables_of_manifest(schedule));
         Self { cluster, volume, command }
     }
@@ -85,6 +77,20 @@ impl Job {
         let counted_from = self.overdue_at() - interval - SLACK;
         assert!((before..=Timestamp::now()).contains(&counted_from), "{counted_from}, {before}");
     }
+}
+
+/// Returns the job's script, without the variables of its manifest.
+pub fn job_command(volume: &Path, socket: &Path) -> Command {
+    let path = format!(
+        "{}:{}:{}",
+        repository("tests/pods/mock").display(),
+        program("quorumctl").parent().unwrap().display(),
+        std::env::var("PATH").unwrap(),
+    );
+    let mut command = Command::new("sh");
+    command.arg(repository("examples/pods/backup.sh")).current_dir(volume);
+    command.env("PATH", path).env("QUORUMD_SOCKET", socket);
+    command
 }
 
 /// Returns the variables that the job gets after an operator has edited its schedule.
@@ -137,7 +143,7 @@ fn a_leftover_that_cannot_be_deleted_stops_no_backup() {
 fn a_failed_backup_deletes_only_the_surplus() {
     let mut job = Job::with_schedule("0 * * * *");
     let before = job.backups();
-    job.command.env("BROKEN", "backup");
+    job.command.env("BROKEN", "backup save");
     for _ in 0..2 {
         assert!(!job.run().status.success());
         assert_eq!(job.backups(), before[before.len() - KEEP..]);
@@ -145,16 +151,38 @@ fn a_failed_backup_deletes_only_the_surplus() {
 }
 
 #[test]
-fn the_latest_backup_stays_even_if_the_others_have_later_dates() {
+fn backups_with_later_dates_displace_no_others() {
     let mut job = Job::with_schedule("0 * * * *");
     for year in 9901..=9980 {
         File::create(job.volume.join(format!("quorumd-{year}.backup"))).unwrap();
     }
-    job.save();
+    assert!(job.run().status.success());
+    let after = job.backups();
+    assert_eq!((after.len(), &after[0][..]), (KEEP + 80, "quorumd-1910.backup"));
 
-    job.command.env("BROKEN", "backup");
+    job.command.env("BROKEN", "backup save");
     assert!(!job.run().status.success());
     assert!(job.volume.join("latest").exists());
+    assert_eq!(job.backups(), after);
+}
+
+#[test]
+fn the_job_prunes_while_only_some_voters_are_upgraded() {
+    let mut job = Job::with_schedule("0 * * * *");
+    job.command.env("OLD_VOTER", "pod/old");
+    job.save();
+}
+
+#[test]
+fn the_job_saves_and_deletes_nothing_if_no_voter_names_the_surplus() {
+    let mut job = Job::with_schedule("0 * * * *");
+    let before = job.backups();
+    job.command.env("BROKEN", "backup surplus");
+
+    let output = job.run();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8(output.stderr).unwrap().contains("all of them stay"));
+    assert_eq!(job.backups().split_last().unwrap().1, before);
 }
 
 #[test]

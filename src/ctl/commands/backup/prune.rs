@@ -1,0 +1,150 @@
+//! Reads the heads of backups for `retention.rs`, and carries out its plan.
+//!
+//! A host does both in its directory. The job of `examples/pods` has no `quorumctl` beside its
+//! volume, so it sends the heads to `backup surplus` in a voter, and deletes what that prints.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, Read, Write};
+use std::path::Path;
+
+use clap::Args;
+use quorumd_base::Epoch;
+use quorumd_client::Client;
+use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
+use quorumd_support::terminal::print_note;
+
+use super::retention::{self, Files, HEAD_BYTES, Head, Plan, is_backup_name};
+use super::{failed, inspect};
+
+/// Maximum length in bytes of one file's entry in the input of `backup surplus`.
+const ENTRY_BYTES_MAX: u64 = 8 * HEAD_BYTES as u64;
+
+/// Deletes the surplus backups of a directory, in which the file `saved` was just written.
+pub(super) async fn prune(
+    client: &Client,
+    directory: &Path,
+    saved: &str,
+    keep: u32,
+) -> Result<(), Failure> {
+    let files = read_directory(directory).map_err(|error| failed(directory, &error))?;
+    for (successor, names) in plan(client, &files, saved, keep).await?.surplus {
+        if successor != saved
+            && let Err(failure) = inspect(&directory.join(successor)).await
+        {
+            print_note(&format!("keeping the earlier backups of its cluster: {}", failure.message));
+            continue;
+        }
+        for path in names.into_iter().map(|name| directory.join(name)) {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(failed(&path, &error));
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+fn read_directory(directory: &Path) -> io::Result<Files> {
+    let mut files = Files::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        // A link must not stand in for the backup that it points to.
+        if let Ok(name) = entry.file_name().into_string()
+            && is_backup_name(&name)
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+        {
+            files.insert(name, read_head(&entry.path()).unwrap_or(Head::Unknown));
+        }
+    }
+    Ok(files)
+}
+
+fn read_head(path: &Path) -> io::Result<Head> {
+    let mut bytes = Vec::with_capacity(HEAD_BYTES);
+    File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut bytes)?;
+    Ok(Head::of(&bytes))
+}
+
+/// Reads each file's name, its first bytes in hexadecimal and a semicolon from standard input.
+/// Prints lines with a backup, and the files that can be deleted if that backup is intact.
+#[derive(Args, Debug)]
+pub(crate) struct Surplus {
+    /// Name of the backup that was saved last
+    saved: String,
+    /// Number of backups to keep
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: u32,
+}
+
+impl Surplus {
+    pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
+        let files = read_listing(io::stdin().lock())?;
+        for (successor, names) in plan(client, &files, &self.saved, self.keep).await?.surplus {
+            writeln!(io::stdout(), "{successor} {}", names.join(" "))?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the input of `backup surplus`. Without the semicolons, a file whose bytes were lost on the
+/// way would look empty.
+pub(super) fn read_listing(mut input: impl BufRead) -> Result<Files, Failure> {
+    let mut files = Files::new();
+    loop {
+        let mut entry = Vec::new();
+        input.by_ref().take(ENTRY_BYTES_MAX).read_until(b';', &mut entry)?;
+        let entry = String::from_utf8_lossy(&entry);
+        let Some(entry) = entry.strip_suffix(';') else {
+            if entry.trim().is_empty() {
+                return Ok(files);
+            }
+            let why = format!("an entry is incomplete, or longer than {ENTRY_BYTES_MAX} bytes");
+            return Err(Failure::new(USAGE, why));
+        };
+
+        let mut words = entry.split_whitespace();
+        if let Some(name) = words.next().filter(|name| is_backup_name(name)) {
+            let bytes: Result<Vec<u8>, _> = words.map(|it| u8::from_str_radix(it, 16)).collect();
+            files.insert(name.to_owned(), bytes.map_or(Head::Unknown, |bytes| Head::of(&bytes)));
+        }
+    }
+}
+
+/// Returns the plan, and tells the operator about the files that only they can delete.
+async fn plan<'a>(
+    client: &Client,
+    files: &'a Files,
+    saved: &'a str,
+    keep: u32,
+) -> Result<Plan<'a>, Failure> {
+    if !files.contains_key(saved) {
+        let why = format!("the last backup, {saved}, is missing, so no other is deleted");
+        return Err(Failure::new(FAILED, why));
+    }
+    let lacks_id = |head: &Head| matches!(head, Head::Backup(it) if it.cluster_id.is_none());
+    let jumped =
+        if files.values().any(lacks_id) { jumped_epochs(client).await } else { Vec::new() };
+    let plan = retention::plan(files, saved, keep as usize, &jumped);
+
+    for (name, header) in &plan.pinned {
+        let reason = if header.cluster_id.is_some() { "it is" } else { "it may be" };
+        print_note(&format!("keeping {name}: {reason} the newest backup of another cluster"));
+    }
+    if let [first, others @ ..] = &plan.unknown[..] {
+        let others = match others.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        print_note(&format!("keeping {first}{others}: not readable as a backup"));
+    }
+    Ok(plan)
+}
+
+/// Returns the epochs that the cluster has had since its last restore. Without a response, pruning
+/// only keeps more files.
+async fn jumped_epochs(client: &Client) -> Vec<Epoch> {
+    let Ok(response) = client.jumps().await else { return Vec::new() };
+    response.jumps.iter().map(|jump| jump.epoch).chain([response.epoch]).map(Epoch).collect()
+}

@@ -1,0 +1,263 @@
+//! Tests which backups stay, with the same stories for `backup save --keep` and for the pods' job.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::Command;
+
+use quorumd::engine::wire::FORMAT;
+use tempfile::TempDir;
+
+use super::upgrade::RELEASED_FORMAT;
+use crate::manual::pods::job_command;
+use crate::support::clock;
+use crate::support::harness::{
+    Cluster, Node, Options, expect_ctl, has, quorumctl, quorumd, released_quorumctl,
+    test_directory, wait_until,
+};
+
+#[derive(Clone, Copy, Debug)]
+enum Job {
+    Host,
+    Pod,
+}
+
+/// Two directories, in which the two jobs keep two backups each.
+struct Nights {
+    directory: TempDir,
+    count: u32,
+}
+
+impl Nights {
+    const JOBS: [Job; 2] = [Job::Host, Job::Pod];
+
+    fn new() -> Self {
+        let nights = Self { directory: test_directory(), count: 0 };
+        Self::JOBS.into_iter().for_each(|job| fs::create_dir(nights.volume(job)).unwrap());
+        nights
+    }
+
+    fn volume(&self, job: Job) -> PathBuf {
+        self.directory.path().join(format!("{job:?}"))
+    }
+
+    /// Returns the backup of a night in both directories.
+    fn files(&self, night: u32) -> [PathBuf; 2] {
+        Self::JOBS.map(|job| self.volume(job).join(name(night)))
+    }
+
+    fn names(&self, job: Job) -> Vec<String> {
+        let entries = fs::read_dir(self.volume(job)).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names = Vec::from_iter(names.filter(|name| name != "latest"));
+        names.sort();
+        names
+    }
+
+    /// Runs both jobs, and returns their errors. Each new file gets the date of the next night,
+    /// because two backups of the same second would have the same name.
+    fn save(&mut self, node: &Node) -> [String; 2] {
+        self.count += 1;
+        Self::JOBS.map(|job| {
+            let (volume, before) = (self.volume(job), self.names(job));
+            let output = match job {
+                Job::Host => quorumctl(&node.socket)
+                    .args(["backup", "save", "--keep", "2"])
+                    .arg(&volume)
+                    .output(),
+                Job::Pod => job_command(&volume, &node.socket)
+                    .envs([("KEEP", "2"), ("INTERVAL", "1h")])
+                    .output(),
+            };
+            let output = output.unwrap();
+            assert!(output.status.success(), "{job:?}: {output:?}");
+
+            let new = self.names(job).into_iter().find(|name| !before.contains(name)).unwrap();
+            fs::rename(volume.join(new), volume.join(name(self.count))).unwrap();
+            if fs::remove_file(volume.join("latest")).is_ok() {
+                symlink(name(self.count), volume.join("latest")).unwrap();
+            }
+            String::from_utf8(output.stderr).unwrap()
+        })
+    }
+
+    /// Saves a backup in each of several nights, and returns the errors of the last.
+    fn pass(&mut self, nights: u32, node: &Node) -> [String; 2] {
+        for _ in 1..nights {
+            self.save(node);
+        }
+        self.save(node)
+    }
+
+    #[track_caller]
+    fn assert_left(&self, nights: &[u32]) {
+        let expected = Vec::from_iter(nights.iter().copied().map(name));
+        assert_eq!(Self::JOBS.map(|job| self.names(job)), [expected.clone(), expected]);
+    }
+
+    fn restore(&self, night: u32, node: &Node) {
+        let [file, _] = self.files(night);
+        expect_ctl(&node.socket, 0, &format!("backup restore --yes {}", file.display()));
+    }
+}
+
+fn name(night: u32) -> String {
+    format!("quorumd-2020-01-{night:02}.backup")
+}
+
+fn single(format: u32) -> Cluster {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    cluster.nodes[0].format = format;
+    cluster.restart_node(0);
+    cluster
+}
+
+fn restart_in(format: u32, node: &mut Node) {
+    node.stop();
+    node.format = format;
+    node.run();
+    node.until_ready();
+    wait_until("the format is in use", || node.status().filter(|it| it["format"] == format));
+}
+
+#[track_caller]
+fn assert_both_say(errors: &[String; 2], text: &str) {
+    assert!(errors.iter().all(|errors| errors.contains(text)), "{text}: {errors:?}");
+}
+
+#[test]
+fn the_newest_backup_of_a_replaced_cluster_stays_until_it_is_deleted() {
+    let (lost, empty, mut nights) = (single(FORMAT), single(FORMAT), Nights::new());
+    let (lost, empty) = (&lost.nodes[0], &empty.nodes[0]);
+    lost.put("db/password", "secret").expect(201);
+    nights.pass(2, lost);
+
+    let errors = nights.pass(3, empty);
+    nights.assert_left(&[2, 4, 5]);
+    assert_both_say(&errors, &format!("keeping {}: it is the newest backup of another", name(2)));
+
+    nights.restore(2, empty);
+    assert_eq!(empty.get("/v1/kv/db/password").text(), "secret");
+    nights.pass(2, empty);
+    nights.assert_left(&[2, 6, 7]);
+
+    nights.files(2).iter().for_each(|file| fs::remove_file(file).unwrap());
+    assert_eq!(nights.save(empty), ["", ""]);
+    nights.assert_left(&[7, 8]);
+}
+
+#[test]
+fn restarts_and_restores_leave_no_backup_behind() {
+    let (mut cluster, mut nights) = (single(FORMAT), Nights::new());
+    let node = &mut cluster.nodes[0];
+    nights.save(node);
+    restart_in(FORMAT, node);
+    nights.save(node);
+    nights.restore(1, node);
+    assert_eq!(nights.pass(2, node), ["", ""]);
+    nights.assert_left(&[3, 4]);
+}
+
+/// The recovered member may lack writes that the backup has.
+#[test]
+fn the_last_backup_before_a_recovery_stays() {
+    let (mut cluster, mut nights) = (Cluster::start(), Nights::new());
+    nights.pass(2, &cluster.nodes[0]);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let mut recover = quorumd();
+    recover.args(["recover", "--force-new-cluster", "--yes", "--config"]);
+    assert!(recover.arg(&cluster.nodes[0].config).output().unwrap().status.success());
+    cluster.restart_node(0);
+
+    nights.pass(3, &cluster.nodes[0]);
+    nights.assert_left(&[2, 4, 5]);
+}
+
+#[test]
+fn a_damaged_backup_does_not_stand_in_for_intact_ones() {
+    let (lost, empty, mut nights) = (single(FORMAT), single(FORMAT), Nights::new());
+    nights.pass(2, &lost.nodes[0]);
+    for file in nights.files(2) {
+        let bytes = fs::read(&file).unwrap();
+        fs::write(file, &bytes[..bytes.len() - 1]).unwrap();
+    }
+
+    let errors = nights.pass(3, &empty.nodes[0]);
+    nights.assert_left(&[1, 2, 4, 5]);
+    assert_both_say(&errors, "keeping the earlier backups of its cluster");
+
+    nights.files(2).iter().for_each(|file| fs::remove_file(file).unwrap());
+    nights.save(&empty.nodes[0]);
+    nights.assert_left(&[1, 5, 6]);
+}
+
+#[test]
+fn encrypted_files_links_and_directories_are_left_alone() {
+    let (lost, empty, mut nights) = (single(FORMAT), single(FORMAT), Nights::new());
+    nights.pass(2, &lost.nodes[0]);
+    nights.files(2).iter().for_each(|file| fs::write(file, "age-encryption.org/v1\n").unwrap());
+    nights.files(3).iter().for_each(|file| symlink(name(1), file).unwrap());
+    nights.files(4).iter().for_each(|file| fs::create_dir(file).unwrap());
+    nights.count = 4;
+
+    let errors = nights.pass(3, &empty.nodes[0]);
+    nights.assert_left(&[1, 2, 3, 4, 6, 7]);
+    assert_both_say(&errors, &format!("keeping {}: not readable as a backup", name(2)));
+}
+
+#[test]
+fn a_cluster_that_is_replaced_in_the_released_format_keeps_its_backup() {
+    let (lost, mut empty) = (single(RELEASED_FORMAT), single(RELEASED_FORMAT));
+    let mut nights = Nights::new();
+    nights.pass(2, &lost.nodes[0]);
+    nights.pass(3, &empty.nodes[0]);
+    nights.assert_left(&[2, 4, 5]);
+
+    // Until the switch, the upgrade can be undone.
+    let [file, _] = nights.files(5);
+    assert!(fs::read(&file).unwrap().starts_with(b"quorumd backup format \x01\0\0\0"));
+    let inspected =
+        Command::new(released_quorumctl()).args(["backup", "inspect"]).arg(file).output();
+    assert!(inspected.unwrap().status.success());
+
+    restart_in(FORMAT, &mut empty.nodes[0]);
+    nights.pass(2, &empty.nodes[0]);
+    nights.assert_left(&[2, 6, 7]);
+}
+
+#[test]
+fn a_long_outage_during_the_upgrade_leaves_no_backup_behind() {
+    if !has(&["faketime"]) {
+        return;
+    }
+    let (home, mut nights) = (test_directory(), Nights::new());
+    let secret = quorumd().current_dir(&home).args(["secret", "secret"]).output();
+    assert!(secret.unwrap().status.success());
+    let mut node = Node::new("q1", home.path());
+    node.config = home.path().join("q.yaml");
+    let config = format!(
+        "name: q1\nvoters: ['q1={}']\nbootstrap: auto\nsecret_file: secret\ndata_dir: data\n\
+         socket: {{path: s}}\n",
+        node.port.address
+    );
+    fs::write(&node.config, config).unwrap();
+    node.format = RELEASED_FORMAT;
+    node.run();
+    node.until_ready();
+    nights.save(&node);
+
+    let contact = node.data.join("last_contact");
+    wait_until("the voter records its leader", || {
+        fs::read(&contact).ok().filter(|it| !it.is_empty())
+    });
+    node.stop();
+    node.format = FORMAT;
+    let mut later = quorumd();
+    clock::shift(&mut later, "+3h");
+    node.run_as(later);
+    node.until_ready();
+    wait_until("the numbers jump", || node.get("/v1/jumps").json()["jumps"].get(0).cloned());
+
+    nights.pass(2, &node);
+    nights.assert_left(&[2, 3]);
+}
