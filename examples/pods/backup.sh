@@ -40,11 +40,12 @@ heads() {
     done
 }
 
-# Reads lines with a backup, and the files to delete if that backup is intact.
+# Reads lines with a backup, and the files to delete if that backup is intact. `save` has verified
+# the file of this run.
 delete() {
     while read -r successor names; do
         [ -n "$names" ] || continue
-        if [ "$successor" = "$latest" ] || quorumctl backup inspect - <"$successor" >/dev/null; then
+        if [ "$successor" = "${file:-}" ] || quorumctl backup inspect - <"$successor" >/dev/null; then
             echo "$names" | xargs rm -f || echo "cannot delete the old backups" >&2
         else
             echo "keeping the earlier backups of its cluster: cannot verify $successor" >&2

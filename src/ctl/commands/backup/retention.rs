@@ -92,7 +92,7 @@ pub(super) fn plan<'a>(
     let is_old = |name: &str| old.binary_search(&name).is_ok();
 
     for backups in by_cluster(files, jumped) {
-        // The two differ after a wrong clock, a stale `--local` backup or a rollback of volumes.
+        // The two differ after a wrong clock, or a stale `--local` backup.
         let last = backups.last();
         let furthest = backups.iter().max_by_key(|(_, header)| (header.epoch, header.revision));
         let (Some(last), Some(furthest)) = (last, furthest) else { continue };
