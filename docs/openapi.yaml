@@ -1530,6 +1530,32 @@ paths:
               schema: {$ref: "#/components/schemas/LeaderAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/bootstrap:
+    post:
+      operationId: bootstrapCluster
+      tags: [cluster]
+      summary: Start a new cluster on empty voters
+      description: |
+        Send this to the unix socket of any one voter, which accepts it although it is not ready.
+        It waits up to `timeout` for all voters to be up and empty. The status is 409 if the node
+        belongs to a cluster or hears of one, and 503 if the time is up. No cluster is created
+        after an error, or after the caller has disconnected.
+      x-access: administrator
+      parameters:
+        - name: restore
+          in: query
+          description: >-
+            Let the cluster refuse applications until `PUT /v1/backup` has succeeded. The request
+            can then be repeated while the cluster waits.
+          schema: {type: boolean, default: false}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "202":
+          description: >-
+            The cluster is starting. Wait for `/readyz`, or with `restore` for the health code
+            `awaits_restore` in `/v1/status`.
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/reload:
     post:
       operationId: reloadConfiguration

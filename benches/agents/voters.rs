@@ -46,6 +46,7 @@ impl Voters {
         for (host, address) in hosts.iter_mut().zip(&addresses) {
             host.configure(&[
                 ("voters", json!(list)),
+                ("bootstrap", json!("auto")),
                 ("secret_file", json!(fs::canonicalize(&secret)?)),
                 ("agents", json!({ "listen": address, "rules": { "bench": rule } })),
             ])?;

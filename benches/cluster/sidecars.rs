@@ -50,6 +50,7 @@ impl Sidecars {
                 let settings = json!({
                     "name": node_name(node), "data_dir": home.join("data"),
                     "socket": { "path": socket }, "voters": voters, "secret_file": secret,
+                    "bootstrap": "auto",
                     "agents": { "listen": for_agents[node], "rules": { "bench": rule } },
                 });
                 fs::write(home.join("quorumd.yaml"), serde_yaml::to_string(&settings)?)?;

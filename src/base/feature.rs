@@ -83,6 +83,8 @@ features! {
     Owners = 7,
     /// A candidate can choose its time to live, so its step may last almost as long as its lease.
     CandidateTtls = 8,
+    /// Any empty voter can create the cluster, at the request of an operator.
+    RequestedBootstrap = 9,
 }
 
 impl Feature {

@@ -34,6 +34,21 @@ impl Client {
         Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
+    /// Creates an empty cluster, once all voters are up and empty. It serves a moment later. If
+    /// this times out or is dropped before that, no cluster is created. For administrators.
+    pub async fn bootstrap(&self, timeout: Duration) -> Result<(), Error> {
+        let call = Call::new(Method::POST, "/v1/bootstrap").within(Some(timeout));
+        self.response(&call).await.map(drop)
+    }
+
+    /// Like [`Client::bootstrap`], but the cluster serves no applications before a
+    /// [`Client::restore`]. Also succeeds if the node's cluster was already created in this way,
+    /// and may still wait.
+    pub async fn bootstrap_for_restore(&self, timeout: Duration) -> Result<(), Error> {
+        let call = Call::new(Method::POST, "/v1/bootstrap").within(Some(timeout));
+        self.response(&call.query("restore", "true")).await.map(drop)
+    }
+
     /// Returns the members of the cluster.
     pub async fn members(&self) -> Result<MembersAnswer, Error> {
         self.json(&Call::new(Method::GET, "/v1/members")).await

@@ -22,6 +22,7 @@ use super::commands::access::AccessCommand;
 use super::commands::agents::Agents;
 use super::commands::backup::BackupCommand;
 use super::commands::barrier::Barrier;
+use super::commands::bootstrap::Bootstrap;
 use super::commands::ca::CaCommand;
 use super::commands::cluster::cluster_status;
 use super::commands::diagnosis::debug::DebugArchive;
@@ -104,8 +105,18 @@ pub(super) const SECTIONS: &[(&str, &[&str])] = &[
     (
         "Manage the cluster",
         &[
-            "status", "top", "ui", "doctor", "debug", "members", "agents", "reload", "compact",
-            "backup", "lease",
+            "status",
+            "top",
+            "ui",
+            "doctor",
+            "debug",
+            "members",
+            "agents",
+            "reload",
+            "compact",
+            "bootstrap",
+            "backup",
+            "lease",
         ],
     ),
     ("Control access", &["access", "token", "ca"]),
@@ -124,6 +135,8 @@ pub(super) enum Command {
     Backup(BackupCommand),
     /// Wait until a given number of participants have arrived, then run a command
     Barrier(Barrier),
+    /// Start a new, empty cluster on voters that have no data
+    Bootstrap(Bootstrap),
     /// Show or rotate the cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(CaCommand),
@@ -397,6 +410,7 @@ impl CommandLine {
             Command::Agents(list) => list.run(session).await.map_err(Failure::into_read_failure),
             Command::Backup(command) => command.run(session).await,
             Command::Barrier(barrier) => barrier.run(session).await,
+            Command::Bootstrap(bootstrap) => bootstrap.run(session).await,
             Command::Ca(command) => command.run(session).await,
             Command::Compact(compact) => compact.run(session).await,
             Command::Completions { shell } => completions(shell),

@@ -38,6 +38,7 @@ impl MembersOnly {
             Command::Access(AccessCommand::List)
             | Command::Agents(_)
             | Command::Backup(_)
+            | Command::Bootstrap(_)
             | Command::Ca(_)
             | Command::Compact(_)
             | Command::Doctor(_)

@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use quorumd_client::{ReadOptions, RestoreAnswer};
+use quorumd_client::{NodeState, ReadOptions, RestoreAnswer, StatusAnswer};
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
 use quorumd_support::os::{ReplacedFile, time_text};
@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
+use super::bootstrap;
 use super::node::size;
 use crate::confirm::ask_to_continue;
 use crate::output::table;
@@ -51,7 +52,8 @@ pub(crate) enum BackupCommand {
     /// Report the result of quorumd-backup.service
     #[command(hide = true)]
     Report,
-    /// Replace all keys of the cluster with those of a backup
+    /// Replace all keys of the cluster with those of a backup; on empty voters, start the cluster
+    /// from it
     Restore(Restore),
     /// Save all keys to a file
     Save(Save),
@@ -68,6 +70,9 @@ pub(crate) struct Restore {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// On an empty voter: how long to wait for all voters to be up and empty, and for a leader
+    #[arg(long, value_name = "DURATION", value_parser = bootstrap::timeout, default_value = "1m")]
+    timeout: Duration,
 }
 
 #[derive(Args, Debug)]
@@ -159,18 +164,39 @@ impl Save {
 impl Restore {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
         let is_stdin = self.file.as_os_str() == "-";
-        if !self.yes {
-            if is_stdin || !io::stdin().is_terminal() {
-                let why = "this replaces all keys of the cluster: confirm it with --yes";
-                return Err(Failure::new(USAGE, why));
-            }
-            let summary = inspect(&self.file).await?;
-            confirm(session, &summary).await?;
-        } else if !is_stdin {
-            // Refuse a damaged file before the daemon has to do anything.
-            inspect(&self.file).await?;
+        if !self.yes && (is_stdin || !io::stdin().is_terminal()) {
+            let why = "this replaces all keys of the cluster: confirm it with --yes";
+            return Err(Failure::new(USAGE, why));
         }
-        let response = upload(session, &self.file).await?;
+
+        // Refuse a damaged file before the daemon has to do anything.
+        let summary = match self.file.is_file() && !is_stdin {
+            true => Some(inspect(&self.file).await?),
+            false => None,
+        };
+        let mut source = open(&self.file).await?;
+        let status = session.client.status().await.map_err(Failure::of_read)?;
+        let is_empty = matches!(status.state, NodeState::Starting | NodeState::WaitingToBeAdded);
+
+        // A pipe can be read only once. The daemon checks it too, but only if it has a cluster.
+        let summary = match summary {
+            None if is_empty || !self.yes => {
+                let mut copy = Vec::new();
+                let summary = check(source, &self.file, |it| copy.extend_from_slice(it)).await?;
+                source = Box::new(io::Cursor::new(copy));
+                Some(summary)
+            }
+            summary => summary,
+        };
+        if let Some(summary) = summary.filter(|_| !self.yes) {
+            confirm((!is_empty).then_some(&status), &summary)?;
+        }
+
+        if is_empty {
+            let _progress = Progress::start("waiting for all voters to be up and empty");
+            bootstrap::prepare_restore(&session.client, self.timeout).await?;
+        }
+        let response = upload(session, source, &self.file).await?;
         let text = format!(
             "restored {}, revision {}, epoch {}",
             key_count(response.keys),
@@ -186,25 +212,36 @@ fn key_count(keys: u64) -> String {
     if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") }
 }
 
-/// Describes what a restore changes, and asks for confirmation.
-async fn confirm(session: &Session, summary: &Summary) -> Result<(), Failure> {
-    let status = session.client.status().await?;
-    writeln!(
-        io::stderr(),
-        "This replaces all keys of the cluster {}, now at revision {}, with {} that the \
-         cluster {} had on {}.\nLocks, leases, keys attached to leases, members and access rules \
-         stay as they are.",
-        escaped(status.cluster.as_bytes()),
-        status.revision,
+/// Describes what a restore changes in the `existing` cluster, and asks for confirmation.
+fn confirm(existing: Option<&StatusAnswer>, summary: &Summary) -> Result<(), Failure> {
+    let keys = format!(
+        "{} that the cluster {} had on {}",
         key_count(summary.keys),
         escaped(summary.cluster.as_bytes()),
         summary.time,
-    )?;
+    );
+    match existing {
+        Some(status) => writeln!(
+            io::stderr(),
+            "This replaces all keys of the cluster {}, now at revision {}, with {keys}.\nLocks, \
+             leases, keys attached to leases, members and access rules stay as they are.",
+            escaped(status.cluster.as_bytes()),
+            status.revision,
+        )?,
+        None => writeln!(
+            io::stderr(),
+            "This starts a new cluster with {keys}.\nIf the voters' data still exists, mount their \
+             volumes instead."
+        )?,
+    }
     ask_to_continue()
 }
 
-async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure> {
-    let mut source = open(file).await?;
+async fn upload(
+    session: &Session,
+    mut source: Source,
+    file: &Path,
+) -> Result<RestoreAnswer, Failure> {
     let (sender, chunks) = mpsc::channel(2);
     let progress = &Progress::start("restoring");
     let send = async move {
@@ -235,11 +272,20 @@ async fn upload(session: &Session, file: &Path) -> Result<RestoreAnswer, Failure
 
 /// Reads and checks a whole backup.
 async fn inspect(file: &Path) -> Result<Summary, Failure> {
-    let mut source = open(file).await?;
+    check(open(file).await?, file, |_| {}).await
+}
+
+/// Does the same for an open file, and passes its bytes to `keep`.
+async fn check(
+    mut source: Source,
+    file: &Path,
+    mut keep: impl FnMut(&[u8]),
+) -> Result<Summary, Failure> {
     let mut scan = Scan::default();
     let progress = Progress::start("checking");
     while let Some(bytes) = read(&mut source, file).await? {
         scan.add(&bytes).map_err(|failure| failure.about(file))?;
+        keep(&bytes);
         progress.set(scan.progress("checking"));
     }
     scan.finish().map_err(|failure| failure.about(file))

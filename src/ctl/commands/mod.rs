@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod agents;
 pub(super) mod backup;
 pub(super) mod barrier;
+pub(super) mod bootstrap;
 pub(super) mod ca;
 pub(super) mod cluster;
 pub(super) mod diagnosis;

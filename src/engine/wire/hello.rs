@@ -89,6 +89,8 @@ pub struct Claim {
     pub has_voter_list: bool,
     /// True if the node is blank, and forms only a cluster that waits for a backup.
     pub awaits_restore: bool,
+    /// True if the node is blank, and an operator waits there for a new cluster. Format 9.
+    pub has_request: bool,
     /// True if the node serves applications: it has a leader, and is not blocked.
     pub serves: bool,
 }
@@ -105,6 +107,7 @@ impl Claim {
             absence: None,
             has_voter_list: false,
             awaits_restore: false,
+            has_request: false,
             serves: false,
         }
     }
@@ -334,6 +337,7 @@ message! {
         8 has_voter_list,
         9 awaits_restore,
         10 serves,
+        11 has_request,
     }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }

@@ -121,6 +121,7 @@ fn generated() -> String {
     format_5(&mut line);
     format_6(&mut line);
     wait_for_restore(&mut line);
+    requested_bootstrap(&mut line);
     returning_members(&mut line);
     jumps(&mut line);
     owners(&mut line);
@@ -389,6 +390,13 @@ fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
     let key = encode_row_key(&RowKey::Meta);
     let meta = Row::Meta(Meta { awaits_restore: true, ..samples::meta(rng) });
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &meta));
+}
+
+/// Format 9.
+fn requested_bootstrap(line: &mut impl FnMut(&str, &[u8])) {
+    let mut hello = samples::hello(&mut Rng::new(1));
+    hello.claim.has_request = true;
+    line("hello", &encode_hello(&hello));
 }
 
 fn returning_members(line: &mut impl FnMut(&str, &[u8])) {

@@ -81,7 +81,7 @@ fn assemble(file: File, directory: &Path, report: &mut Report) -> Option<Config>
         tls,
         authority,
         declared,
-        bootstrap: file.declared.map_or(Bootstrap::Auto, |it| it.bootstrap.or(Bootstrap::Auto)),
+        bootstrap: file.declared.map_or(Bootstrap::Never, |it| it.bootstrap.or(Bootstrap::Never)),
         name,
         data_dir,
         socket,

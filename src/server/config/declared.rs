@@ -39,13 +39,13 @@ pub enum Declared {
     },
 }
 
-/// Whether voters that are all empty form a cluster.
+/// Whether voters that are all empty form a cluster without a request from an operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bootstrap {
     /// They do, unless they hear of an existing one.
-    #[default]
     Auto,
-    /// The cluster exists, so an empty voter only ever joins it.
+    /// They do not, because they may merely lack their volumes.
+    #[default]
     Never,
     /// Like `Auto`, but the new cluster serves no applications until a backup has been restored.
     Restore,

@@ -2,7 +2,6 @@
 //!
 //! `quorumd join` (`join.rs`) creates all other nodes.
 
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -15,11 +14,10 @@ use crate::node::Member;
 use crate::pki::{Authority, Validity, replace_file};
 
 /// A rebuilt host cannot know that its cluster exists, and at a new IP address no member dials it.
-const SECOND_CLUSTER: &str = "--if-missing found no node on this host, and has created a new \
-    cluster. If this host was rebuilt and its cluster still exists, this is a second cluster, \
-    which would grant the same locks (split brain). In that case, do not start the daemon, and see \
-    docs/troubleshooting.md#a-host-has-started-a-second-cluster. In scripts, prefer a declared \
-    cluster (`quorumd run --voters`), to which a rebuilt voter returns by itself";
+const SECOND_CLUSTER: &str = "nothing was changed, because --if-missing found no node of this name \
+    here, and never creates a cluster: if this host was rebuilt, a second cluster would grant the \
+    same locks. To return the host to its cluster, run `quorumd join` with a token from `quorumctl \
+    token create --replace NAME`. To create a new cluster, run this once without --if-missing";
 
 /// The command line options of `quorumd init`.
 #[derive(Args, Debug)]
@@ -43,6 +41,9 @@ pub fn init(options: &InitOptions) -> ExitCode {
 fn create_node(options: &InitOptions) -> Result<(), Failure> {
     if let Some(config) = options.place.existing() {
         return options.place.keep_existing(&config);
+    }
+    if options.place.if_missing {
+        return Err(Failure::new(ExitCode::Usage, anyhow!(SECOND_CLUSTER)));
     }
 
     let files = NodeFiles::plan(&options.place)?;
@@ -96,10 +97,6 @@ fn create_node(options: &InitOptions) -> Result<(), Failure> {
         ca = files.authority.display(),
         config = files.config.display(),
     ));
-    if options.place.if_missing {
-        // Scripts often discard the standard output.
-        let _ = writeln!(std::io::stderr(), "quorumd: {SECOND_CLUSTER} (warning)");
-    }
     Ok(())
 }
 

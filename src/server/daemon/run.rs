@@ -35,8 +35,10 @@ use super::services;
 use crate::api::{self, ReloadRequest, Services};
 use crate::config::Config;
 use crate::enroll::{self, EnrollOptions};
-use crate::host::check_open_files;
-use crate::node::{self, Node, NodeStatus, Starting, Topic, sleep_at_most};
+use crate::host::{AccessRules, check_open_files};
+use crate::node::{
+    self, BootstrapOutcome, BootstrapRefusal, Node, NodeStatus, Starting, Topic, sleep_at_most,
+};
 use crate::pki::LiveTls;
 use crate::{peer, telemetry};
 
@@ -165,20 +167,23 @@ async fn join_first(
     let _watchdog = Watchdog::start().context("cannot start the thread of the watchdog")?;
 
     let starting = Starting::new(&config.name, &config.cluster);
+    starting.requests.end_with(BootstrapOutcome::Refused(BootstrapRefusal::NoVoter));
     tokio::select! {
         joined = learner.join(&starting) => joined,
-        never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
+        never = explain_start(config, &starting, &local, metrics.as_ref()) => match never {},
     }
 }
 
 /// Responds to callers and informs systemd while the node starts. Runs until it is dropped.
 async fn explain_start(
+    config: &Config,
     starting: &Starting,
     local: &sockets::LocalSocket,
     metrics: Option<&TcpListener>,
 ) -> Infallible {
+    let rules = AccessRules::new(&config.access_options());
     tokio::select! {
-        never = api::answer_not_ready(&local.listener, starting) => never,
+        never = api::answer_not_ready(&local.listener, starting, rules) => never,
         never = api::fail_health_checks(metrics, starting) => never,
         never = report_start(starting) => never,
     }
@@ -222,7 +227,7 @@ async fn serve(
     let node = tokio::select! {
         node = Node::start(options, peers, tls.clone(), joins, &starting) => node,
         never = join_requests.refuse() => match never {},
-        never = explain_start(&starting, &local, metrics.as_ref()) => match never {},
+        never = explain_start(config, &starting, &local, metrics.as_ref()) => match never {},
         never = joining => match never {},
         never = volume::keep_certificate_valid(config, &tls) => match never {},
         signal = signals.next() => {

@@ -50,7 +50,9 @@ fn write(options: &SecretOptions) -> Result<(), Failure> {
     if !options.current {
         print_line(&format!(
             "\nTo start a voter without a configuration file:\n  \
-             quorumd run --voters HOST1,HOST2,HOST3 --secret-file {file}"
+             quorumd run --voters HOST1,HOST2,HOST3 --secret-file {file}\n\
+             Then start the cluster, once, on one voter:\n  \
+             quorumctl bootstrap"
         ));
     }
     Ok(())

@@ -51,6 +51,7 @@ pub use handle::wakeups::{Subscription, Topic, Watcher};
 pub use handle::{Consistency, Node};
 pub use identity::bootstrap::Past;
 pub use identity::empty_voter::Obstacle;
+pub use identity::request::{BootstrapOutcome, BootstrapRefusal};
 pub use identity::starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub(crate) use ip_file::saved_ips;
 pub use process::clock::Clock;

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumd_base::{Index, NodeId, Rng, log};
-use quorumd_engine::replica::{Bootstrap, Event, KnownPeers, Recovery, Replica};
+use quorumd_engine::replica::{Beginning, Bootstrap, Event, KnownPeers, Recovery, Replica};
 use quorumd_engine::state::{Row, StateMachine};
 use quorumd_engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
 };
-use quorumd_engine::wire::{Claim, ClaimedState};
+use quorumd_engine::wire::{Claim, ClaimedState, Genesis};
 use quorumd_support::os::{create_directories, random_u64};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -20,8 +20,9 @@ use super::handle::NodeInner;
 use super::handle::former_members::SeenMembers;
 use super::handle::introduce::Introducer;
 use super::identity::bootstrap::{self, BlankNode};
-use super::identity::empty_voter;
 use super::identity::peer_auth::{NodePeerAuth, PeerReport};
+use super::identity::request::BootstrapOutcome;
+use super::identity::{empty_voter, requested};
 use super::ip_file::IpFiles;
 use super::process::error::StartError;
 use super::process::options::Options;
@@ -60,6 +61,7 @@ impl Node {
         let known_peers = first_known_peers(&options, &starting.past, &log);
         let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
         peer_auth.encounters().rival_revision = rival_revision::read(&options.data_dir);
+        peer_auth.consent().members_digest = Bootstrap::members_digest(&options.seeds);
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
         let consensus = ConsensusThread::start().map_err(peer_port)?;
         let link_options = link_options(&options);
@@ -77,11 +79,7 @@ impl Node {
                 peer_auth: &peer_auth,
                 starting,
             };
-            let rng = Rng::new(random_u64());
-            let genesis = match starting.past.has_voter_list() {
-                true => Ok(empty_voter::run(&newcomer, &links, rng).await),
-                false => bootstrap::run(&newcomer, rng).await,
-            };
+            let genesis = find_cluster(&newcomer, &links).await;
             if genesis.is_err() {
                 // Closes the peer port, so that another start can use it.
                 links.shutdown().await;
@@ -90,6 +88,9 @@ impl Node {
             raft_store.set_genesis(&genesis)?;
             log::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
             log.genesis = Some(genesis);
+        }
+        if let Some(genesis) = &log.genesis {
+            starting.requests.end_with(BootstrapOutcome::Exists(Beginning::of(genesis)));
         }
 
         starting.waits(StartPhase::Loading);
@@ -121,6 +122,23 @@ impl Node {
         spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }
+}
+
+/// Returns the identity of the cluster that a blank node joins or creates.
+async fn find_cluster(node: &BlankNode<'_>, links: &Links) -> Result<Genesis, StartError> {
+    let rng = || Rng::new(random_u64());
+    let by_itself = async {
+        match node.starting.past.has_voter_list() {
+            true => Ok(empty_voter::run(node, links, rng()).await),
+            false => bootstrap::run(node, rng()).await,
+        }
+    };
+    let genesis = tokio::select! {
+        genesis = by_itself => genesis?,
+        genesis = requested::run(node, links, rng()) => genesis,
+    };
+    node.peer_auth.consent().end();
+    Ok(genesis)
 }
 
 fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> {

@@ -17,7 +17,7 @@ fn an_agent_outlasts_a_rotation_and_is_reported_until_its_token_is_renewed() {
     check_change_of_ca(
         |node| {
             run(node.config.parent().unwrap(), 0, "secret secret");
-            format!("voters: ['q1={}']\nsecret_file: secret\n", node.port.address)
+            format!("voters: ['q1={}']\nsecret_file: secret\nbootstrap: auto\n", node.port.address)
         },
         |node| {
             expect_ctl(&node.socket, 0, "ca rotate --force");

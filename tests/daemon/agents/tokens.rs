@@ -42,6 +42,7 @@ fn a_token_precedes_its_cluster_and_outlives_a_reinstall_but_not_a_rotation() {
     node.config = home.join("q.yaml");
     let config = format!(
         "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\nsocket: {{path: s}}\n\
+         bootstrap: auto\n\
          agents: {{listen: '{}', rules: {{shop: {{keys: ['{key}'], write: a}}}}}}\n",
         node.port.address, port.address
     );
@@ -136,7 +137,8 @@ fn the_rule_on_a_terminal_admits_the_names_of_the_guide() {
     let mut node = Node::new("q1", home);
     node.config = home.join("q.yaml");
     let config = format!(
-        "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\nsocket: {{path: s}}\n{}",
+        "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\nsocket: {{path: s}}\n\
+         bootstrap: auto\n{}",
         node.port.address,
         rule.replace("listen: \"", &format!("listen: \"{}", port.address.ip()))
     );

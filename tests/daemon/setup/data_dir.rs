@@ -116,6 +116,21 @@ fn former_members_take_no_part_in_the_founding_of_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn former_members_with_the_same_list_begin_again_on_any_voter() {
+    let mut cluster = Cluster::start();
+    for node in &mut cluster.nodes {
+        node.kill();
+        fs::remove_dir_all(&node.data).unwrap();
+    }
+    (0..3).for_each(|node| cluster.run(node));
+    cluster.nodes.iter().for_each(Node::until_waiting);
+
+    crate::support::harness::expect_ctl(&cluster.nodes[1].admin_socket(), 0, "bootstrap");
+    cluster.nodes.iter_mut().for_each(Node::until_ready);
+}
+
+#[test]
 fn older_copy_of_a_data_directory_is_refused() {
     let mut cluster = Cluster::start();
     let node = cluster.others(cluster.leader())[1];

@@ -1,5 +1,6 @@
 //! Tests clusters that form by themselves: `quorumd run` with `--voters` or `--token-file`.
 
+mod bootstrap;
 mod clocks;
 mod health;
 mod inputs;
@@ -19,6 +20,9 @@ use tempfile::TempDir;
 
 use super::join::hosts::said;
 use crate::support::harness::{Node, expect_ctl, quorumctl, quorumd, test_directory, wait_until};
+
+/// With this option, only the daemons' own checks keep empty voters from forming a cluster.
+const AUTO: &str = "--bootstrap=auto";
 
 /// Voters with one secret. Their data directories contain all that they know.
 struct Fleet {
@@ -58,7 +62,7 @@ impl Fleet {
 
     fn run_with(&mut self, voter: usize, list: &str, secret: &str) {
         let mut command = command_for(&self.voters[voter]);
-        command.args(["--voters", list, "--secret-file"]).arg(self.file(secret));
+        command.args(["--voters", list, AUTO, "--secret-file"]).arg(self.file(secret));
         self.voters[voter].spawn(command);
     }
 

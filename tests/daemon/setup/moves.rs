@@ -121,7 +121,7 @@ impl Lan {
     }
 
     fn run_voter(&mut self, host: usize, list: &str) {
-        self.run(host, &["--voters", list, "--secret-file", "secret"]);
+        self.run(host, &["--voters", list, "--bootstrap=auto", "--secret-file", "secret"]);
     }
 
     fn run_learner(&mut self) {
@@ -343,6 +343,7 @@ fn an_agent_changes_its_member_while_dns_hangs() {
     for (index, node) in lan.hosts[..LEARNER].iter_mut().enumerate() {
         let config = format!(
             "name: {}\nvoters: [{BY_NAME}]\nsecret_file: ../secret\ndata_dir: data\n\
+             bootstrap: auto\n\
              socket: {{path: s}}\nagents: {{listen: ':7403', rules: {{shop: {rule}}}}}\n",
             node.name
         );

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::drill::Writes;
 use super::remedies::{Damage, Kind};
-use super::{DATA, serves};
+use super::{AUTO, DATA, serves};
 use crate::cluster::{HOSTS, query, repeat_until};
 use crate::history::{Event, SECOND, Time, now, time_until};
 use crate::machine::disk::{Snapshot, WholePages};
@@ -19,7 +19,7 @@ use crate::machine::host::Host;
 use crate::machine::network::{Effect, Rule};
 use crate::machine::programs::Program;
 use crate::nemesis::{broken_resolver, choose};
-use crate::operator::{FIRST_VOTERS, Operator};
+use crate::operator::{FIRST_VOTERS, Operator, run};
 
 /// The time that empty voters get to bootstrap a cluster, which takes them five seconds.
 pub const TIME_TO_BOOTSTRAP: Time = 12 * SECOND;
@@ -48,7 +48,7 @@ pub enum Incident {
     Miss(Extent),
     /// Hosts boot with snapshots of their volumes.
     RollBack(Extent),
-    /// Like `Miss(All)`, but the voters have `bootstrap: never`.
+    /// Like `Miss(All)`, but the voters have the default, `bootstrap: never`.
     MissWithoutBootstrap,
     /// Two voters are replaced in turn, and then both boot with the volumes that they had before.
     ReturnReplaced,
@@ -178,7 +178,7 @@ impl<'a> Operator<'a> {
             host.disk.remove(DATA);
             host.power_on();
             if host.index < FIRST_VOTERS {
-                self.cluster.configure(host, host, "bootstrap: never\n");
+                self.cluster.configure(host, host, "");
             }
             host.state().enabled = programs;
         }
@@ -274,7 +274,7 @@ impl<'a> Operator<'a> {
         for voter in cluster.voters() {
             let instance = cluster.spare_host(HOSTS + voter.index);
             instance.power_on();
-            cluster.configure(&instance, voter, "");
+            cluster.configure(&instance, voter, AUTO);
             instances.push(instance);
         }
         for (voter, instance) in cluster.voters().iter().zip(&instances) {
@@ -284,6 +284,9 @@ impl<'a> Operator<'a> {
 
         // If they form a cluster, the checks find its reads and its locks.
         sleep(time_until(now() + TIME_TO_BOOTSTRAP));
+        if run(&instances[1], "quorumctl", "bootstrap --timeout 10s").is_ok() {
+            return Err("the refusal of `quorumctl bootstrap`".into());
+        }
         self.let_clients_work();
         self.power_off(&instances.iter().collect::<Vec<_>>());
         cluster.voters().iter().for_each(|voter| cluster.network.point(&voter.name, voter.index));

@@ -25,6 +25,8 @@ use crate::operator::{FIRST_VOTERS, Operator, run};
 
 /// The data directory, at the root of a host's disk.
 const DATA: &str = "data";
+/// With this setting, only the daemons' own checks keep empty voters from forming a cluster.
+const AUTO: &str = "bootstrap: auto\n";
 
 impl Cluster {
     fn voters(&self) -> &[Arc<Host>] {
@@ -69,13 +71,13 @@ fn serves(host: &Host) -> bool {
 }
 
 impl Operator<'_> {
-    /// Creates the cluster as the manual does.
+    /// Creates the cluster, with the least careful setting.
     pub fn declare(&self) -> Result<(), String> {
         let cluster = self.cluster;
         let secret = format!("secret {}", cluster.shared_file("cluster.secret").display());
         run(&cluster.hosts[0], "quorumd", &secret).map_err(|_| "a secret")?;
         let start = |host: &Arc<Host>| {
-            cluster.configure(host, host, "");
+            cluster.configure(host, host, if host.index < FIRST_VOTERS { AUTO } else { "" });
             cluster.enable_programs(host);
         };
 

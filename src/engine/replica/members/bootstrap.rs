@@ -3,7 +3,8 @@
 //! At the first boot, all listed members must be up, blank and configured with the same list. The
 //! voter with the smallest name then creates the cluster's identity, which contains the incarnation
 //! of every member. It makes the identity durable before it sends it to anyone. The other members
-//! adopt the identity from any node that has it.
+//! adopt the identity from any node that has it. If an operator requests the cluster, the voter
+//! that has the request creates the identity instead.
 //!
 //! A member that loses its data directory comes back with a new incarnation, which the identity
 //! does not contain. So it cannot vote a second time in the same term, not even during the first
@@ -14,7 +15,7 @@
 //! before, or if a member of a running cluster has dialed it.
 //!
 //! If any member claims to await a restore, the identity says so, and the cluster waits for a
-//! backup from its first entry.
+//! backup from its first entry. A request overrides these claims.
 //!
 //! `node/` queries the other nodes. This file decides what their responses mean.
 
@@ -33,6 +34,22 @@ pub struct Seed {
     pub address: String,
     /// True if the member votes.
     pub voter: bool,
+}
+
+/// What a new cluster contains when it begins to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Beginning {
+    /// No keys.
+    Empty,
+    /// The keys of a backup, for which it waits.
+    Backup,
+}
+
+impl Beginning {
+    /// Returns how the cluster with this identity began.
+    pub fn of(genesis: &Genesis) -> Self {
+        if genesis.awaits_restore { Self::Backup } else { Self::Empty }
+    }
 }
 
 /// The next step of a blank node.
@@ -72,6 +89,8 @@ pub struct Bootstrap {
     dates_revisions: bool,
     /// True if a known node has `bootstrap: restore`.
     awaits_restore: bool,
+    /// What an operator has requested on this node.
+    request: Option<Beginning>,
     /// The members of a running cluster that have dialed this node.
     running: BTreeSet<String>,
     /// Draws the identity of the cluster. `None` if this node must not create one.
@@ -103,9 +122,16 @@ impl Bootstrap {
             began,
             dates_revisions: false,
             awaits_restore: own.awaits_restore,
+            request: None,
             running: BTreeSet::new(),
             rng: Some(rng),
         }
+    }
+
+    /// Lets this node create the identity, whatever its name. The caller must ensure that no other
+    /// node does so too.
+    pub fn request(&mut self, beginning: Beginning) {
+        self.request = Some(beginning);
     }
 
     /// Lets this node only adopt an identity, because its cluster exists already.
@@ -215,6 +241,9 @@ impl Bootstrap {
     }
 
     fn coordinator(&self) -> &String {
+        if self.request.is_some() {
+            return &self.name;
+        }
         let mut voters = self.seeds.iter().filter(|(_, seed)| seed.voter);
         voters.next().map(|(name, _)| name).expect("new() checked that a member votes")
     }
@@ -253,7 +282,7 @@ impl Bootstrap {
             epoch: Some(epoch),
             format: self.formats.values().copied().min(),
             revision: self.dates_revisions.then_some(revision),
-            awaits_restore: self.awaits_restore,
+            awaits_restore: self.request.map_or(self.awaits_restore, |it| it == Beginning::Backup),
         })
     }
 }
@@ -264,7 +293,7 @@ mod tests {
 
     use quorumd_base::{Boot, NodeId, Rng, WallMillis};
 
-    use super::{Bootstrap, BootstrapStep, Seed};
+    use super::{Beginning, Bootstrap, BootstrapStep, Seed};
     use crate::wire::{Claim, ClaimedState, FORMAT, FORMAT_MIN, HelloAnswer, HelloRefusal};
 
     fn seeds() -> BTreeMap<String, Seed> {
@@ -380,6 +409,18 @@ mod tests {
                 panic!("b has seen all members")
             };
             assert_eq!(genesis.first_state().awaits_restore(), waits, "node {asking} asks");
+        }
+    }
+
+    #[test]
+    fn a_request_lets_any_voter_create_the_identity_and_overrides_the_settings() {
+        for (beginning, awaits_restore) in [(Beginning::Empty, true), (Beginning::Backup, false)] {
+            let mut last = start("d", 4);
+            last.request(beginning);
+            last.seen("a", &blank(1));
+            assert_eq!(last.seen("b", &blank(2)), BootstrapStep::Wait, "c is missing");
+            let step = last.seen("c", &Claim { awaits_restore, ..blank(3) });
+            assert!(matches!(step, BootstrapStep::Adopt(it) if Beginning::of(&it) == beginning));
         }
     }
 

@@ -3,24 +3,29 @@
 //! A start can take as long as people need: the first boot of a cluster waits until all members are
 //! up, and a new node waits until an operator adds it. Callers and systemd must be able to
 //! distinguish this from a daemon that hangs. After the start, `server.rs` uses the same listeners.
+//!
+//! An administrator can also request a new cluster here (`api/admin/bootstrap.rs`).
 
 use std::convert::Infallible;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumd_base::{Epoch, Revision, limits, log};
 use quorumd_support::accept::next_connection;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::api::admin::bootstrap;
 use crate::api::health;
 use crate::api::health::status::starting_view;
+use crate::host::{AccessRules, Caller, RequiredRight, Subject};
 use crate::node::{StartPhase, StartStatus, Starting};
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::problem::ApiError;
@@ -34,14 +39,17 @@ const CONNECTIONS_MAX: usize = 256;
 /// only delays them.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Creates the response to a request.
-type Responder = fn(&Request<RequestBody>, &StartStatus) -> Response<Body>;
-
 /// Serves callers of `listener` until this future is dropped, which may happen at any await.
 /// Accepted connections still get their responses. The others stay in the backlog for the next user
 /// of the listener.
-pub async fn answer_not_ready(listener: &UnixListener, starting: &Starting) -> Infallible {
-    accept(|| listener.accept(), starting, respond).await
+pub async fn answer_not_ready(
+    listener: &UnixListener,
+    starting: &Starting,
+    rules: AccessRules,
+) -> Infallible {
+    let rules = Arc::new(rules);
+    let serve = |stream| serve_local(stream, starting.clone(), Arc::clone(&rules));
+    accept(|| listener.accept(), starting, serve).await
 }
 
 /// Does the same for the metrics port, if there is one. All but `/healthz` gets 503.
@@ -49,21 +57,23 @@ pub async fn fail_health_checks(listener: Option<&TcpListener>, starting: &Start
     let Some(listener) = listener else { return std::future::pending().await };
 
     // The start phase may name members and their addresses, and these callers are anonymous.
-    let not_ready: Responder = |request, _| match request.uri().path() {
-        "/healthz" => health::alive(),
-        _ => ApiError::unavailable("this node is starting").into_response(),
+    let not_ready = |request: Request<RequestBody>| {
+        std::future::ready(match request.uri().path() {
+            "/healthz" => health::alive(),
+            _ => ApiError::unavailable("this node is starting").into_response(),
+        })
     };
-    accept(|| listener.accept(), starting, not_ready).await
+    accept(|| listener.accept(), starting, |stream| serve(stream, not_ready)).await
 }
 
-async fn accept<S, A, F>(
+async fn accept<S, A, F, T>(
     next: impl Fn() -> F,
     starting: &Starting,
-    respond: Responder,
+    serve: impl Fn(S) -> T,
 ) -> Infallible
 where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     F: Future<Output = std::io::Result<(S, A)>>,
+    T: Future<Output = ()> + Send + 'static,
 {
     let mut changes = starting.subscribe();
     let waits_for_others = changes.wait_for(|status| !matches!(status.phase, StartPhase::Loading));
@@ -80,26 +90,49 @@ where
             return std::future::pending().await;
         };
         let (stream, _) = next_connection(&next, warn).await;
-        let serving = serve(stream, starting.clone(), respond);
+        let serving = serve(stream);
         tokio::spawn(async move {
-            // A caller that sends its request too slowly gets no response, and can try again.
-            let _ = timeout(limits::HEAD_TIMEOUT.as_duration(), serving).await;
+            serving.await;
             drop(permit);
         });
     }
 }
 
-async fn serve(
+async fn serve_local(stream: UnixStream, starting: Starting, rules: Arc<AccessRules>) {
+    // This fails if the caller has gone, or if there are too many open files.
+    let (Ok(caller), Ok(connection)) = (Caller::of(&stream), stream.as_fd().try_clone_to_owned())
+    else {
+        return;
+    };
+    let (subject, connection) = (Subject::of(caller), Arc::new(connection));
+
+    let (starting, rules, subject, connection) = (&starting, &rules, &subject, &connection);
+    let respond_to = |request: Request<RequestBody>| async move {
+        if request.method() != Method::POST || request.uri().path() != "/v1/bootstrap" {
+            return respond(&request, &starting.status());
+        }
+        let result = match rules.authorize(subject, &[RequiredRight::Admin]) {
+            Ok(()) => bootstrap::while_starting(starting, request, Arc::clone(connection)).await,
+            Err(denied) => Err(denied.into()),
+        };
+        result.unwrap_or_else(|failure| failure.with_applied().into_response())
+    };
+    serve(stream, respond_to).await;
+}
+
+/// Responds to one request.
+async fn serve<F: Future<Output = Response<Body>>>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    starting: Starting,
-    respond: Responder,
+    respond: impl Fn(Request<RequestBody>) -> F,
 ) {
-    let respond_to =
-        |request: Request<_>| respond(&request.map(RequestBody::new), &starting.status());
-    let service =
-        service_fn(|request| std::future::ready(Ok::<_, Infallible>(respond_to(request))));
+    let service = service_fn(|request: Request<_>| {
+        let response = respond(request.map(RequestBody::new));
+        async move { Ok::<_, Infallible>(response.await) }
+    });
     // An error concerns only the connection of this caller.
     let _ = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::HEAD_TIMEOUT.as_duration())
         .keep_alive(false)
         .max_headers(limits::HEADERS_MAX)
         .max_buf_size(limits::HEAD_BYTES_MAX)
@@ -127,6 +160,7 @@ mod tests {
     use tokio::net::{UnixListener, UnixStream};
 
     use super::answer_not_ready;
+    use crate::host::AccessRules;
     use crate::node::Starting;
 
     async fn send(socket: &std::path::Path, request: &str) -> String {
@@ -154,9 +188,11 @@ mod tests {
             let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: q\r\nContent-Length: 2\r\n\r\nhi";
             let refused = send(&socket, put).await;
             assert!(refused.contains(r#""applied":"no""#), "{refused}");
+            let denied = send(&socket, "POST /v1/bootstrap HTTP/1.1\r\nHost: q\r\n\r\n").await;
+            assert!(denied.starts_with("HTTP/1.1 403 "), "{denied}");
         };
         tokio::select! {
-            _ = answer_not_ready(&listener, &starting) => {}
+            _ = answer_not_ready(&listener, &starting, AccessRules::only(Vec::new())) => {}
             () = asks => {}
         }
     }

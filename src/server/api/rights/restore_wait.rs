@@ -1,4 +1,4 @@
-//! Keeps applications away from a new cluster that waits for its backup (`bootstrap: restore`).
+//! Keeps applications away from a new cluster that waits for its backup.
 //!
 //! The wait begins before the first entry and never returns. So a member that lags can only refuse
 //! for too long, and a request that was admitted never sees the empty store. Root's programs are
@@ -15,7 +15,7 @@ use crate::node::{Consistency, Node};
 use crate::sidecar::http::problem::ApiError;
 
 pub(crate) const REASON: &str =
-    "the cluster was bootstrapped with `bootstrap: restore`, and waits for its backup";
+    "the cluster was bootstrapped for a restore, and waits for its backup";
 /// How long a request waits to learn whether another member has just finished the restore.
 const CATCH_UP_WITHIN: Span = Span::from_secs(1);
 
@@ -30,9 +30,8 @@ pub(crate) fn note(node: &Node) -> Option<HealthNote> {
     is_certain(node).then(|| {
         HealthCode::AwaitsRestore.note(format!(
             "{REASON}; first check that the voters' volumes are mounted: if the old data still \
-             exists, do not restore, but stop the daemons, mount the volumes, and set `bootstrap: \
-             never`; if there is neither data nor a backup, see \"Without a backup\" in \
-             docs/operations/recovery.md"
+             exists, do not restore, but stop the daemons and mount the volumes; if there is \
+             neither data nor a backup, see \"Without a backup\" in docs/operations/recovery.md"
         ))
     })
 }

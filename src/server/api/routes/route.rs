@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::trace::Trace;
 use super::{help, priority};
-use crate::api::admin::{ca, management, tokens};
+use crate::api::admin::{bootstrap, ca, management, tokens};
 use crate::api::context::Context;
 use crate::api::context::views::full_entry;
 use crate::api::elections::{self, election};
@@ -185,6 +185,7 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/leader"                   Administrator Closed Once   members::transfer;
     POST   "/v1/reload"                   Administrator Closed Once   status::reload;
     POST   "/v1/compact"                  Administrator Closed Once   txn::compact;
+    POST   "/v1/bootstrap"                Administrator Closed Once   bootstrap::on_member;
     GET    "/v1/backup"                   Administrator Closed Again  backup::save;
     PUT    "/v1/backup"                   Administrator Closed Once   backup::restore;
     GET    "/v1/access"                   Administrator Closed Again  access::list;

@@ -57,7 +57,8 @@ pub struct NodeOptions {
     /// command and that user exists, otherwise the current user]
     #[arg(long, value_name = "USER")]
     pub(super) user: Option<String>,
-    /// Succeed if this host already has a node with this name, and only follow a new IP address
+    /// Succeed if this host already has a node with this name, and only follow a new IP address.
+    /// Otherwise `join` joins, but `init` fails, so that no script creates a second cluster
     #[arg(long)]
     pub(crate) if_missing: bool,
 }

@@ -44,9 +44,9 @@ pub(crate) struct Declaration {
     /// For a voter: the file from `quorumd secret` (or set QUORUMD_SECRET_FILE)
     #[arg(long, value_name = "FILE")]
     secret_file: Option<String>,
-    /// For a voter: "never" keeps empty voters from forming another cluster; set it after the first
-    /// start. With "restore", they form one that serves no applications until a backup is restored
-    /// (or set QUORUMD_BOOTSTRAP) [default: auto]
+    /// For a voter: whether empty voters form a cluster without `quorumctl bootstrap`. "auto" is
+    /// for throw-away clusters. With "restore", they form one that waits for a backup (or set
+    /// QUORUMD_BOOTSTRAP) [default: never]
     #[arg(long, value_name = "auto|never|restore")]
     bootstrap: Option<String>,
     /// For a learner: the file with a join token (or set QUORUMD_TOKEN_FILE)

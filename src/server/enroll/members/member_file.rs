@@ -102,7 +102,7 @@ impl MemberFile {
     /// Returns the membership that the file records. A damaged file counts as one.
     fn membership(&self) -> Option<Past> {
         let newest_first = self.writable().into_iter().chain(self.places());
-        newest_first.filter(|path| path.exists() && !says_new(path)).find_map(|path| {
+        newest_first.filter(|path| path.exists()).find_map(|path| {
             let content = match read(path) {
                 Some(it) if it.cluster != self.cluster || it.cluster_id.is_none() => return None,
                 content => content.unwrap_or_default(),
@@ -110,19 +110,13 @@ impl MemberFile {
             let seed = |voter| move |(name, address)| (name, Seed { address, voter });
             let learners = content.learners.into_iter().map(seed(false));
             let members = learners.chain(content.voters.into_iter().map(seed(true))).collect();
-            Some(Past::Member { file: path.clone(), members })
+            Some(Past::Member { members })
         })
     }
 }
 
 fn read(path: &Path) -> Option<Content> {
     decode(&fs::read(path).ok()?)
-}
-
-/// Returns true if an operator has allowed a new cluster. Removing the file is not enough for that,
-/// because hosts of earlier versions have none either.
-fn says_new(path: &Path) -> bool {
-    fs::read(path).is_ok_and(|text| text.trim_ascii() == b"new")
 }
 
 /// Returns what this host knows about earlier clusters.
@@ -134,20 +128,16 @@ pub fn past(options: &EnrollOptions) -> Past {
     if let Some(membership) = file.membership() {
         return membership;
     }
-    if file.writable().is_some_and(|path| says_new(path)) {
-        return Past::Lost;
-    }
     if options.listed.len() > 1 {
         // The others know, and no cluster is founded without them.
         return Past::New;
     }
     // `quorumd init` writes the file, so it was lost, or an earlier version made the host.
     if options.renewed.is_some() && !file.places().any(|path| path.exists()) {
-        let file = file.beside_certificate.clone();
         let made = options.roots.metadata().and_then(|found| found.modified());
         return match made.ok().and_then(|made| made.elapsed().ok()) {
-            Some(age) if age < FIRST_START_WITHIN => Past::Unrecorded { file },
-            _ => Past::Member { file, members: BTreeMap::new() },
+            Some(age) if age < FIRST_START_WITHIN => Past::Unrecorded,
+            _ => Past::Member { members: BTreeMap::new() },
         };
     }
     if file.writable().is_some() { Past::New } else { Past::Unknown }
@@ -217,10 +207,11 @@ mod tests {
         for (text, members) in [
             (text, Some(BTreeMap::from([n2]))),
             (&text[..20], Some(BTreeMap::new())),
+            ("new", Some(BTreeMap::new())),
             (&text.replace("blue", "green"), None),
         ] {
             fs::write(&path, text).unwrap();
-            let wanted = members.map(|members| Past::Member { file: path.clone(), members });
+            let wanted = members.map(|members| Past::Member { members });
             assert_eq!(file.membership(), wanted, "{text}");
         }
     }

@@ -4,13 +4,12 @@
 //! `replica::Bootstrap` decides what the responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumd_base::{Rng, Span};
 use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
-use quorumd_engine::wire::{Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use quorumd_engine::wire::{Claim, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 
@@ -34,16 +33,12 @@ pub(super) const LISTEN: Span = Span::from_secs(4);
 pub enum Past {
     /// It is one of `voters`, and keeps nothing outside of its data directory (`empty_voter.rs`).
     Declared,
-    /// Like `Declared`, but `bootstrap: never` says that its cluster exists.
+    /// Like `Declared`, but with `bootstrap: never`, only an operator can request a cluster.
     DeclaredOnce,
     /// Like `Declared`, but `bootstrap: restore` says that a new cluster must wait for a backup.
     DeclaredForRestore,
-    /// An operator has said that its cluster is lost, and that it may bootstrap another one.
-    Lost,
-    /// It has been a member, and takes no part in the bootstrap of another cluster.
+    /// It has been a member, and bootstraps another cluster only at the request of an operator.
     Member {
-        /// The file that says so.
-        file: PathBuf,
         /// The members that it knew last.
         members: BTreeMap<String, Seed>,
     },
@@ -51,12 +46,9 @@ pub enum Past {
     New,
     /// It lists only itself, and could not have recorded a membership.
     Unknown,
-    /// It lists only itself, and `quorumd init` of a version without the file has just made it.
+    /// It lists only itself, and `quorumd init` of a version without `NAME.member` has just made it.
     /// Any other host with a certificate proves a past, because only a running cluster issues one.
-    Unrecorded {
-        /// The file that is missing.
-        file: PathBuf,
-    },
+    Unrecorded,
 }
 
 impl Past {
@@ -101,14 +93,13 @@ pub(crate) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         Past::Member { .. } => bootstrap.forbid_founding(),
         // There is no node to query, but the members of a cluster that this node has bootstrapped
         // dial it.
-        Past::Unknown | Past::Unrecorded { .. } => {
+        Past::Unknown | Past::Unrecorded => {
             newcomer.starting.waits(StartPhase::Listening);
             let dialed = newcomer.peer_auth.hellos_changed.notified();
             if tokio::time::timeout(LISTEN.as_duration(), dialed).await.is_ok() {
                 bootstrap.forbid_founding();
             }
         }
-        Past::Lost => bootstrap.date_revisions(),
         Past::Declared | Past::DeclaredOnce | Past::DeclaredForRestore | Past::New => {}
     }
 
@@ -124,7 +115,7 @@ pub(crate) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
         }
 
         let mut round = Round::default();
-        let introductions = newcomer.greet(&bootstrap.waiting_for());
+        let introductions = newcomer.greet(&bootstrap.waiting_for(), &own);
         if let Some(genesis) = collect(introductions, &mut bootstrap, &mut round, patience).await {
             return Ok(genesis);
         }
@@ -183,11 +174,12 @@ impl BlankNode<'_> {
     pub(super) fn greet(
         &self,
         wanted: &[String],
+        own: &Claim,
     ) -> JoinSet<(String, Result<HelloAnswer, PeerError>)> {
         let mut introductions = JoinSet::new();
         for (name, address) in self.contacts(wanted) {
             let tls = self.tls.current();
-            let hello = self.hello(&name);
+            let hello = self.hello(&name, own);
             introductions.spawn(async move { (name, introduce(&tls, &address, &hello).await) });
         }
         introductions
@@ -196,7 +188,7 @@ impl BlankNode<'_> {
     /// Returns the members that this host knew before it lost its data.
     fn remembered(&self) -> impl Iterator<Item = (&String, &Seed)> {
         match &self.starting.past {
-            Past::Member { members, .. } => members.iter(),
+            Past::Member { members } => members.iter(),
             _ => Default::default(),
         }
     }
@@ -223,10 +215,10 @@ impl BlankNode<'_> {
         }
         match (&self.starting.past, round.refused) {
             // Other blank nodes refuse a former member, and so may a stranger at an old address.
-            (Past::Member { file, .. } | Past::Unrecorded { file }, refused)
+            (Past::Member { .. } | Past::Unrecorded, refused)
                 if !matches!(refused, Some((_, HelloRefusal::Format))) =>
             {
-                Ok(StartPhase::DataLost { name, file: file.clone() })
+                Ok(StartPhase::DataLost { name })
             }
             // Without a running cluster, blank nodes that reject each other can never form one.
             (_, Some((by, refusal))) => Err(StartError::Refused { by, refusal }),
@@ -249,14 +241,14 @@ impl BlankNode<'_> {
         StartPhase::WaitingToBeAdded { by, replaces, command }
     }
 
-    fn hello(&self, to_name: &str) -> Hello {
+    fn hello(&self, to_name: &str, own: &Claim) -> Hello {
         Hello {
             class: LinkClass::Bootstrap,
             cluster_name: self.cluster_name.clone(),
             name: self.name.clone(),
             to_name: to_name.to_owned(),
             to_node: None,
-            claim: self.peer_auth.claim(),
+            claim: own.clone(),
             overlap: None,
         }
     }
@@ -265,7 +257,7 @@ impl BlankNode<'_> {
 #[cfg(test)]
 mod tests {
     use quorumd_base::{Boot, NodeId, WallMillis};
-    use quorumd_engine::wire::{Claim, ClaimedState, FORMAT};
+    use quorumd_engine::wire::{ClaimedState, FORMAT};
 
     use super::*;
 

@@ -1,9 +1,10 @@
 //! Finds or bootstraps the cluster of an empty node that is one of `voters`.
 //!
 //! Such a node cannot know whether it is new or has lost its data, so only the present counts. It
-//! calls itself blank while no member of a cluster dials it. The first voter bootstraps when all
-//! others have said so in one round. In a cluster that still runs, the leader takes the node in
-//! (`enroll/members/replace_voters.rs`).
+//! calls itself blank while no member of a cluster dials it. By default, only an operator starts a
+//! new cluster (`requested.rs`). If no voter has `bootstrap: never`, the first one does so when all
+//! others have called themselves blank in one round. In a cluster that still runs, the leader takes
+//! the node in (`enroll/members/replace_voters.rs`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,6 +16,7 @@ use quorumd_engine::replica::{Bootstrap, BootstrapStep};
 use quorumd_engine::wire::{ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 use super::bootstrap::{BlankNode, LISTEN, PAUSES, Past};
+use super::consent::Cause;
 use super::starting::{NO_MAJORITY, StartPhase};
 use crate::node::process::clock::Clock;
 use crate::peer::{Links, PeerAuth, PeerError, PeerFault};
@@ -45,6 +47,12 @@ impl Signs {
         self.dialer = Some(dialer);
     }
 
+    /// Returns the sign that has been seen since that time, or that never ends.
+    pub(super) fn obstacle_since(&self, since: Instant) -> Option<Obstacle> {
+        let is_recent = self.quiet_from >= since + DIALS_AGAIN_WITHIN;
+        self.survivor.clone().map(Obstacle::Member).or(self.dialer.clone().filter(|_| is_recent))
+    }
+
     pub(super) fn is_quiet(&self) -> bool {
         self.survivor.is_none() && Instant::now() >= self.quiet_from
     }
@@ -63,7 +71,7 @@ pub enum Obstacle {
     NotReplaced(String),
     /// The cluster has no member of this name. Contains `NAME=ADDRESS`.
     NotMember(String),
-    /// No member responds, and `bootstrap: never` is set.
+    /// No member responds, and no operator has requested a new cluster.
     Forbidden,
 }
 
@@ -98,10 +106,10 @@ impl fmt::Display for Obstacle {
             ),
             Self::Forbidden => write!(
                 f,
-                "this node is empty, no member of its cluster responds, and `bootstrap` is \
-                 `never`: mount its volume and restart it, or start the other voters; only if all \
-                 data is lost for good, start all voters with `bootstrap: restore` and restore a \
-                 backup, or without a backup, start all voters once with `bootstrap: auto`"
+                "this node is empty, and no member of a cluster responds: if the cluster has \
+                 data, mount the volumes and restart the daemons, or start the other voters; if \
+                 all data is lost, run `quorumctl backup restore FILE` on one voter; to begin a \
+                 new, empty cluster, run `quorumctl bootstrap` on one voter"
             ),
             Self::NotMember(voter) => write!(
                 f,
@@ -127,7 +135,8 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         bootstrap.date_revisions();
 
         let mut responses = Responses::new();
-        let mut introductions = node.greet(&[]);
+        let round = node.peer_auth.consent().begin(Cause::Setting);
+        let mut introductions = node.greet(&[], &own);
         while let Some(Ok((name, response))) = introductions.join_next().await {
             if let Ok(answer @ HelloAnswer::Genesis(_)) = &response
                 && let BootstrapStep::Adopt(genesis) = bootstrap.answered(&name, answer)
@@ -138,14 +147,12 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
         }
 
         // Decided after the round, because a member may have dialed during it.
-        node.peer_auth.signs().survivor = survivor(node);
-        if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
-            node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
-        }
+        update_signs(node, links);
         let step = found(&mut bootstrap, &responses);
         if node.starting.past != Past::DeclaredOnce
             && node.peer_auth.signs().is_quiet()
             && let BootstrapStep::Adopt(genesis) = step
+            && node.peer_auth.consent().decide(round, || true)
         {
             return genesis;
         }
@@ -155,6 +162,14 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
             () = tokio::time::sleep(pauses.pause()) => {}
             () = node.peer_auth.hellos_changed.notified() => pauses = PAUSES,
         }
+    }
+}
+
+/// Adds the signs of a cluster that no single hello shows.
+pub(super) fn update_signs(node: &BlankNode<'_>, links: &Links) {
+    node.peer_auth.signs().survivor = survivor(node);
+    if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
+        node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
     }
 }
 

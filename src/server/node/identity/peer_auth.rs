@@ -12,6 +12,7 @@ use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal
 use tokio::sync::{Notify, mpsc};
 
 use super::bootstrap::Past;
+use super::consent::Consent;
 use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use super::encounters::Encounters;
@@ -34,6 +35,7 @@ pub(crate) struct NodePeerAuth {
     pub(crate) self_probe: SelfProbe,
     past: Past,
     signs: Mutex<Signs>,
+    consent: Mutex<Consent>,
     encounters: Mutex<Encounters>,
     /// Holds a permit if a node of another cluster has sent an overlap.
     pub(crate) overlap_reported: Notify,
@@ -97,6 +99,7 @@ impl NodePeerAuth {
             self_probe: SelfProbe::new(),
             past: past.clone(),
             signs: Mutex::new(Signs::new()),
+            consent: Mutex::default(),
             encounters: Mutex::default(),
             overlap_reported: Notify::new(),
             was_accepted: AtomicBool::new(false),
@@ -118,6 +121,10 @@ impl NodePeerAuth {
     /// members that miss this node or want to add it.
     pub(super) fn hellos(&self) -> BTreeMap<String, Claim> {
         lock(&self.hellos).clone()
+    }
+
+    pub(crate) fn consent(&self) -> MutexGuard<'_, Consent> {
+        lock(&self.consent)
     }
 
     /// Returns the signs of a cluster that this blank node has seen.
@@ -179,14 +186,15 @@ impl NodePeerAuth {
                 self.signs().dialed(Obstacle::Member(hello.name.clone()));
                 (true, response)
             }
+            _ if !self.consent().allows_setting() => (false, not_ready),
             Past::Declared | Past::DeclaredForRestore if !self.signs().is_quiet() => {
                 (false, not_ready)
             }
-            Past::Declared | Past::DeclaredForRestore | Past::Lost | Past::New => {
+            Past::Declared | Past::DeclaredForRestore | Past::New => {
                 (matches!(response, HelloAnswer::Blank { .. }), response)
             }
             Past::DeclaredOnce | Past::Member { .. } | Past::Unknown => (false, not_ready),
-            Past::Unrecorded { .. } => (true, not_ready),
+            Past::Unrecorded => (true, not_ready),
         };
         let mut hellos = lock(&self.hellos);
         let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);
@@ -197,6 +205,19 @@ impl NodePeerAuth {
             }
         }
         response
+    }
+
+    /// Returns the response of this blank node to one on which an operator waits for a new cluster.
+    fn respond_to_request(&self, hello: &Hello, own: Claim) -> HelloAnswer {
+        let is_quiet = self.signs().is_quiet();
+        let mut consent = self.consent();
+        if hello.claim.state != (ClaimedState::Blank { members_digest: consent.members_digest }) {
+            HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)
+        } else if is_quiet && consent.give(&hello.to_name, &hello.name) {
+            HelloAnswer::Blank { claim: own }
+        } else {
+            HelloAnswer::Refused(HelloRefusal::NotReady)
+        }
     }
 
     fn known_peers(&self) -> Arc<Mutex<KnownPeers>> {
@@ -312,6 +333,9 @@ impl PeerAuth for NodePeerAuth {
             };
         }
         if known_peers.cluster().is_none() {
+            if hello.claim.has_request {
+                return self.respond_to_request(hello, known_peers.claim());
+            }
             return self.respond_as_blank(hello, response);
         }
         match &response {

@@ -1,18 +1,18 @@
 //! Publishes what a starting node waits for.
 
-use std::path::PathBuf;
-
 use quorumd_base::{NodeId, log};
 use tokio::sync::watch;
 
 use super::bootstrap::Past;
 use super::empty_voter::Obstacle;
+use super::request::Requests;
 
 /// A starting node. All clones share its status.
 #[derive(Clone, Debug)]
 pub struct Starting {
     status: watch::Sender<StartStatus>,
     pub(crate) past: Past,
+    pub(crate) requests: Requests,
 }
 
 /// The progress of a node's start.
@@ -41,8 +41,6 @@ pub enum StartPhase {
     DataLost {
         /// The name of this node.
         name: String,
-        /// The file in which the host remembers its cluster.
-        file: PathBuf,
     },
     /// The node is one of `voters`, and can neither enter a cluster nor bootstrap one.
     EmptyVoter(Obstacle),
@@ -85,14 +83,13 @@ impl StartPhase {
                  node; add {by} and its address to `members` in the configuration, and restart \
                  this daemon"
             ),
-            Self::DataLost { name, file } => format!(
+            Self::DataLost { name } => format!(
                 "waiting to be added: the data directory is empty, but this host is not new, and \
                  no member of its cluster answers; if its volume is not mounted, mount it and \
-                 restart this daemon; only if no host has its data any more, run \
-                 `echo new > {}` and restart this daemon to begin an empty cluster; \
-                 {NO_MAJORITY}; otherwise start the other members, and run on a voter: quorumctl \
-                 members replace {name}",
-                file.display()
+                 restart this daemon; only if no host has its data any more, run `quorumctl \
+                 backup restore FILE` on the host that ran `quorumd init`, or `quorumctl \
+                 bootstrap` to begin an empty cluster; {NO_MAJORITY}; otherwise start the other \
+                 members, and run on a voter: quorumctl members replace {name}"
             ),
             Self::EmptyVoter(obstacle) => obstacle.to_string(),
             Self::Joining { reason } => format!("cannot join yet: {reason}"),
@@ -127,7 +124,7 @@ impl Starting {
             incarnation: None,
             phase: StartPhase::Loading,
         });
-        Self { status, past: Past::New }
+        Self { status, past: Past::New, requests: Requests::new() }
     }
 
     /// Sets what the host knows about earlier clusters. Counts only with a blank data directory.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{Fleet, command_for};
+use super::{AUTO, Fleet, command_for};
 use crate::support::clock;
 use crate::support::harness::{Node, has, wait_until};
 
@@ -18,7 +18,7 @@ fn run_voters(fleet: &mut Fleet, offsets: [&str; 3]) {
     let (list, secret) = (fleet.list(), fleet.file("secret"));
     for (node, offset) in fleet.voters.iter_mut().zip(offsets) {
         let mut command = shifted(node, offset);
-        command.args(["--voters", &list, "--secret-file"]).arg(&secret);
+        command.args(["--voters", &list, AUTO, "--secret-file"]).arg(&secret);
         node.spawn(command);
         wait_until("the daemon has its certificate", || node.status());
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Fleet, command_for, ctl, expect, lose_volume, until_doctor_says, until_log};
+use super::{AUTO, Fleet, command_for, ctl, expect, lose_volume, until_doctor_says, until_log};
 use crate::setup::join::hosts::{problem, said, until_problem};
 use crate::support::harness::{Node, Port, has, in_namespaces, quorumctl, quorumd};
 
@@ -32,11 +32,12 @@ fn bootstrap_never_is_reloaded_and_matters_only_without_data() {
     assert!(error.contains("--bootstrap needs --voters"), "{error}");
 
     let text = fs::read_to_string(&node.config).unwrap();
+    assert!(text.contains("\"auto\""), "{text}");
     node.config = node.home.join("quorumd.yaml");
     fs::write(&node.config, &text).unwrap();
     node.run_as(quorumd());
     node.until_ready();
-    fs::write(&node.config, text + "bootstrap: never\n").unwrap();
+    fs::write(&node.config, text.replace("\"auto\"", "never")).unwrap();
     ctl(node, "reload");
     node.stop();
     node.spawn(with_option(node, "never"));
@@ -44,7 +45,7 @@ fn bootstrap_never_is_reloaded_and_matters_only_without_data() {
 
     lose_volume(node);
     node.spawn(with_option(node, "never"));
-    until_problem(node, "waiting_to_be_added", "never");
+    until_problem(node, "waiting_to_be_added", "mount the volumes");
 }
 
 /// Returns the forms in which platforms pass a secret on, each with the piece that must not show.
@@ -141,7 +142,7 @@ fn a_secret_and_a_token_can_come_from_a_pipe() {
     // The second start has data.
     for _ in 0..2 {
         let mut command = command_for(&fleet.voters[0]);
-        command.args(["--voters", &fleet.list(), "--secret-file", "/dev/stdin"]);
+        command.args(["--voters", &fleet.list(), AUTO, "--secret-file", "/dev/stdin"]);
         command.stdin(piped(&fs::read(fleet.file("secret")).unwrap()));
         fleet.voters[0].kill();
         fleet.voters[0].spawn(command);
@@ -178,7 +179,7 @@ fn host_names_may_have_capitals_and_long_domains() {
     }
     let mut fleet = Fleet::prepare(1);
     let (list, secret, token) = (fleet.list(), fleet.file("secret"), fleet.file("token"));
-    let voter = ["--voters", &list, "--secret-file", secret.to_str().unwrap()];
+    let voter = ["--voters", &list, AUTO, "--secret-file", secret.to_str().unwrap()];
     for host in ["Q1.Example.COM", "q1", "elsewhere"] {
         run_on(host, &mut fleet.voters[0], &voter);
     }

@@ -37,6 +37,7 @@ impl Site {
         node.config = home.join("q.yaml");
         let config = format!(
             "name: q1\nvoters: ['q1={}']\nsecret_file: secret\ndata_dir: data\n\
+             bootstrap: auto\n\
              socket: {{path: s}}\netcd: {{listen: '{}'}}\n\
              agents: {{listen: '{}', rules: {{shop: {{keys: ['{}'], {ALL}}}}}}}\n",
             node.port.address,

@@ -158,7 +158,7 @@ fn agents_and_etcd_clients_never_see_the_empty_store() {
         agents.address,
         key.trim()
     );
-    fleet.run_from_file(&settings);
+    fleet.run_from_file(&format!("{settings}\nbootstrap: auto"));
     let arguments = vec!["--name=pod".to_owned()];
     let mut agent = Agent { socket: fleet.file("agent"), token, arguments, process: None };
     agent.restart();

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use quorumd::base::WallMillis;
 use quorumd::engine::state::EpochStart;
 
-use super::{Fleet, command_for, ctl, expect, until_doctor_says};
+use super::{AUTO, Fleet, command_for, ctl, expect, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::clock;
 use crate::support::harness::{Cluster, Node, has, quorumd, wait_until};
@@ -37,7 +37,7 @@ fn rebuild() -> (Fleet, Fleet) {
     let (list, secret) = (old.list(), old.file("secret"));
     for node in &mut old.voters {
         let mut command = command_for(node);
-        command.args(["--voters", &list, "--secret-file"]).arg(&secret);
+        command.args(["--voters", &list, AUTO, "--secret-file"]).arg(&secret);
         clock::shift(&mut command, "-3h");
         node.spawn(command);
     }

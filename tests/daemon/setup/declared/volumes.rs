@@ -163,7 +163,7 @@ fn with_bootstrap_never_voters_wait_for_their_volumes() {
     let mut command = fleet.voter_command(2);
     command.args(["--bootstrap", "never"]);
     fleet.voters[2].spawn(command);
-    until_problem(&fleet.voters[2], "waiting_to_be_added", "`bootstrap` is `never`");
+    until_problem(&fleet.voters[2], "waiting_to_be_added", "mount the volumes");
     until_problem(&fleet.voters[0], "starting", "waiting for q3");
 
     fleet.roll_back(&[0, 1, 2]);

@@ -259,20 +259,21 @@ fn a_replacement_that_joined_with_a_wrong_address_asks_for_the_right_one() {
 }
 
 #[test]
-fn init_if_missing_warns_whenever_it_creates_a_cluster() {
+fn init_if_missing_never_creates_a_cluster() {
     let mut hosts = Hosts::init(&[]);
-    let [scripted, typed] = ["web2", "web3"].map(|name| hosts.host(name));
-    let errors = |host, more: &[&str]| {
+    let host = hosts.host("web2");
+    let init = |status, more: &[&str]| {
         let mut init = quorumd();
         let output = init.arg("init").args(hosts.host_options(host)).args(more).output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
-        String::from_utf8(output.stderr).unwrap()
+        assert_eq!(output.status.code(), Some(status), "{}", said(&output));
+        said(&output)
     };
 
-    let warning = errors(scripted, &["--if-missing"]);
-    for part in ["second cluster", "--voters", "(warning)"] {
-        assert!(warning.contains(part), "{warning}");
+    let refusal = init(2, &["--if-missing"]);
+    for part in ["second cluster", "quorumd join", "without --if-missing"] {
+        assert!(refusal.contains(part), "{refusal}");
     }
-    assert_eq!(errors(scripted, &["--if-missing"]), "");
-    assert_eq!(errors(typed, &[]), "");
+    assert!(!hosts.nodes[host].home.join("etc").exists());
+    init(0, &[]);
+    assert!(init(0, &["--if-missing"]).contains("already exists"));
 }

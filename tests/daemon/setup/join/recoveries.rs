@@ -9,7 +9,7 @@ use quorumd::server::pki::{Authority, Credentials, Validity};
 
 use crate::setup::join::hosts::{Hosts, configure, problem, said, until_problem};
 use crate::support::harness::{
-    DAY, Node, Port, quorumctl, quorumd, repository, wait_for, wait_until,
+    DAY, Node, Port, expect_ctl, quorumctl, quorumd, repository, wait_for, wait_until,
 };
 
 /// Returns three voters that have the key `kept`, and remember each other.
@@ -173,6 +173,7 @@ fn quorum_is_recovered_from_the_host_that_joined_last() {
 /// Starts all hosts, and adds those with an empty data directory to the cluster of `first`.
 fn add_others(hosts: &mut Hosts, first: usize) {
     for node in &mut hosts.nodes {
+        node.kill();
         node.run();
     }
     hosts.nodes[first].until_ready();
@@ -189,14 +190,34 @@ fn backup_is_restored_after_all_hosts_lost_their_data() {
     let last_revision = hosts.nodes[0].status().unwrap()["revision"].as_u64();
     hosts.nodes.iter_mut().for_each(lose_data);
     hosts.nodes[0].run();
-    let file = member_file(&hosts.nodes[0]);
-    printed_command(&hosts.nodes[0], &format!("`echo new > {}` and restart", file.display()));
-    hosts.nodes[0].stop();
-    fs::write(file, "new\n").unwrap();
-    add_others(&mut hosts, 0);
-    let first_revision = hosts.nodes[0].status().unwrap()["compact_revision"].as_u64();
-    assert!(first_revision > last_revision, "tokens must rise even before the restore");
+    printed_command(&hosts.nodes[0], "run `quorumctl backup restore FILE`");
     run(&hosts.nodes[0], &format!("{} --yes", documented("quorumctl backup restore today.backup")));
+    assert!(hosts.nodes[0].status().unwrap()["revision"].as_u64() > last_revision);
+    add_others(&mut hosts, 0);
+    until_whole(&mut hosts);
+}
+
+#[test]
+#[ignore = "slow"]
+fn first_host_begins_an_empty_cluster_only_if_no_other_host_has_data() {
+    let mut hosts = three_voters();
+    let last_revision = hosts.nodes[0].status().unwrap()["revision"].as_u64();
+    lose_data(&mut hosts.nodes[0]);
+    hosts.nodes[0].run();
+    assert!(expect_ctl(&hosts.nodes[0].socket, 4, "bootstrap").contains("has the data of one"));
+
+    hosts.nodes.iter_mut().for_each(lose_data);
+    for node in &mut hosts.nodes {
+        node.run();
+        printed_command(node, "`quorumctl bootstrap` to begin an empty cluster");
+    }
+    let elsewhere = expect_ctl(&hosts.nodes[1].socket, 4, "bootstrap");
+    assert!(elsewhere.contains("on the host that ran `quorumd init`"), "{elsewhere}");
+
+    run(&hosts.nodes[0], "quorumctl bootstrap");
+    assert!(hosts.nodes[0].status().unwrap()["revision"].as_u64() > last_revision);
+    hosts.nodes[0].put("kept", "v").expect(201);
+    add_others(&mut hosts, 0);
     until_whole(&mut hosts);
 }
 

@@ -63,7 +63,7 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         for folder in [&first.home.join("etc"), &first.data] {
             fs::remove_dir_all(folder).unwrap();
         }
-        expect(0, &hosts.init_again(&["--if-missing"]));
+        expect(0, &hosts.init_again(&[]));
         hosts.time(0);
         hosts.nodes[0].run();
         let (first, other) = (&hosts.nodes[0], &hosts.nodes[second]);
@@ -116,7 +116,7 @@ fn a_reinstalled_host_grants_no_lock_while_the_old_cluster_resolves_its_name() {
     for folder in [&node.home.join("etc"), &node.data] {
         fs::remove_dir_all(folder).unwrap();
     }
-    expect(0, &quorumd().args(["init", "--if-missing"]).args(options).output().unwrap());
+    expect(0, &quorumd().arg("init").args(options).output().unwrap());
     node.run();
     let status = http::request("GET /v1/status", &[], b"");
     wait_until("it has a leader", || {

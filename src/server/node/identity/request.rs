@@ -1,0 +1,199 @@
+//! An operator's request for a new cluster, and its outcomes. `requested.rs` executes it.
+//!
+//! A request exists only in memory, and only while its caller waits. It either gets the outcome
+//! `Created`, or creates nothing at any time.
+
+use std::fmt;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumd_engine::replica::Beginning;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::starting::NO_MAJORITY;
+
+/// The end of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapOutcome {
+    /// This node has created the cluster, which still has to elect a leader.
+    Created,
+    /// This node belongs to a cluster that the request has not created, and that began like this.
+    Exists(Beginning),
+    /// Waiting would not help.
+    Refused(BootstrapRefusal),
+    /// The time is up. Contains what was missing.
+    TimedOut(String),
+}
+
+/// Why a node creates no cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapRefusal {
+    /// Two data directories have the same incarnation.
+    Copied,
+    /// This member has the data of a cluster.
+    HasData(String),
+    /// Nothing shows that the host has lost its data. Contains what its start waits for.
+    NewHost(String),
+    /// The node is a learner, or has joined with a token.
+    NoVoter,
+    /// The host at this IP address has another CA, and dials the node as its peer.
+    Stranger(std::net::IpAddr),
+}
+
+impl fmt::Display for BootstrapRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Copied => write!(
+                f,
+                "the data directory of one voter is a copy of another's: empty both, and restart \
+                 their daemons"
+            ),
+            Self::HasData(name) => write!(
+                f,
+                "{name} has the data of one: start its voters with their volumes mounted; \
+                 {NO_MAJORITY}; to give that data up, stop all members that have any, empty their \
+                 data directories, and restart all voters"
+            ),
+            Self::NewHost(phase) => write!(
+                f,
+                "this host has no list of `voters`, and no record of an earlier cluster: run the \
+                 command on the host that ran `quorumd init` (this node says: {phase})"
+            ),
+            Self::NoVoter => write!(
+                f,
+                "this node's configuration does not list it as a voter: run the command on one of \
+                 `voters`, or on the host that ran `quorumd init`"
+            ),
+            Self::Stranger(ip) => write!(
+                f,
+                "{ip} has another secret or CA, and dials this node as its peer: give all voters \
+                 the same secret, or stop the daemon there"
+            ),
+        }
+    }
+}
+
+/// A request, as the node sees it.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) beginning: Beginning,
+    /// What the request waits for.
+    pub(super) missing: watch::Sender<String>,
+    deadline: Instant,
+    connection: Arc<OwnedFd>,
+    reply: Option<oneshot::Sender<BootstrapOutcome>>,
+}
+
+impl Request {
+    /// Waits until the caller has disconnected, or has got another outcome.
+    pub(super) fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+        let missing = self.missing.clone();
+        async move { missing.closed().await }
+    }
+
+    /// Ends the request. Returns false if it had ended already.
+    ///
+    /// After a pause of this process, the task of the connection may not have seen the time or the
+    /// disconnect yet. So this asks the clock and the kernel.
+    pub(super) fn finish(&mut self, outcome: BootstrapOutcome) -> bool {
+        let mut hang_up = [PollFd::new(&*self.connection, PollFlags::RDHUP)];
+        let is_connected = poll(&mut hang_up, Some(&Timespec::default())) == Ok(0);
+        is_connected
+            && Instant::now() < self.deadline
+            && self.reply.take().is_some_and(|reply| reply.send(outcome).is_ok())
+    }
+}
+
+/// The requests of one node, which executes one at a time. All clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Requests {
+    sender: mpsc::Sender<Request>,
+    receiver: Arc<Mutex<mpsc::Receiver<Request>>>,
+    /// Set when no further request will be executed: the outcome of all that remain.
+    end: watch::Sender<Option<BootstrapOutcome>>,
+}
+
+impl Requests {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = mpsc::channel(1);
+        Self { sender, receiver: Arc::new(Mutex::new(receiver)), end: watch::Sender::new(None) }
+    }
+
+    /// Requests a cluster for the caller on `connection`. Dropping the future withdraws the
+    /// request.
+    pub(crate) async fn submit(
+        &self,
+        beginning: Beginning,
+        connection: Arc<OwnedFd>,
+        timeout: Duration,
+    ) -> BootstrapOutcome {
+        let deadline = Instant::now() + timeout;
+        let (reply, mut outcome) = oneshot::channel();
+        let (missing, last_missing) =
+            watch::channel("this node is still loading, or busy with another request".to_owned());
+        let request = Request { beginning, missing, deadline, connection, reply: Some(reply) };
+
+        let executed = async {
+            self.sender.send(request).await.ok()?;
+            (&mut outcome).await.ok()
+        };
+        let mut end = self.end.subscribe();
+        let ended = async { end.wait_for(Option::is_some).await.ok()?.clone() };
+        let otherwise = tokio::select! {
+            Some(outcome) = executed => return outcome,
+            Some(outcome) = ended => outcome,
+            () = sleep_until(deadline) => BootstrapOutcome::TimedOut(last_missing.borrow().clone()),
+        };
+
+        // The node may be deciding at this moment. After `close`, it no longer can.
+        outcome.close();
+        outcome.try_recv().unwrap_or(otherwise)
+    }
+
+    pub(super) async fn next(&self) -> Request {
+        self.receiver.lock().await.recv().await.expect("`self` has a sender")
+    }
+
+    /// Ends all requests with this outcome, including later ones.
+    pub(crate) fn end_with(&self, outcome: BootstrapOutcome) {
+        self.end.send_replace(Some(outcome));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::{Beginning, BootstrapOutcome, Instant, Requests};
+
+    /// The task of the connection does not run between the event and the decision.
+    #[tokio::test]
+    async fn only_a_caller_that_still_waits_gets_a_cluster() {
+        for event in ["none", "disconnect", "timeout"] {
+            let requests = Requests::new();
+            let (caller, connection) = UnixStream::pair().unwrap();
+            let (connection, timeout) = (Arc::new(connection.into()), Duration::from_secs(600));
+            let mut submitted = pin!(requests.submit(Beginning::Empty, connection, timeout));
+            let mut request = tokio::select! {
+                outcome = &mut submitted => panic!("{outcome:?}"),
+                request = requests.next() => request,
+            };
+
+            match event {
+                "disconnect" => caller.shutdown(std::net::Shutdown::Both).unwrap(),
+                "timeout" => request.deadline = Instant::now(),
+                _ => {}
+            }
+            assert_eq!(request.finish(BootstrapOutcome::Created), event == "none", "{event}");
+
+            requests.end_with(BootstrapOutcome::Exists(Beginning::Empty));
+            assert_eq!(submitted.await == BootstrapOutcome::Created, event == "none", "{event}");
+        }
+    }
+}
