@@ -46,8 +46,9 @@ pub enum Past {
     New,
     /// It lists only itself, and could not have recorded a membership.
     Unknown,
-    /// It lists only itself, and `quorumd init` of a version without `NAME.member` has just made it.
-    /// Any other host with a certificate proves a past, because only a running cluster issues one.
+    /// It lists only itself, and `quorumd init` of a version without `NAME.member` has just made
+    /// it. Any other host with a certificate proves a past, because only a running cluster issues
+    /// one.
     Unrecorded,
 }
 
