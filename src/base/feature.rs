@@ -85,6 +85,8 @@ features! {
     CandidateTtls = 8,
     /// The header of a backup has the id of its cluster.
     IdentifiedBackups = 9,
+    /// Any empty voter can create the cluster, at the request of an operator.
+    RequestedBootstrap = 9,
 }
 
 impl Feature {
