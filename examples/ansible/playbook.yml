@@ -1,4 +1,4 @@
-# Sets up, repairs or upgrades a cluster: see README.md.
+# Extends, repairs or upgrades a cluster that exists: see README.md.
 
 # An upgrade cannot restart a voter while another one is missing, so voters without a node go first.
 - name: Find the voters without a node

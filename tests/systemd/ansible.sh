@@ -22,12 +22,13 @@ END
         >"$RUN/ansible/voters.ini"
 }
 
-# play OPTION...: runs the playbook at its most verbose. Ansible refuses non-blocking descriptors.
+# play OPTION...: runs PLAYBOOK at its most verbose. Ansible refuses non-blocking descriptors.
 play() {
     local status=0 inventories=("$RUN"/ansible/*.ini)
     LC_ALL=C.UTF-8 ANSIBLE_HOME=$RUN/ansible/home ANSIBLE_SSH_ARGS=-C ANSIBLE_NOCOLOR=1 \
         ansible-playbook -vvv "${inventories[@]/#/--inventory=}" "$@" \
-        "$here/../../examples/ansible/playbook.yml" </dev/null >"$RUN/ansible/last" 2>&1 || status=$?
+        "$here/../../examples/ansible/${PLAYBOOK:-playbook.yml}" \
+        </dev/null >"$RUN/ansible/last" 2>&1 || status=$?
     cat "$RUN/ansible/last" >>"$RUN/ansible/log"
     return $status
 }
@@ -112,20 +113,40 @@ role_bootstraps() {
         blank_machine "$name"
         record_arguments "$name"
     done
-    previews 3 --extra-vars '{quorumd_services: {web: {units: [web]}}}'
+    PLAYBOOK=bootstrap.yml previews 3 --extra-vars '{quorumd_services: {web: {units: [web]}}}'
     inside web1 test ! -e /usr/bin/quorumd
     shown "a dry run on empty hosts installs nothing"
 
-    play_succeeds
+    play_fails 'web1 cannot join, because no other voter responds'
+    for name in $MACHINES; do has_no_node "$name"; done
+    shown "playbook.yml starts no cluster on empty hosts, which may all have been reinstalled"
+
+    PLAYBOOK=bootstrap.yml play_succeeds
     is "web1=voter web2=voter web3=voter" "member_roles web3"
     is blue "json_of web3 'it[\"cluster\"]' status"
     share_a_secret
     for name in $MACHINES; do
         prints '^voters:.*web1.*web2.*web3' cat "$RUN/$name/etc/quorumd.yaml"
-        prints '^bootstrap: never$' cat "$RUN/$name/etc/quorumd.yaml"
+        lacks bootstrap cat "$RUN/$name/etc/quorumd.yaml"
     done
     inside web1 quorumctl doctor >&2
     shown "the role installs three voters with one secret, and doctor finds no problem"
+}
+
+role_starts_no_empty_cluster() {
+    local name
+    ctl put app/color blue >/dev/null
+    ctl backup save /home/today.backup >/dev/null
+    lose_data web1 web2 web3
+    on_all systemctl start quorumd.service
+    PLAYBOOK=bootstrap.yml play_fails 'No cluster was started'
+    play_fails 'quorumctl backup restore' --extra-vars quorumd_wait_seconds=10
+    for name in $MACHINES; do is 0 "cluster_id $name"; done
+
+    ctl backup restore --yes /home/today.backup >/dev/null
+    play_changes_nothing
+    is blue 'inside web3 quorumctl get app/color'
+    shown "after the loss of all data, both playbooks fail until the backup is restored"
 }
 
 role_adds_learner() {
@@ -147,11 +168,14 @@ role_replaces_first_host() {
     record_arguments web1
     touch "$RUN"/web{2,3,4}/unreachable
     play_fails 'No route to host'
-    play_fails 'web2 is unreachable, web3 is unreachable, web4 is unreachable.' --limit web1
+    play_fails 'no other voter responds' --limit web1
+    PLAYBOOK=bootstrap.yml \
+        play_fails 'web2 is unreachable, web3 is unreachable, web4 is unreachable.' --limit web1
     has_no_node web1
     rm "$RUN"/web{2,3,4}/unreachable
     MACHINES="web2 web3" on_all systemctl stop quorumd.socket quorumd.service
-    play_fails 'web2 has /etc/quorumd/quorumd.yaml'
+    play_fails 'no other voter responds'
+    PLAYBOOK=bootstrap.yml play_fails 'web2 has /etc/quorumd/quorumd.yaml'
     has_no_node web1
     shown "the reinstalled first host does not bootstrap while the others are unreachable or stopped"
 
@@ -285,6 +309,7 @@ ansible_setup() {
     play_changes_nothing
     previews 0
     shown "a second run changes nothing, and a dry run announces nothing"
+    role_starts_no_empty_cluster
     role_adds_learner
     MACHINES="$MACHINES web4" role_keeps_secrets
     role_notices_second_cluster
@@ -303,6 +328,7 @@ ansible_secret() {
     MACHINES=web2 put_file /etc/quorumd/quorumd.yaml voters: '  - web1' '  # rack 2' '  - web2' \
         '  - web3' '# by hand' 'secret_file: /etc/quorumd/cluster.secret'
     on_all systemctl enable --quiet --now quorumd.service
+    ctl bootstrap >/dev/null
     for name in $MACHINES; do until_so 60 "$name is ready" ready "$name"; done
     cluster=$(cluster_id web1)
 
@@ -342,7 +368,7 @@ ansible_reinstall() {
         record_arguments "$name"
     done
     printf '%s\n' '[quorumd_learners]' web4 >"$RUN/ansible/learners.ini"
-    play_succeeds --extra-vars '{quorumd_ca_hosts: [web1, web2]}'
+    PLAYBOOK=bootstrap.yml play_succeeds --extra-vars '{quorumd_ca_hosts: [web1, web2]}'
     role_replaces_first_host
     role_follows_rotation
     role_keeps_secrets
@@ -372,7 +398,7 @@ ansible_services() {
     for name in $MACHINES; do blank_machine "$name"; done
     worker_unit rolled
     wants_service 'ttl: 30s, priority: "{{ 2 + 3 }}"'
-    play_succeeds
+    PLAYBOOK=bootstrap.yml play_succeeds
     until_so 10 "rolled works" works rolled
     has_standbys rolled 2
     before=$(supervisor_ids)

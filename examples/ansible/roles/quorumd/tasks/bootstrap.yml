@@ -10,37 +10,32 @@
   register: quorumd_traces
   ignore_unreachable: true
   changed_when: false
+  check_mode: false
 
 - name: Check that no cluster exists
   ansible.builtin.assert:
     that: quorumd_traces.results | map(attribute='stdout', default='') | unique == ['empty']
     fail_msg: >-
-      {{ inventory_hostname }} cannot join, because no other voter responds, and does not bootstrap,
-      because a cluster may exist:
+      No cluster was started, because one may exist:
       {% for host in quorumd_traces.results if host.stdout | default('') != 'empty' -%}
       {{ host.item }} {{ host.stdout | default('is unreachable') }}{{ '.' if loop.last else ',' }}
       {% endfor -%}
-      Start the voters and run the playbook again, or see docs/operations/recovery.md.
+      For an existing cluster, run playbook.yml. If its data is lost, see docs/operations/recovery.md.
     quiet: true
 
-# Otherwise two runs at the same time, each with its own --limit, could both bootstrap.
-- name: Check that this host is the first voter
-  ansible.builtin.assert:
-    that: inventory_hostname == quorumd_voters[0]
-    fail_msg: "There is no cluster yet: run the playbook on {{ quorumd_voters[0] }} first."
-    quiet: true
+- name: Install the package
+  ansible.builtin.import_tasks: package.yml
 
 - name: Bootstrap the cluster with a CA key that only some voters get
   ansible.builtin.command: >-
     quorumd init --cluster {{ quorumd_cluster | quote }} --name {{ inventory_hostname | quote }}
     --listen {{ quorumd_listen | quote }} --advertise {{ quorumd_advertise | quote }}
-  register: quorumd_init
   changed_when: true
-  when: quorumd_ca_hosts is defined
+  when: quorumd_ca_hosts is defined and not ansible_check_mode
 
 # The first voter lists only itself, so that it is ready before the play turns to the next host.
 - name: Bootstrap the cluster with a secret
-  when: quorumd_init is skipped
+  when: quorumd_ca_hosts is undefined and not ansible_check_mode
   block:
     - name: Create the secret
       ansible.builtin.shell: |
@@ -58,3 +53,13 @@
         quorumd_host: "{{ inventory_hostname }}"
         quorumd_text: "{{ lookup('template', 'voter.yaml.j2') }}"
         quorumd_peers: []
+
+    - name: Start the daemon
+      ansible.builtin.systemd:
+        name: quorumd.service
+        enabled: true
+        state: started
+
+    - name: Start the cluster
+      ansible.builtin.command: quorumctl bootstrap --timeout {{ quorumd_wait_seconds }}s
+      changed_when: true

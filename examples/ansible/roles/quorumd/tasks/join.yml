@@ -1,4 +1,16 @@
-# Joins the cluster of the voters in quorumd_running.
+# Creates the node of a new or reinstalled host, in the cluster of the running voters.
+
+- name: Query the other voters
+  ansible.builtin.import_tasks: others.yml
+
+- name: Check that another voter runs
+  ansible.builtin.assert:
+    that: quorumd_running | length > 0
+    fail_msg: >-
+      {{ inventory_hostname }} cannot join, because no other voter responds. Start the voters, and
+      run the playbook again. If they have all lost their data, restore a backup: see
+      docs/operations/recovery.md. To start a new, empty cluster, run bootstrap.yml.
+    quiet: true
 
 - name: Check that the voters are in one cluster, which has a quorum
   ansible.builtin.assert:

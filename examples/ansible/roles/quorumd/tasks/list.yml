@@ -1,5 +1,5 @@
-# Makes `voters` on quorumd_host name the voters of the cluster, and ends the first voter's
-# permission to bootstrap. The rest of the file stays, because an operator may have written it.
+# Makes `voters` on quorumd_host name the voters of the cluster. The rest of the file stays, because
+# an operator may have written it.
 
 - name: Read the configuration of {{ quorumd_host }}
   ansible.builtin.slurp:
@@ -12,7 +12,7 @@
     quorumd_edited: >-
       {{ (quorumd_old_text if quorumd_new_list == quorumd_old_list
       else quorumd_old_text | regex_replace(quorumd_pattern, quorumd_key ~ quorumd_new_list | to_json))
-      | replace('bootstrap: auto # until the first start', 'bootstrap: never') | b64encode }}
+      | b64encode }}
   vars:
     quorumd_old_text: "{{ quorumd_listing.content | b64decode | string }}"
     quorumd_old_list: "{{ (quorumd_listing.content | b64decode | from_yaml).voters | default([]) }}"

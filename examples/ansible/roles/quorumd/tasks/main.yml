@@ -21,7 +21,7 @@
   when: not quorumd_config.stat.exists and ansible_check_mode
 
 - name: Create the node
-  ansible.builtin.include_tasks: create.yml
+  ansible.builtin.include_tasks: join.yml
   when: not quorumd_config.stat.exists and not ansible_check_mode
 
 - name: Start the daemon

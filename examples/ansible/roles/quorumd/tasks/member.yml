@@ -5,7 +5,7 @@
     src: /etc/quorumd/quorumd.yaml
   register: quorumd_own_file
 
-# Not a part of create.yml, so that the next run completes an interrupted one.
+# Not a part of join.yml, so that the next run completes an interrupted one.
 - name: Add a new voter that has the secret
   ansible.builtin.include_tasks: add.yml
   when: inventory_hostname in quorumd_voters and 'secret_file' in quorumd_own_settings
