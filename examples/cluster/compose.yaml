@@ -4,8 +4,6 @@ name: quorumd
 x-voter: &voter
   image: quorumd:${QUORUMD_VERSION:?set QUORUMD_VERSION to the tag of the image}
   command: [run, --voters, "q1,q2,q3", --secret-file, /run/secrets/cluster]
-  # Set this to `never` after the first start, so that empty volumes form no new cluster.
-  environment: {QUORUMD_BOOTSTRAP: "${QUORUMD_BOOTSTRAP:-auto}"}
   secrets: [cluster]
   # Any user will do. Its group may use the socket.
   user: "4700:4700"
@@ -13,6 +11,7 @@ x-voter: &voter
   cap_drop: [ALL]
   restart: unless-stopped
   stop_grace_period: 15s
+  # Empty voters are not healthy before `quorumctl bootstrap` or a restore.
   healthcheck:
     test: [CMD, quorumctl, status, --wait, 2s]
     interval: 5s

@@ -7,9 +7,8 @@ voters: [q1, q2, q3]
 # The file from `quorumd secret`. Only the daemon's user should be able to read it.
 secret_file: cluster.secret
 
-# Switch this on after the first start. Voters that start without their data then wait for the
-# cluster, instead of forming an empty one. With `restore`, they form a cluster that waits for a
-# backup. Default: auto.
+# Voters that are all empty wait for `quorumctl bootstrap` or `quorumctl backup restore`. Only for a
+# throw-away cluster, `auto` lets them form an empty one by themselves. Default: never.
 ##bootstrap: never
 
 # A learner has this instead of the settings above: the output of `quorumctl token create`.
