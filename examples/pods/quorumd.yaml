@@ -4,7 +4,6 @@ voters:
   - quorumd-1=quorumd-1.voters.quorumd.svc:7400
   - quorumd-2=quorumd-2.voters.quorumd.svc:7400
 secret_file: /run/secrets/quorumd/cluster.secret
-bootstrap: auto
 quota: {store_bytes: 256MiB} # See docs/guides/kubernetes.md#memory-and-volumes
 metrics: {listen: ":7402"}
 agents:
