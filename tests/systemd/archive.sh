@@ -62,6 +62,18 @@ pack_released_archive() {
     tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$from" "$folder"
 }
 
+# Sets up three voters as the last release's manual does, where they form a cluster by themselves.
+declare_released_cluster() {
+    local name
+    inside web1 quorumd secret /shared/cluster.secret >/dev/null
+    on_all install --owner=quorumd --mode=600 /shared/cluster.secret /etc/quorumd
+    put_file /etc/quorumd/quorumd.yaml 'voters: [web1, web2, web3]' 'secret_file: cluster.secret'
+    on_all systemctl enable --quiet --now quorumd
+    for name in $MACHINES; do until_so 30 "$name is ready" ready "$name"; done
+    on_all sed -i '$a bootstrap: never' /etc/quorumd/quorumd.yaml
+    ctl put app/color blue >/dev/null
+}
+
 archive_upgrade() {
     local name released current
     released=$(dpkg-deb --field "$QUORUMD_RELEASED_DEB" Version | cut -d + -f 1)
@@ -72,13 +84,7 @@ archive_upgrade() {
         inside "$name" sh -c 'cp /shared/*.tar.gz /tmp'
         manual_says version= daemon-reload | sed "s/^version=[^ ]*/version=$released/" | as_root_in_tmp "$name"
     done
-    inside web1 quorumd secret /shared/cluster.secret >/dev/null
-    on_all install --owner=quorumd --mode=600 /shared/cluster.secret /etc/quorumd
-    put_file /etc/quorumd/quorumd.yaml 'voters: [web1, web2, web3]' 'secret_file: cluster.secret'
-    on_all systemctl enable --quiet --now quorumd
-    for name in $MACHINES; do until_so 30 "$name is ready" ready "$name"; done
-    on_all sed -i '$a bootstrap: never' /etc/quorumd/quorumd.yaml
-    ctl put app/color blue >/dev/null
+    declare_released_cluster
 
     for name in $MACHINES; do
         is "$released" "running_version $name"

@@ -24,6 +24,15 @@ lose_data() {
     done
 }
 
+# Starts the daemons, which have lost their data. No earlier step may let them form a cluster.
+empty_voters_wait() {
+    on_all systemctl start quorumd
+    fails_with 'quorumctl bootstrap' ctl status --wait 10s
+    fails_with 'quorumctl backup restore' ctl doctor
+    exits 5 ctl get app/color
+    shown "empty voters serve nothing, and name the commands that start a cluster"
+}
+
 manual_routine() {
     three_new_voters
     ctl members transfer-leader web3 >/dev/null
@@ -120,13 +129,14 @@ manual_recovery() {
     lose_data web2 web3
     follow_page operations/recovery.md 'Quorum lost for good'
     lose_data web1 web2 web3
+    empty_voters_wait
     follow_page operations/recovery.md 'In a declared cluster'
+    fails_with '^quorumctl: ' ctl bootstrap
+    is blue 'ctl get app/color'
+    shown "a bootstrap of the restored cluster is refused"
 
     lose_data web1 web2 web3
-    on_all sed -i 's/^bootstrap:.*/bootstrap: restore/' /etc/quorumd/quorumd.yaml
-    on_all systemctl start quorumd
-    until_so 30 "the cluster waits for its backup" \
-        fails_with '^web1, web2, web3: .* waits for its backup' ctl doctor
+    empty_voters_wait
     follow_page operations/recovery.md 'Without a backup'
     fails_with 'no key is named' ctl get app/color
 }
@@ -212,6 +222,7 @@ manual_init() {
     ctl put app/color blue >/dev/null
     ctl backup save /home/today.backup >/dev/null
     lose_data web1 web2 web3
+    empty_voters_wait
     follow_page operations/recovery.md 'In a cluster made with `init`'
     follow_page operations/cluster.md 'Copy the CA key to a second voter'
 
@@ -225,7 +236,9 @@ manual_init() {
 
 manual_upgrade() {
     cp "$QUORUMD_RELEASED_DEB" "$RUN/shared/quorumd.deb"
-    three_new_voters
+    new_hosts web1 web2 web3
+    on_all dpkg -i /shared/quorumd.deb >/dev/null 2>&1
+    declare_released_cluster
     inside web1 cp /shared/quorumd.deb /home/previous.deb
     cp "$PACKAGE" "$RUN/shared/quorumd.deb"
 
