@@ -54,12 +54,21 @@
         quorumd_text: "{{ lookup('template', 'voter.yaml.j2') }}"
         quorumd_peers: []
 
+# playbook.yml begins with the other voters, which join through this one.
+- name: Start the cluster
+  when: not ansible_check_mode
+  block:
     - name: Start the daemon
       ansible.builtin.systemd:
         name: quorumd.service
         enabled: true
         state: started
 
-    - name: Start the cluster
-      ansible.builtin.command: quorumctl bootstrap --timeout {{ quorumd_wait_seconds }}s
+    - name: Begin with an empty store, as `quorumd init` does
+      ansible.builtin.command: quorumctl bootstrap
       changed_when: true
+      when: quorumd_ca_hosts is undefined
+
+    - name: Wait until the node is ready
+      ansible.builtin.command: quorumctl status --wait {{ quorumd_wait_seconds }}s
+      changed_when: false
