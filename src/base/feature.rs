@@ -83,6 +83,9 @@ features! {
     Owners = 7,
     /// A candidate can choose its time to live, so its step may last almost as long as its lease.
     CandidateTtls = 8,
+    /// A node that is too busy to read still gives signs of life, so its peers may judge its
+    /// silence. This depends on the format that the node can read, and not on the cluster's.
+    SilentLinks = 9,
 }
 
 impl Feature {

@@ -19,7 +19,8 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::nearest::Connected;
-use crate::peer::transport::stall::OneWayStall;
+use crate::peer::transport::counted::{ByteCounts, Counted};
+use crate::peer::transport::stall::{Delivery, OneWayStall};
 use crate::peer::transport::tcp_info::sending;
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
 use crate::sidecar::protocol::{
@@ -101,6 +102,9 @@ pub(super) struct Session {
     dispatcher: Option<JoinHandle<hyper::Result<()>>>,
     unread: BytesMut,
     socket: Closing,
+    bytes: Arc<ByteCounts>,
+    /// How many of the written bytes the member has read, if it reports that.
+    received: Option<u64>,
     stall: OneWayStall,
     last_beat_at: Instant,
 }
@@ -148,6 +152,7 @@ impl Session {
                 if !beat.cas.is_empty() {
                     self.cas = beat.cas.iter().filter_map(|pin| Pin::parse(pin)).collect();
                 }
+                self.received = beat.received.or(self.received);
                 if self.dispatcher.is_some() {
                     return Ok(beat.ready);
                 }
@@ -171,7 +176,9 @@ impl Session {
     /// Returns true if the member receives nothing from this agent. Must follow each beat.
     pub(super) fn has_stalled(&mut self) -> bool {
         let gap = std::mem::replace(&mut self.last_beat_at, Instant::now()).elapsed();
-        self.stall.beat(gap, sending(&self.socket.0))
+        let written = self.bytes.written();
+        let delivery = self.received.map(|received| Delivery { written, received });
+        self.stall.beat(gap, sending(&self.socket.0), delivery)
     }
 
     /// Returns true if the kernel holds back all requests for over a second, as after a partition.
@@ -201,7 +208,7 @@ impl Session {
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
         let stream = TlsConnector::from(tls).connect(ip.ip().into(), tcp).await;
-        let stream = stream.map_err(Fault::Handshake)?;
+        let (stream, bytes) = Counted::new(stream.map_err(Fault::Handshake)?);
 
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
@@ -237,6 +244,8 @@ impl Session {
             dispatcher,
             unread: BytesMut::new(),
             socket,
+            bytes,
+            received: None,
             stall: OneWayStall::new(BEAT_EVERY),
             last_beat_at: Instant::now(),
         })

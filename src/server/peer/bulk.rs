@@ -8,15 +8,16 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorumd_base::log;
+use quorumd_base::{Rng, log};
 use quorumd_engine::wire::{LinkClass, PeerMessage, SnapshotMessage};
 use tokio::time::{sleep, timeout};
 
 use super::hello::{self, Accepted, HANDSHAKE_TIMEOUT};
 use super::links::{LinkContext, Peer};
-use super::renewal::open_after_stall;
+use super::renewal::{SilenceDials, open_after_stall};
 use super::transport::outbox::Outbox;
 use super::transport::replacement::StallSeries;
+use super::transport::silence::Pace;
 use super::{PeerError, link};
 
 /// Wait after the connection failed.
@@ -28,11 +29,12 @@ pub(super) fn is_bulk(message: &PeerMessage) -> bool {
 }
 
 /// Sends queued messages on a connection of their own. The link drops this future when it ends.
-pub(super) async fn send(shared: &LinkContext, peer: &Peer) -> Infallible {
+pub(super) async fn send(shared: &LinkContext, peer: &Peer, rng: Rng) -> Infallible {
+    let mut dials = SilenceDials::new(shared, peer, rng);
     let mut stalls = StallSeries::new();
     loop {
         peer.bulk.filled().await;
-        if let Err(error) = dial_and_send(shared, peer, &mut stalls).await {
+        if let Err(error) = dial_and_send(shared, peer, &mut stalls, &mut dials).await {
             link::record_failure(shared, peer, error);
         }
         peer.bulk.clear();
@@ -44,18 +46,22 @@ async fn dial_and_send(
     shared: &LinkContext,
     peer: &Peer,
     stalls: &mut StallSeries,
+    dials: &mut SilenceDials<'_>,
 ) -> Result<(), PeerError> {
     let mut opened = hello::open_connection(shared, peer, peer.ip(), None).await?;
     loop {
-        let hello = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk);
+        let hello = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk, None);
         let mut dialed =
             timeout(HANDSHAKE_TIMEOUT, hello).await.map_err(|_| PeerError::TimedOut)??;
         log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");
         let monitor = dialed.connection.monitor();
+        let carrying = dialed.connection.carry(&peer.bulk, shared, || Pace::OF_SNAPSHOTS);
         opened = tokio::select! {
-            ended = dialed.connection.carry(&peer.bulk, shared) => return ended,
+            ended = carrying => return ended,
             replacement = open_after_stall(shared, peer, &monitor, stalls) => replacement,
+            replacement = dials.open_connection(&monitor) => replacement,
         };
+        dials.replaced(&monitor);
     }
 }
 
@@ -71,7 +77,7 @@ pub(super) async fn receive(shared: &LinkContext, peer: &Peer, accepted: Accepte
     let empty = Outbox::new(0);
     tokio::select! {
         // The dialer reports why the connection ended.
-        _ = connection.carry(&empty, shared) => {}
+        _ = connection.carry(&empty, shared, || Pace::OF_SNAPSHOTS) => {}
         () = link_ended => {}
         () = verified.tls.changed() => {}
         () = sleep(shared.options.connection_age_max) => {}

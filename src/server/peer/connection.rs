@@ -2,22 +2,25 @@
 //!
 //! `link.rs` decides which connection is used, and `transport/framer.rs` what is written next.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use quorumd_base::{NodeId, lock};
-use quorumd_engine::wire::{LinkDecoder, LinkFrame};
+use quorumd_base::{Feature, NodeId, lock};
+use quorumd_engine::wire::{Claim, LinkDecoder, LinkFrame};
 use quorumd_support::when_woken::when_woken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
 
 use super::links::LinkContext;
 use super::transport::framer::Framer;
 use super::transport::monitor::Monitor;
 use super::transport::outbox::Outbox;
 use super::transport::shared_stream::SharedStream;
+use super::transport::silence::{BUSY_SIGN_EVERY, Pace};
 use super::{DEAD_WITHIN, Inbound, PeerError, PeerFault};
 
 /// A write buffer that has grown beyond this size is freed after use. A leader has one for each of
@@ -27,6 +30,8 @@ const WRITE_BUFFER_BYTES_KEPT: usize = 16 * 1024;
 const READ_BYTES_FIRST: usize = 4 * 1024;
 /// The size up to which the read buffers of a connection grow.
 const READ_BYTES_MAX: usize = 64 * 1024;
+/// Counts as the round trip until the first receipt has measured it.
+const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 
 /// A connection after the hello.
 ///
@@ -40,7 +45,6 @@ pub(super) struct Connection {
     /// Encoded frames that are not written yet.
     unsent: BytesMut,
     flow: Flow,
-    monitor: Arc<Monitor>,
 }
 
 /// The receiving half of a connection.
@@ -61,47 +65,87 @@ struct Flow {
     framer: Mutex<Framer>,
     /// Holds a permit if a receipt, or a request for one, has arrived since the writer last looked.
     changed: Notify,
+    monitor: Arc<Monitor>,
+    /// False for a peer that gives no sign of life while it is busy. Its silence is not judged.
+    is_probed: bool,
+}
+
+impl Flow {
+    fn request_receipt(&self) {
+        lock(&self.framer).request_receipt();
+        self.changed.notify_one();
+    }
+
+    /// Sends probes when nothing arrives, and lets the monitor know if the connection is silent.
+    async fn probe(&self, pace: impl Fn() -> Pace) -> Infallible {
+        if !self.is_probed {
+            return std::future::pending().await;
+        }
+        loop {
+            let round_trip = lock(&self.framer).round_trip().unwrap_or(ROUND_TRIP_ASSUMED);
+            if self.monitor.judge_silence(pace(), round_trip).await {
+                self.request_receipt();
+            }
+        }
+    }
+
+    /// Runs while this node is too busy to read, so that neither end takes that for silence.
+    async fn excuse_silence(&self) -> Infallible {
+        loop {
+            self.monitor.heard(Instant::now());
+            sleep(BUSY_SIGN_EVERY).await;
+            self.request_receipt();
+        }
+    }
 }
 
 impl Connection {
-    /// Creates a connection with `node`.
+    /// Creates a connection with the node that has made `claim`.
     /// `received` are the bytes after the hello or its response, and `unsent` is written before
     /// anything else.
     pub(super) fn new(
-        node: NodeId,
+        claim: &Claim,
         stream: SharedStream,
         received: BytesMut,
         unsent: BytesMut,
     ) -> Self {
         let monitor = Arc::new(Monitor::new(stream.clone()));
         let (reader, writer) = (stream.clone(), stream);
-        let decoder = LinkDecoder::default();
+        let (node, decoder) = (claim.node, LinkDecoder::default());
         let last_read = (!received.is_empty()).then(Instant::now);
         let receiving =
             Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST, last_read };
         let framer = Mutex::new(Framer::new(Instant::now()));
-        let flow = Flow { framer, changed: Notify::new() };
-        Self { receiving, writer, unsent, flow, monitor }
+        let is_probed = Feature::SilentLinks.is_in(claim.format);
+        let flow = Flow { framer, changed: Notify::new(), monitor, is_probed };
+        Self { receiving, writer, unsent, flow }
     }
 
     pub(super) fn monitor(&self) -> Arc<Monitor> {
-        Arc::clone(&self.monitor)
+        Arc::clone(&self.flow.monitor)
+    }
+
+    /// Returns true if the silence of this connection is judged.
+    pub(super) fn is_probed(&self) -> bool {
+        self.flow.is_probed
     }
 
     /// Sends the messages of `outbox`, and passes received messages to the node. Returns `Ok` when
-    /// the outbox is closed and everything was written.
+    /// the outbox is closed and everything was written. `pace` says when probes are due.
     pub(super) async fn carry(
         &mut self,
         outbox: &Outbox,
         shared: &LinkContext,
+        pace: impl Fn() -> Pace,
     ) -> Result<(), PeerError> {
-        let Self { receiving, writer, unsent, flow, monitor } = self;
+        let Self { receiving, writer, unsent, flow } = self;
         let reading = when_woken(receiving.run(flow, &shared.inbound));
-        let writing = when_woken(write(writer, unsent, flow, monitor, outbox, shared));
+        let writing = when_woken(write(writer, unsent, flow, outbox, shared));
         tokio::select! {
             biased;
             ended = reading => ended.and(Err(PeerError::Closed)),
             written = writing => Ok(written?),
+            never = when_woken(flow.probe(pace)) => match never {},
         }
     }
 
@@ -122,12 +166,17 @@ impl Connection {
     /// Writes the rest, closes the connection, and receives until the peer has closed it too.
     /// Returns `Ok` if no frame was lost in either direction.
     pub(super) async fn finish(mut self, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
-        let Self { receiving, writer, unsent, flow, .. } = &mut self;
+        let Self { receiving, writer, unsent, flow } = &mut self;
         let closing = async {
             writer.write_all_buf(unsent).await?;
             Ok(writer.shutdown().await?)
         };
-        tokio::try_join!(closing, receiving.run(flow, inbound)).map(|_| ())
+        let finishing = async { tokio::try_join!(closing, receiving.run(flow, inbound)) };
+        tokio::select! {
+            biased;
+            finished = finishing => finished.map(|_| ()),
+            never = flow.probe(|| Pace::CLOSING) => match never {},
+        }
     }
 }
 
@@ -137,7 +186,6 @@ async fn write(
     writer: &mut SharedStream,
     unsent: &mut BytesMut,
     flow: &Flow,
-    monitor: &Monitor,
     outbox: &Outbox,
     shared: &LinkContext,
 ) -> io::Result<()> {
@@ -153,10 +201,12 @@ async fn write(
         loop {
             // Read before `fill`, or a message queued just before the close could be lost.
             let is_closed = outbox.is_closed();
-            let share = shared.window_share();
-            lock(&flow.framer).fill(unsent, outbox, share, Instant::now());
+            let (share, now) = (shared.window_share(), Instant::now());
+            if lock(&flow.framer).fill(unsent, outbox, share, now) {
+                flow.monitor.expect_response(now);
+            }
             if !unsent.is_empty() {
-                monitor.before_write(unsent.len());
+                flow.monitor.before_write(unsent.len());
                 break;
             }
             if is_closed {
@@ -181,7 +231,11 @@ impl Receiving {
     async fn run(&mut self, flow: &Flow, inbound: &mpsc::Sender<Inbound>) -> Result<(), PeerError> {
         loop {
             // The slot is reserved first, so that no decoded message can be lost.
-            let place = inbound.reserve().await.ok();
+            let place = tokio::select! {
+                biased;
+                place = inbound.reserve() => place.ok(),
+                never = flow.excuse_silence() => match never {},
+            };
             match self.decoder.next(&mut self.received).map_err(PeerFault::Frame)? {
                 Some(LinkFrame::Message(message)) => {
                     if let Some(inner) = message.raft()
@@ -203,7 +257,7 @@ impl Receiving {
                 }
                 None => {
                     drop(place);
-                    if self.read().await? == 0 {
+                    if self.read(&flow.monitor).await? == 0 {
                         return Ok(());
                     }
                 }
@@ -211,7 +265,7 @@ impl Receiving {
         }
     }
 
-    async fn read(&mut self) -> io::Result<usize> {
+    async fn read(&mut self, monitor: &Monitor) -> io::Result<usize> {
         // Received entries stay in the log as slices of their buffer. A new buffer for each read
         // would keep a whole one in memory for each small entry, so most of it is used up first.
         if self.free_bytes() < self.read_bytes / 8 {
@@ -219,9 +273,11 @@ impl Receiving {
         }
 
         let count = self.reader.read_buf(&mut self.received).await?;
+        let now = Instant::now();
+        monitor.heard(now);
         // Only the peer can close TLS properly, so that counts too once it has spoken.
         if count > 0 || self.last_read.is_some() {
-            self.last_read = Some(Instant::now());
+            self.last_read = Some(now);
         }
         if self.free_bytes() == 0 {
             self.read_bytes = (2 * self.read_bytes).min(READ_BYTES_MAX);

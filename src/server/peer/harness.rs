@@ -27,7 +27,7 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Responds to hellos from a fixed list of members.
 pub(super) struct TestPeerAuth {
-    name: String,
+    claim: Claim,
     members: BTreeMap<String, NodeId>,
     /// The class of each hello that was checked. Second connections are not checked.
     classes: Arc<Mutex<Vec<LinkClass>>>,
@@ -38,9 +38,10 @@ impl TestPeerAuth {
     pub(super) fn of(name: &str) -> TestPeerAuth {
         let members = [("alpha", 1), ("beta", 2), ("gamma", 3)]
             .map(|(name, number)| (name.to_owned(), node(number)));
+        let members = BTreeMap::from(members);
         TestPeerAuth {
-            name: name.to_owned(),
-            members: members.into(),
+            claim: claim(members[name]),
+            members,
             classes: Arc::default(),
             rolled_back: Arc::default(),
         }
@@ -49,7 +50,7 @@ impl TestPeerAuth {
 
 impl PeerAuth for TestPeerAuth {
     fn claim(&self) -> Claim {
-        claim(self.members[&self.name])
+        self.claim.clone()
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
@@ -119,6 +120,14 @@ impl Cluster {
         self.start_with(&credentials, options, socket, inbound)
     }
 
+    /// Starts a node that is another boot, or reads another format, than the others.
+    pub(super) fn start_claiming(&self, name: &str, claim: Claim) -> Node {
+        let credentials = credentials(&self.authority, name, &[&self.authority], SystemTime::now());
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let peer_auth = TestPeerAuth { claim, ..TestPeerAuth::of(name) };
+        Node::start(peer_auth, &credentials, Options::new("blue", name, 7), socket, 1_024)
+    }
+
     pub(super) fn start_with(
         &self,
         credentials: &Credentials,
@@ -126,22 +135,8 @@ impl Cluster {
         socket: TcpListener,
         inbound: usize,
     ) -> Node {
-        let name = credentials.identity().name();
-        let peer_auth = TestPeerAuth::of(name);
-        let classes = Arc::clone(&peer_auth.classes);
-        let rolled_back = Arc::clone(&peer_auth.rolled_back);
-        let (sender, events) = mpsc::channel(inbound);
-        let tls = LiveTls::new(credentials).unwrap();
-        let links = Links::start(
-            socket,
-            options,
-            tls.clone(),
-            Arc::new(peer_auth),
-            sender,
-            super::join_queue().0,
-        )
-        .unwrap();
-        Node { links, events, classes, rolled_back, tls }
+        let peer_auth = TestPeerAuth::of(credentials.identity().name());
+        Node::start(peer_auth, credentials, options, socket, inbound)
     }
 
     /// Starts alpha and beta, and waits for the link between them.
@@ -228,6 +223,29 @@ pub(super) struct Node {
 }
 
 impl Node {
+    fn start(
+        peer_auth: TestPeerAuth,
+        credentials: &Credentials,
+        options: Options,
+        socket: TcpListener,
+        inbound: usize,
+    ) -> Node {
+        let classes = Arc::clone(&peer_auth.classes);
+        let rolled_back = Arc::clone(&peer_auth.rolled_back);
+        let (sender, events) = mpsc::channel(inbound);
+        let tls = LiveTls::new(credentials).unwrap();
+        let links = Links::start(
+            socket,
+            options,
+            tls.clone(),
+            Arc::new(peer_auth),
+            sender,
+            super::join_queue().0,
+        )
+        .unwrap();
+        Node { links, events, classes, rolled_back, tls }
+    }
+
     pub(super) fn address(&self) -> SocketAddr {
         self.links.local_addr()
     }

@@ -210,12 +210,13 @@ impl Opener {
 }
 
 /// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
-/// The caller limits the wait.
+/// The caller limits the wait. `silent_for` is given if the link that is to be replaced is silent.
 pub(super) async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
     class: LinkClass,
+    silent_for: Option<Duration>,
 ) -> Result<Accepted, PeerError> {
     let OpenedConnection { route, verified, mut stream } = opened;
     let ip = stream.with_socket(TcpStream::peer_addr)?.ip().to_canonical();
@@ -241,7 +242,7 @@ pub(super) async fn exchange_hello(
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
     if let HelloAnswer::Accepted { claim } = &response
-        && peer.incumbent().is_some_and(|incumbent| incumbent.remote.boot != claim.boot)
+        && peer.incumbent().is_some_and(|it| !it.yields_to(claim.boot, route.origin, silent_for))
     {
         peer.resolve(Conflict::OtherBoot);
         return Err(PeerFault::SecondDaemon.into());
@@ -271,7 +272,7 @@ pub(super) async fn exchange_hello(
         *lock(&peer.listens_at) = Some(ip);
     }
     let remote = Remote { boot: claim.boot, ip };
-    let connection = Connection::new(node, stream, received, BytesMut::new());
+    let connection = Connection::new(claim, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
 }
 
@@ -419,7 +420,7 @@ async fn receive_hello(
         let node = hello.claim.node;
         let name = hello.name;
         let stream = SharedStream::new(stream);
-        let connection = Connection::new(node, stream, buffer, encoded.into());
+        let connection = Connection::new(&hello.claim, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote, dialed_by: End::Peer };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },

@@ -1,5 +1,5 @@
 //! Keeps the link with one peer: dials it, accepts its connections, and replaces the connection
-//! when it has stalled or is too old.
+//! when it has stalled, is silent or is too old.
 //!
 //! `hello.rs` checks who the peer is. `connection.rs` carries the frames.
 
@@ -17,9 +17,8 @@ use super::dialer::{Dialer, Origin, PAUSES, Turn};
 use super::hello::{self, Accepted, End, HANDSHAKE_TIMEOUT, OpenedConnection};
 use super::incumbent::Remote;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
-use super::renewal::{Renewal, open_after_stall};
+use super::renewal::{Renewal, SilenceDials, open_after_stall, until_hello_is_overtaken};
 use super::transport::jitter::upper_half;
-use super::transport::monitor::Monitor;
 use super::transport::replacement::{GiveUp, StallSeries};
 use super::{Inbound, LinkChange, PeerError, bulk};
 
@@ -45,12 +44,14 @@ pub(super) async fn run(
     // True if a link has ended since the peer was last reported as down.
     let mut lost = false;
     let mut turn = Turn::First;
+    let mut successor: Option<Accepted> = None;
 
     while !shared.forget_unneeded(&peer, &accepted) {
-        let dialer = Dialer::new(&shared, &peer, delay, turn, rng.fork());
-        let Some(first) = connect(&shared, &peer, dialer, &mut accepted, &mut lost).await else {
-            return;
-        };
+        if successor.is_none() {
+            let dialer = Dialer::new(&shared, &peer, delay, turn, rng.fork());
+            successor = connect(&shared, &peer, dialer, &mut accepted, &mut lost).await;
+        }
+        let Some(first) = successor.take() else { return };
 
         let since = Instant::now();
         peer.linked(since);
@@ -67,7 +68,15 @@ pub(super) async fn run(
         } else {
             delay = upper_half(&mut rng, pauses.pause());
         }
-        let Err(Lost { error, dialed_by }) = ended else { return };
+        let (error, dialed_by) = match ended {
+            Ended::Closed => return,
+            Ended::Lost { error, dialed_by } => (error, dialed_by),
+            Ended::TakenOver(next) => {
+                log::info!(peer = %peer.name, "a silent peer has started again at its address");
+                successor = Some(*next);
+                continue;
+            }
+        };
         // A process that exits closes its connections, so these errors come from the network.
         let may_be_partition = matches!(error, PeerError::TimedOut | PeerError::Unreachable(_));
         let can_wait = dialed_by == End::Peer && !lock(&shared.fellow_voters).contains(&peer.node);
@@ -94,7 +103,7 @@ async fn connect(
         };
         let reason = match opened {
             Ok(opened) => {
-                let hello = exchange_hello(shared, peer, opened, accepted);
+                let hello = exchange_hello(shared, peer, opened, None, accepted);
                 match timeout(HANDSHAKE_TIMEOUT, hello).await.unwrap_or(Err(PeerError::TimedOut)) {
                     Ok(first) => return Some(first),
                     Err(error) => dialer.hello_failed(&route, error),
@@ -134,10 +143,11 @@ async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
+    silent_for: Option<Duration>,
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Result<Accepted, PeerError> {
     let is_smaller = shared.peer_auth.claim().node < peer.node;
-    let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
+    let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus, silent_for);
     tokio::pin!(response);
     loop {
         tokio::select! {
@@ -152,14 +162,19 @@ async fn exchange_hello(
 }
 
 /// How a link has ended.
-struct Lost {
-    error: PeerError,
-    /// Who had dialed its last connection.
-    dialed_by: End,
+enum Ended {
+    /// The outbox was closed.
+    Closed,
+    Lost {
+        error: PeerError,
+        /// Who had dialed its last connection.
+        dialed_by: End,
+    },
+    /// Another boot has the link from now on, and must get none of the queued messages.
+    TakenOver(Box<Accepted>),
 }
 
-/// Sends and receives on `newest`, and on each connection that replaces it. Returns `Ok` after the
-/// outbox was closed, and an error if the link was lost.
+/// Sends and receives on `newest`, and on each connection that replaces it.
 async fn carry_frames(
     shared: &Arc<LinkContext>,
     peer: &Arc<Peer>,
@@ -167,9 +182,10 @@ async fn carry_frames(
     accepted: &mut mpsc::Receiver<Accepted>,
     stalls: &mut StallSeries,
     rng: &mut Rng,
-) -> Result<(), Lost> {
-    let sending_bulk = when_woken(bulk::send(shared, peer));
+) -> Ended {
+    let sending_bulk = when_woken(bulk::send(shared, peer, rng.fork()));
     tokio::pin!(sending_bulk);
+    let mut dials = SilenceDials::new(shared, peer, rng.fork());
     loop {
         let Accepted { mut connection, verified, remote, dialed_by } = newest;
         let mut renewal = Renewal::new(shared, peer, verified, rng);
@@ -180,11 +196,12 @@ async fn carry_frames(
                 tokio::select! {
                     opened = renewal.open_connection() => opened,
                     opened = open_after_stall(shared, peer, &monitor, stalls) => Ok(opened),
+                    opened = dials.open_connection(&monitor) => Ok(opened),
                 }
             };
             tokio::select! {
                 biased;
-                ended = connection.carry(&peer.outbox, shared) => {
+                ended = connection.carry(&peer.outbox, shared, || shared.pace(peer.node)) => {
                     if let Err(error) = ended {
                         break Err(error);
                     }
@@ -192,7 +209,7 @@ async fn carry_frames(
                     // last messages.
                     let _ = timeout(FLUSH_TIMEOUT, connection.finish(&shared.inbound)).await;
                     shared.peer_auth.link_changed(&peer.name, LinkChange::Ended(None));
-                    return Ok(());
+                    return Ended::Closed;
                 }
                 Some(newer) = when_woken(accepted.recv()) => {
                     // Two daemons may both have been accepted while there was no link.
@@ -205,7 +222,7 @@ async fn carry_frames(
                         Ok(opened) => opened,
                         Err(error) => break Err(error),
                     };
-                    match replace(shared, peer, &monitor, opened, accepted).await {
+                    match replace(shared, peer, &connection, opened, accepted).await {
                         Replacement::Accepted(newer) => break Ok(*newer),
                         Replacement::Failed(error) => renewal.failed(error),
                         Replacement::LinkLost(error) => break Err(error),
@@ -214,11 +231,19 @@ async fn carry_frames(
                 never = &mut sending_bulk => match never {},
             }
         };
-        newest = next.map_err(|error| {
-            shared.peer_auth.link_changed(&peer.name, LinkChange::Ended(connection.last_worked()));
-            Lost { error, dialed_by }
-        })?;
+        newest = match next {
+            Ok(newer) if newer.remote.boot == remote.boot => newer,
+            end => {
+                let change = LinkChange::Ended(connection.last_worked());
+                shared.peer_auth.link_changed(&peer.name, change);
+                return match end {
+                    Ok(successor) => Ended::TakenOver(Box::new(successor)),
+                    Err(error) => Ended::Lost { error, dialed_by },
+                };
+            }
+        };
 
+        dials.replaced(&monitor);
         log::debug!(peer = %peer.name, "a new connection replaces the old one");
         set_remote(shared, peer, newest.remote);
         connection.put_back_unfinished(&peer.outbox);
@@ -234,7 +259,7 @@ enum Replacement {
     LinkLost(PeerError),
 }
 
-/// Exchanges the hello on `opened`, which is to replace the connection that `old` watches.
+/// Exchanges the hello on `opened`, which is to replace `connection`.
 ///
 /// A hello without an acknowledgement may still arrive after it was given up. If the old connection
 /// has overtaken it by then, the peer refuses it (`hello.rs`). If the peer accepts it, the peer
@@ -242,28 +267,33 @@ enum Replacement {
 async fn replace(
     shared: &LinkContext,
     peer: &Peer,
-    old: &Monitor,
+    connection: &Connection,
     opened: OpenedConnection,
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Replacement {
-    let failing = old.until_hello_fails(opened.monitor());
-    tokio::select! {
+    let (old, new, is_probed) = (connection.monitor(), opened.monitor(), connection.is_probed());
+    let hello = exchange_hello(shared, peer, opened, old.silent_for(), accepted);
+    let reason = tokio::select! {
         biased;
-        response = exchange_hello(shared, peer, opened, accepted) => match response {
+        response = hello => return match response {
             Ok(newer) => Replacement::Accepted(Box::new(newer)),
             Err(error @ PeerError::Refused(HelloRefusal::Removed)) => Replacement::LinkLost(error),
             Err(error) if old.is_open() => Replacement::Failed(error),
             Err(error) => Replacement::LinkLost(error),
         },
-        reason = failing => match reason {
-            GiveUp::HelloLost => Replacement::Failed(PeerError::TimedOut),
-            GiveUp::LinkLost => Replacement::LinkLost(PeerError::TimedOut),
-        },
+        reason = old.until_hello_fails(&new) => reason,
+        () = until_hello_is_overtaken(shared, peer), if is_probed => GiveUp::HelloLost,
         // A paused peer must not keep the link of a removed target.
         () = async {
             peer.outbox.closed().await;
             sleep(FLUSH_TIMEOUT).await;
-        } => Replacement::Failed(PeerError::Closed),
+        } => return Replacement::Failed(PeerError::Closed),
+    };
+
+    new.abandon();
+    match reason {
+        GiveUp::HelloLost => Replacement::Failed(PeerError::TimedOut),
+        GiveUp::LinkLost => Replacement::LinkLost(PeerError::TimedOut),
     }
 }
 
@@ -284,6 +314,7 @@ async fn finish_replaced(shared: Arc<LinkContext>, peer: Arc<Peer>, connection: 
         let may_have_lost = tokio::select! {
             is_clean = finished => is_clean != Ok(true),
             () = monitor.until_overdue() => true,
+            () = monitor.until_silent() => true,
         };
         if may_have_lost {
             report_up(&shared, &peer).await;

@@ -19,6 +19,7 @@ use super::hello::Accepted;
 use super::incumbent::{Conflict, Incumbent, Remote};
 use super::refusals::RefusalLog;
 use super::transport::outbox::Outbox;
+use super::transport::silence::Pace;
 use super::transport::window;
 use super::{JoinSender, PeerAuth, PeerError, Refusal, bulk, join, link, listener};
 use crate::pki::LiveTls;
@@ -408,6 +409,18 @@ impl LinkContext {
         window::share_among(lock(&self.peers).len())
     }
 
+    /// Returns when the link with `node` needs probes.
+    pub(super) fn pace(&self, node: NodeId) -> Pace {
+        let voters = lock(&self.fellow_voters);
+        if voters.is_empty() {
+            Pace::OF_LEARNER
+        } else if voters.contains(&node) {
+            Pace::BETWEEN_VOTERS
+        } else {
+            Pace::TOWARDS_LEARNER
+        }
+    }
+
     /// Returns the peer with this id and name.
     pub(super) fn peer(&self, node: NodeId, name: &str) -> Option<Arc<Peer>> {
         lock(&self.peers).get(&node).filter(|peer| peer.name == name).cloned()
@@ -471,7 +484,8 @@ impl Peer {
     pub(super) fn resolve(&self, conflict: Conflict) {
         match conflict {
             // This message has no effect in any release. A host that has rebooted responds with a
-            // TCP reset, which ends the stale link without waiting for a keepalive.
+            // TCP reset, which ends the stale link without waiting for a keepalive. If no
+            // response arrives, the link is silent, and the member's address is dialed.
             Conflict::OtherBoot => {
                 let reason = ForwardRefusal::Quota;
                 self.outbox.push(PeerMessage::ForwardRefused { requests: Vec::new(), reason });

@@ -26,7 +26,8 @@
 //!    byte for byte.
 //! 3. [`PeerAuth`] compares the hello with the membership, and with what the peer has acknowledged
 //!    before. `replica/` decides.
-//! 4. While a link exists, no other daemon may use the peer's identity (`incumbent.rs`).
+//! 4. While a link exists, no other daemon may use the peer's identity. Only the daemon at the
+//!    member's address may take over a link that has been silent for seconds (`incumbent.rs`).
 //! 5. The sender named in each consensus message must be the node that the hello named.
 //!
 //! A peer that fails a check is refused, without effect on other links. A peer with a valid
@@ -67,7 +68,8 @@
 //! report [`Inbound::Down`], and a voter may campaign without waiting for its election timeout.
 //!
 //! A peer that vanishes without closing its connections (power, cable) is detected by TCP keepalive
-//! and user timeout within about five seconds. Consensus has its own heartbeats, which are faster.
+//! and user timeout within about five seconds. Behind a proxy, its link only becomes silent.
+//! Consensus has its own heartbeats, which are faster.
 //!
 //! # Renewing a link
 //!
@@ -90,6 +92,11 @@
 //! the same checks. Both nodes then report [`Inbound::Up`], because frames were lost. If the new
 //! connection cannot be made, the old one stays in use until the kernel ends it. If each new
 //! connection stalls too, they are made ever more rarely (`replacement.rs`).
+//!
+//! A proxy acknowledges what it cannot deliver, and gVisor reports no retransmissions. So a node
+//! also sends a probe when nothing arrives, and dials if that gets no response (`silence.rs`).
+//! The new connection is used only if the old one is still silent after the handshake, which a
+//! paused peer does not complete. Links with version 0.7.0 get no probes.
 //!
 //! The dialer limits the size of the segments in both directions, so that no path with a small MTU
 //! drops them (`socket.rs`). The listener does so only once a peer has dialed without that limit
@@ -153,6 +160,8 @@ mod harness;
 mod links_test;
 #[cfg(test)]
 mod refused_test;
+#[cfg(test)]
+mod silence_test;
 
 pub use addresses::AddressHints;
 pub(crate) use addresses::{Search, is_member_address};

@@ -1,5 +1,5 @@
-//! Decides when a connection must be replaced by a new one, because it has stalled or is too old,
-//! or because its certificate is no longer trusted.
+//! Decides when a connection must be replaced by a new one, because it has stalled, is silent
+//! or is too old, or because its certificate is no longer trusted.
 //!
 //! `link.rs` moves the link to its new connection.
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use quorumd_base::{Rng, log};
 use quorumd_engine::wire::HelloRefusal;
 use quorumd_support::os::Backoff;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 use super::PeerError;
 use super::hello::{self, OpenedConnection, VerifiedChain};
@@ -17,12 +17,24 @@ use super::links::{LinkContext, Peer};
 use super::transport::jitter::{between, upper_half};
 use super::transport::monitor::Monitor;
 use super::transport::replacement::StallSeries;
+use super::transport::silence::SECOND_LOOK;
 
 /// Longest random wait after the TLS settings changed, so that members do not all dial each other
 /// at the same moment.
 const SPREAD_MAX: Duration = Duration::from_millis(200);
 /// The longest waits between attempts to renew.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
+/// The longest times from one dial beside a silent connection to the next.
+const SILENT_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+/// After so much silence, a connection is replaced even if the last replacements were silent too.
+/// No kernel would end it.
+const SILENT_FOR_MAX: Duration = Duration::from_secs(8);
+/// The time in which both kernels send again what a partition has lost, or end the connection.
+const KERNEL_RECOVERS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a hello may be without a response before the peer is dialed again.
+const HELLO_PATIENCE: Duration = Duration::from_secs(2);
+/// The time in which a peer that has resumed responds to an earlier hello.
+const RESUMES_WITHIN: Duration = Duration::from_millis(500);
 
 /// Waits until a connection has stalled although a new one can be opened, and returns the new one.
 pub(super) async fn open_after_stall(
@@ -50,6 +62,100 @@ pub(super) async fn open_after_stall(
             Err(error) => {
                 log::debug!(peer = %peer.name, reason = %error, "cannot replace a connection");
             }
+        }
+    }
+}
+
+/// The dials beside the silent connections with one peer.
+///
+/// A paused peer completes no handshake, so it has one dial waiting, which ends when it resumes.
+pub(super) struct SilenceDials<'a> {
+    shared: &'a LinkContext,
+    peer: &'a Peer,
+    rng: Rng,
+    /// The earliest time of the next dial.
+    due: Instant,
+    pauses: Backoff,
+    series: StallSeries,
+}
+
+impl<'a> SilenceDials<'a> {
+    pub(super) fn new(shared: &'a LinkContext, peer: &'a Peer, rng: Rng) -> Self {
+        let (due, pauses, series) = (Instant::now(), SILENT_PAUSES, StallSeries::new());
+        Self { shared, peer, rng, due, pauses, series }
+    }
+
+    /// Waits until a connection has stayed silent during the whole handshake of a new one, and
+    /// returns the new one. Cancel-safe.
+    pub(super) async fn open_connection(&mut self, monitor: &Monitor) -> OpenedConnection {
+        loop {
+            monitor.until_silent().await;
+            tokio::select! {
+                biased;
+                () = monitor.until_heard() => self.start_over(),
+                opened = self.dial(monitor) => return opened,
+            }
+        }
+    }
+
+    async fn dial(&mut self, monitor: &Monitor) -> OpenedConnection {
+        let Self { shared, peer, .. } = *self;
+        loop {
+            sleep_until(self.due.into()).await;
+            let now = Instant::now();
+            self.due = now + upper_half(&mut self.rng, self.pauses.pause());
+            self.series.stalled(now);
+
+            let is_paused =
+                self.series.is_paused(now) && monitor.silent_for() < Some(SILENT_FOR_MAX);
+            if is_paused {
+                continue;
+            }
+            // `open_after_stall` is then in charge, which spends no handshake on a partition.
+            if monitor.explains_silence().await {
+                self.due = now + KERNEL_RECOVERS_WITHIN;
+                continue;
+            }
+
+            match hello::open_connection(shared, peer, peer.ip(), None).await {
+                Ok(opened) => {
+                    // A peer that has just resumed responds on both connections, in any order.
+                    sleep(SECOND_LOOK).await;
+                    return opened;
+                }
+                Err(error) => {
+                    log::debug!(peer = %peer.name, reason = %error, "cannot reach a silent peer");
+                }
+            }
+        }
+    }
+
+    /// Notes that either node has replaced the connection that `old` watches.
+    pub(super) fn replaced(&mut self, old: &Monitor) {
+        self.start_over();
+        if old.silent_for().is_none() {
+            return;
+        }
+
+        let now = Instant::now();
+        self.series.stalled(now);
+        if self.series.replaced(now) && !old.is_overdue() {
+            log::info!(peer = %self.peer.name, "nothing arrives on a connection; replacing it");
+        }
+    }
+
+    fn start_over(&mut self) {
+        (self.due, self.pauses) = (Instant::now(), SILENT_PAUSES);
+    }
+}
+
+/// Waits until a hello without a response is known to be lost, because a daemon with the peer's
+/// name completes a later handshake. That the hello was acknowledged may only be a proxy's word.
+pub(super) async fn until_hello_is_overtaken(shared: &LinkContext, peer: &Peer) {
+    loop {
+        sleep(HELLO_PATIENCE).await;
+        if hello::open_connection(shared, peer, peer.ip(), None).await.is_ok() {
+            return sleep(RESUMES_WITHIN).await;
         }
     }
 }

@@ -67,6 +67,10 @@ pub struct Beat {
     /// The pins of the CAs that the member trusts. Only in the first beat, and after a change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cas: Vec<String>,
+    /// The bytes of HTTP/2 that the member has read on this connection. Only in the first beat, and
+    /// after a change. Version 0.7.0 does not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received: Option<u64>,
 }
 
 /// What an agent adds to a request of its candidate.

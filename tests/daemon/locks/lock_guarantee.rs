@@ -68,8 +68,9 @@ pub fn with_preload(variable: &str, value: impl Fn(&Path) -> PathBuf) -> Cluster
     cluster
 }
 
-fn run_with_preload(cluster: &mut Cluster, variable: &str, value: &Path) {
-    let library = cluster.directory.path().join("preload.so");
+/// Compiles `preload.c` into this directory, and returns the library.
+pub fn compile_preload(directory: &Path) -> PathBuf {
+    let library = directory.join("preload.so");
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(&library);
     assert!(
@@ -80,6 +81,11 @@ fn run_with_preload(cluster: &mut Cluster, variable: &str, value: &Path) {
             .unwrap()
             .success()
     );
+    library
+}
+
+fn run_with_preload(cluster: &mut Cluster, variable: &str, value: &Path) {
+    let library = compile_preload(cluster.directory.path());
     let mut command = quorumd();
     command.env("LD_PRELOAD", library).env(variable, value);
     cluster.nodes[0].run_as(command);

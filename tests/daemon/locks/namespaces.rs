@@ -175,10 +175,13 @@ impl TestHosts {
     }
 
     fn run_daemon(&mut self, host: usize) {
+        self.run_daemon_as(host, quorumd());
+    }
+
+    fn run_daemon_as(&mut self, host: usize, mut command: Command) {
         let home = &self.hosts[host].home;
         let config = home.join("quorumd.yaml");
         let log = File::options().create(true).append(true).open(home.join("log")).unwrap();
-        let mut command = quorumd();
         command.arg("run").arg("--config").arg(&config);
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
         let mut within = within(host, &command);

@@ -4,11 +4,14 @@
  * SLEW_PERCENT:     the clocks that NTP steers run faster by this much; CLOCK_MONOTONIC_RAW does not.
  * DATE_OFFSET_FILE: the date is ahead by the seconds in this file, a 64-bit number that may change.
  * SYNC_HANGS_FILE:  fsync and fdatasync do not return while this file exists.
+ * PARTIAL_TCP_INFO: TCP_INFO counts no segments, retransmissions or probes, as under gVisor.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <linux/futex.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -71,6 +74,17 @@ long syscall(long number, ...) {
     }
     return real_syscall(number, argument[0], argument[1], argument[2], argument[3], argument[4],
                         argument[5]);
+}
+
+int getsockopt(int socket, int level, int option, void *value, socklen_t *bytes) {
+    start();
+    long result = real_syscall(SYS_getsockopt, socket, level, option, value, bytes);
+    if (result == 0 && level == IPPROTO_TCP && option == TCP_INFO && getenv("PARTIAL_TCP_INFO")) {
+        struct tcp_info *info = value;
+        info->tcpi_unacked = info->tcpi_retransmits = info->tcpi_probes = 0;
+        info->tcpi_last_data_sent = 0;
+    }
+    return result;
 }
 
 static int sync_late(long number, int file) {

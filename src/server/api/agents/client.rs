@@ -21,6 +21,7 @@ use crate::api::tables::agent::AgentHost;
 use crate::api::tables::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use crate::api::tables::roster::{Connection, Greeting, Handshake, Rejection, Roster};
 use crate::host::{AgentRuleOptions, Caller, Subject};
+use crate::peer::transport::counted::ByteCounts;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::{Activity, CloseCommand, Phase};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -50,6 +51,7 @@ pub(super) struct Client {
     roster: Arc<Roster>,
     shared: Arc<Shared>,
     activity: Arc<Activity>,
+    bytes: Arc<ByteCounts>,
     of_rule: Arc<RuleUse>,
     sessions: Count,
     /// The context of its last request.
@@ -65,6 +67,7 @@ impl Client {
         shared: Arc<Shared>,
         handshake: Handshake,
         activity: Arc<Activity>,
+        bytes: Arc<ByteCounts>,
     ) -> Result<Self, ApiError> {
         let rules = context.services.host.access();
         let subject = rules.agent(&handshake.key).ok_or_else(|| unlisted(context, &handshake))?;
@@ -87,6 +90,7 @@ impl Client {
             roster,
             shared,
             activity,
+            bytes,
             of_rule,
             sessions: Count::default(),
             context: Mutex::default(),
@@ -182,7 +186,7 @@ impl Client {
                 return Err(ApiError::unavailable(restore_wait::REASON));
             }
             let slot = self.sessions.take(1).ok_or_else(|| exceeded("sessions of one agent"))?;
-            let beats = session::stream(&context, self.shared.news.clone());
+            let beats = session::stream(&context, self.shared.news.clone(), self.bytes.clone());
             return Ok((Ok(beats), Charge::Slot { _slot: Some(Arc::new(slot)) }));
         }
 

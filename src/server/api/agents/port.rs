@@ -31,6 +31,7 @@ use crate::api::context::Context;
 use crate::api::health::agent_rules::compare_rules;
 use crate::api::tables::budget::OPEN_PER_AGENT_MAX;
 use crate::api::tables::roster::{Handshake, Rejection};
+use crate::peer::transport::counted::Counted;
 use crate::pki::{Urgency, agent_key};
 use crate::sidecar::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
 use crate::sidecar::http::problem::ApiError;
@@ -130,7 +131,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, tasks: &mut JoinSet<
     }
 }
 
-type Socket = MonitoredSocket<Box<TlsStream<TcpStream>>>;
+type Socket = MonitoredSocket<Counted<Box<TlsStream<TcpStream>>>>;
 
 async fn serve(
     shared: Arc<Shared>,
@@ -195,10 +196,11 @@ async fn admit(
     };
     let socket = socket.inspect_err(failed).ok()?;
     let key = agent_key(socket.get_ref().1.peer_certificates()?.first()?);
-    let socket = MonitoredSocket::new(Box::new(socket), activity.clone());
+    let (socket, bytes) = Counted::new(Box::new(socket));
+    let socket = MonitoredSocket::new(socket, activity.clone());
 
     let handshake = Handshake { ip, key };
-    match Client::admit(context, shared, handshake, activity.clone()) {
+    match Client::admit(context, shared, handshake, activity.clone(), bytes) {
         Ok(client) => return Some((socket, Arc::new(client))),
         Err(refusal) => timeout(limit, Box::pin(refuse(socket, refusal))).await.ok()?,
     }

@@ -1,6 +1,7 @@
 //! Tells agents that this member is alive, and whether they should stay.
 //!
-//! One task encodes the beat for all agents, so a beat costs only a timer and a write.
+//! One task encodes the beat for all agents, so that of an idle agent costs only a timer and a
+//! write.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use crate::api::context::Context;
 use crate::api::health::check_ready;
 use crate::enroll::split_block;
 use crate::node::Topic;
+use crate::peer::transport::counted::ByteCounts;
 use crate::sidecar::http::stream::{Body, Framing};
 use crate::sidecar::protocol::{BEAT_EVERY, Beat};
 
@@ -84,18 +86,29 @@ fn other_voters(context: &Context, port: u16) -> Vec<String> {
     others.filter_map(address).collect()
 }
 
-/// Streams beats until the daemon stops.
-pub(super) fn stream(context: &Arc<Context>, mut news: watch::Receiver<News>) -> Response<Body> {
+/// Streams beats until the daemon stops. `bytes` are those of the agent's connection.
+pub(super) fn stream(
+    context: &Arc<Context>,
+    mut news: watch::Receiver<News>,
+    bytes: Arc<ByteCounts>,
+) -> Response<Body> {
     let mut name = context.agent.as_ref().map(|agent| agent.name.clone());
     let body = Body::stream(|sender| async move {
         loop {
             let name = name.take().unwrap_or_default();
-            let beat = Beat { name, ..news.borrow_and_update().beat.clone() };
+            let mut received = Some(bytes.read());
+            let beat = Beat { name, received, ..news.borrow_and_update().beat.clone() };
             sender.send(Framing::Ndjson.encode(None, &beat)).await;
 
             while timeout(BEAT_EVERY, news.changed()).await.is_err() {
-                let repeated = news.borrow().repeated.clone();
-                sender.send(repeated).await;
+                let reported = received.replace(bytes.read());
+                let encoded = if received == reported {
+                    news.borrow().repeated.clone()
+                } else {
+                    let ready = news.borrow().beat.ready;
+                    Framing::Ndjson.encode(None, &Beat { ready, received, ..Beat::default() })
+                };
+                sender.send(encoded).await;
             }
             if news.has_changed().is_err() {
                 return sender.send(Framing::Ndjson.encode(None, &Beat::default())).await;

@@ -1,7 +1,7 @@
 //! [`Framer`]: chooses the next bytes of one connection. Urgent messages go first, and bulky ones
 //! follow in fragments, as far as the window allows (`window.rs`).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use quorumd_engine::wire::{
@@ -29,18 +29,20 @@ impl Framer {
     }
 
     /// Appends the frames that may be sent now, up to the size of one write. `share` is this node's
-    /// smallest window.
+    /// smallest window. Returns true if there was more than receipts, which need no response.
     pub(crate) fn fill(
         &mut self,
         buffer: &mut BytesMut,
         outbox: &Outbox,
         share: usize,
         now: Instant,
-    ) {
+    ) -> bool {
         while buffer.len() < WRITE_BYTES && self.receipts_owed > 0 {
             self.receipts_owed -= 1;
             encode_receipt_into(u32::try_from(share).unwrap_or(u32::MAX), buffer);
         }
+        let end_of_receipts = buffer.len();
+
         while buffer.len() < WRITE_BYTES
             && let Some(message) = outbox.take_urgent()
         {
@@ -61,6 +63,7 @@ impl Framer {
             let Some(bytes) = self.append_bulky(buffer, outbox, allowance) else { break };
             self.window.sent(bytes, now);
         }
+        buffer.len() > end_of_receipts
     }
 
     /// Appends the next bulky message, or the next `allowance` bytes of it. Returns the number of
@@ -93,6 +96,16 @@ impl Framer {
     /// delivers a part of a message, so another connection may send the message from its start.
     pub(crate) fn take_unfinished(&mut self) -> Option<PeerMessage> {
         self.unfinished.take().map(|(message, _)| message)
+    }
+
+    /// Requests a receipt with the next write.
+    pub(crate) fn request_receipt(&mut self) {
+        self.window.add_request();
+    }
+
+    /// Returns the round trip to the peer's daemon, once a receipt has measured it.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.window.round_trip()
     }
 
     /// Handles the peer's request for a receipt.

@@ -1,8 +1,7 @@
-//! [`Monitor`]: asks the kernel whether a connection delivers what is written to it.
+//! [`Monitor`]: finds out whether a connection delivers what is written to it.
 //!
-//! `stall.rs` judges the kernel's reports. An idle link needs no timer for this: only a write that
-//! finds an acknowledgement overdue starts one. Consensus repeats what gets no response, so such a
-//! write follows every loss that matters.
+//! `stall.rs` judges the kernel's reports. They are read on a timer only once the connection is
+//! silent, or a write finds an acknowledgement overdue. `silence.rs` judges what arrives.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,17 +11,20 @@ use quorumd_base::limits::SEGMENT_BYTES_MAX;
 use quorumd_base::lock;
 use rustix::net::sockopt::set_socket_linger;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::error::PeerError;
 use super::replacement::{GiveUp, HelloWait};
 use super::shared_stream::SharedStream;
+use super::silence::{Pace, Silence, Step};
 use super::stall::{Redials, Sending, Verdict};
 use super::tcp_info::{round_trip, sending};
 
 /// The time between two reports while a connection is being replaced.
 const POLL_EVERY: Duration = Duration::from_millis(25);
+/// The kernel's round trip includes up to this much for delayed acknowledgements.
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(40);
 
 /// Watches one connection, which stays open as long as this exists.
 pub(in crate::peer) struct Monitor {
@@ -31,6 +33,10 @@ pub(in crate::peer) struct Monitor {
     is_watching: AtomicBool,
     began_watching: Notify,
     redials: Mutex<Redials>,
+    silence: Mutex<Silence>,
+    /// Holds a permit if the silence must be judged again.
+    silence_changed: Notify,
+    silent_since: watch::Sender<Option<Instant>>,
 }
 
 /// The permission for one dial of a replacement.
@@ -65,6 +71,9 @@ impl Monitor {
             is_watching: AtomicBool::new(false),
             began_watching: Notify::new(),
             redials: Mutex::default(),
+            silence: Mutex::new(Silence::new(Instant::now())),
+            silence_changed: Notify::new(),
+            silent_since: watch::Sender::new(None),
         }
     }
 
@@ -77,9 +86,70 @@ impl Monitor {
         if !self.is_watching.load(Ordering::Relaxed)
             && (bytes > SEGMENT_BYTES_MAX || self.is_overdue())
         {
-            self.is_watching.store(true, Ordering::Relaxed);
-            self.began_watching.notify_one();
+            self.begin_watching();
         }
+    }
+
+    fn begin_watching(&self) {
+        self.is_watching.store(true, Ordering::Relaxed);
+        self.began_watching.notify_one();
+    }
+
+    /// Notes that a message is written, after which something should soon arrive.
+    pub(in crate::peer) fn expect_response(&self, now: Instant) {
+        if lock(&self.silence).written(now) {
+            self.silence_changed.notify_one();
+        }
+    }
+
+    /// Notes that something has arrived from the peer.
+    pub(in crate::peer) fn heard(&self, now: Instant) {
+        if lock(&self.silence).heard(now) {
+            self.silent_since.send_replace(None);
+            self.silence_changed.notify_one();
+        }
+    }
+
+    /// Judges the silence once, and waits until that is due again. Returns true if a probe must be
+    /// sent. `measured` is the round trip of receipts. Cancel-safe.
+    pub(in crate::peer) async fn judge_silence(&self, pace: Pace, measured: Duration) -> bool {
+        // Receipts measure the whole path, but the kernel notices sooner that it has become longer.
+        let of_kernel = self.stream.with_socket(|socket| round_trip(socket));
+        let round_trip = measured.max(of_kernel.saturating_sub(ACKNOWLEDGEMENT_DELAY));
+
+        let now = Instant::now();
+        let step = lock(&self.silence).judge(pace, round_trip, now);
+        match step {
+            Step::Probe => {}
+            Step::Silent => {
+                self.silent_since.send_modify(|since| *since = since.or(Some(now)));
+                // No further write may follow that would find the probe overdue.
+                self.begin_watching();
+                self.silence_changed.notified().await;
+            }
+            Step::Wait(due) => tokio::select! {
+                () = sleep_until(due.into()) => {}
+                () = self.silence_changed.notified() => {}
+            },
+        }
+        step == Step::Probe
+    }
+
+    /// Returns for how long the connection has counted as silent.
+    pub(in crate::peer) fn silent_for(&self) -> Option<Duration> {
+        self.silent_since.borrow().map(|since| since.elapsed())
+    }
+
+    /// Waits until the connection is silent.
+    pub(in crate::peer) async fn until_silent(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.silent_since.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Waits until the connection is not silent.
+    pub(in crate::peer) async fn until_heard(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.silent_since.subscribe().wait_for(Option::is_none).await;
     }
 
     /// Waits until a replacement should be dialed. Cancel-safe. Must run in the task that writes.
@@ -110,6 +180,20 @@ impl Monitor {
         self.sending().is_overdue()
     }
 
+    /// Returns true if the kernel has a reason for a silence. For data that is under way, waits
+    /// until it is acknowledged or sent again.
+    pub(in crate::peer) async fn explains_silence(&self) -> bool {
+        let is_undecided = |sending: Sending| !sending.is_delivered() && !sending.is_overdue();
+        let decided = async {
+            while is_undecided(self.sending()) {
+                sleep(POLL_EVERY).await;
+            }
+        };
+        // A busy connection always has data under way.
+        let _ = timeout(2 * self.sending().timeout, decided).await;
+        self.is_overdue()
+    }
+
     /// Waits until written data may have been lost. Polls, so it suits only a short wait.
     pub(in crate::peer) async fn until_overdue(&self) {
         while !self.is_overdue() {
@@ -117,15 +201,18 @@ impl Monitor {
         }
     }
 
-    /// Waits until the hello on `new`, which is to replace this connection, must be given up. The
-    /// kernel then does not send it again after `new` is closed.
-    pub(in crate::peer) async fn until_hello_fails(&self, new: Monitor) -> GiveUp {
+    /// Keeps the kernel from sending anything again after the connection is closed.
+    pub(in crate::peer) fn abandon(&self) {
+        // If this fails, a hello may arrive late, as it may after a delay on the path.
+        let _ = self.stream.with_socket(|it| set_socket_linger(it, Some(Duration::ZERO)));
+    }
+
+    /// Waits until the hello on `new`, which is to replace this connection, must be given up.
+    pub(in crate::peer) async fn until_hello_fails(&self, new: &Monitor) -> GiveUp {
         let (mut wait, began) = (HelloWait::default(), Instant::now());
         loop {
             sleep(POLL_EVERY).await;
             if let Some(reason) = wait.judge(began.elapsed(), self.sending(), new.sending()) {
-                // If this fails, the hello may arrive late, as it may after a delay on the path.
-                let _ = new.stream.with_socket(|it| set_socket_linger(it, Some(Duration::ZERO)));
                 return reason;
             }
         }

@@ -63,7 +63,7 @@ pub(in crate::peer) enum GiveUp {
 /// The wait for the response to the hello of a replacement, during which no frames are carried.
 ///
 /// A peer whose kernel has the hello may be paused, and will switch when it resumes. So that wait
-/// lasts as long as the old connection does.
+/// lasts as long as the old connection does, unless the peer turns out to run (`renewal.rs`).
 #[derive(Debug, Default)]
 pub(in crate::peer) struct HelloWait {
     /// Remembered, because a later keepalive probe looks like unacknowledged data.

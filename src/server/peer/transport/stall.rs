@@ -1,8 +1,8 @@
 //! Decides whether a connection has *stalled*: the other kernel acknowledges nothing that is sent.
 //!
-//! Silence would be no evidence, because a paused or busy peer is silent too. But its kernel still
-//! acknowledges, and the retransmission timeout adapts to a long or full link. So only failed
-//! retransmissions count. Two of them take 0.6 to 0.8 seconds on a LAN.
+//! The kernel of a paused or busy peer still acknowledges, and the retransmission timeout adapts to
+//! a long or full link. So failed retransmissions are better evidence than silence (`silence.rs`),
+//! where the kernel sees and reports them. Two of them take 0.6 to 0.8 seconds on a LAN.
 
 use std::time::{Duration, Instant};
 
@@ -157,6 +157,14 @@ impl Redials {
     }
 }
 
+/// The bytes of an agent's connection at one beat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delivery {
+    pub(crate) written: u64,
+    /// As the member has reported it.
+    pub(crate) received: u64,
+}
+
 /// Finds the stall that an agent cannot notice by silence: the member's beats arrive, but the
 /// agent's own data does not.
 #[derive(Debug)]
@@ -164,24 +172,53 @@ pub(crate) struct OneWayStall {
     beat_every: Duration,
     /// For how long the beats have arrived on time.
     punctual_for: Duration,
+    /// `None` if the member does not report what it has received.
+    last_delivery: Option<Delivery>,
+    /// For how long the member has received nothing of what the kernel counts as delivered.
+    missing_for: Duration,
 }
 
 impl OneWayStall {
+    /// The time in which a running member reads what its kernel has, besides the round trips.
+    const RECEIVED_WITHIN: Duration = Duration::from_millis(900);
+
     pub(crate) fn new(beat_every: Duration) -> Self {
-        Self { beat_every, punctual_for: Duration::ZERO }
+        let (punctual_for, last_delivery, missing_for) = Default::default();
+        Self { beat_every, punctual_for, last_delivery, missing_for }
     }
 
     /// Notes a beat that has arrived `gap` after the last one. Returns true if the connection has
     /// stalled. After a partition, beats arrive again before the next retransmission is due, so one
     /// must have failed while they were on time.
-    pub(crate) fn beat(&mut self, gap: Duration, sending: Sending) -> bool {
+    pub(crate) fn beat(
+        &mut self,
+        gap: Duration,
+        sending: Sending,
+        delivery: Option<Delivery>,
+    ) -> bool {
         let is_late = gap > self.beat_every.mul_f32(LATE);
         self.punctual_for = if is_late { Duration::ZERO } else { self.punctual_for + gap };
         let last_failure_ago = match sending.failures() < sending.retransmissions {
             true => sending.since_sent + sending.timeout / 2,
             false => sending.since_sent,
         };
-        sending.has_stalled() && last_failure_ago < self.punctual_for
+        let is_hidden = self.is_hidden(gap, sending, delivery);
+        is_hidden || (sending.has_stalled() && last_failure_ago < self.punctual_for)
+    }
+
+    /// Returns true if the connection has stalled although the kernel reports no problem: a proxy
+    /// has acknowledged the data, or a sandbox counts no retransmissions.
+    fn is_hidden(&mut self, gap: Duration, sending: Sending, delivery: Option<Delivery>) -> bool {
+        let last = std::mem::replace(&mut self.last_delivery, delivery);
+        let is_missing = last.zip(delivery).is_some_and(|(last, current)| {
+            current.received == last.received && last.received < last.written
+        });
+        if !is_missing || self.punctual_for.is_zero() {
+            self.missing_for = Duration::ZERO;
+        } else if sending.is_delivered() {
+            self.missing_for += gap;
+        }
+        self.missing_for > Self::RECEIVED_WITHIN + 3 * sending.round_trip
     }
 }
 
@@ -293,11 +330,36 @@ mod tests {
     /// Returns what an agent concludes at beats that arrive so long after its segment was lost.
     fn at_beats<const N: usize>(ages: [u64; N]) -> [bool; N] {
         let (mut stall, mut last) = (OneWayStall::new(millis(500)), 0);
-        assert!(!stall.beat(millis(500), Sending::default()));
+        assert!(!stall.beat(millis(500), Sending::default(), None));
         ages.map(|age| {
             let gap = age - std::mem::replace(&mut last, age);
-            stall.beat(millis(gap), lost_since(millis(age), Duration::ZERO))
+            stall.beat(millis(gap), lost_since(millis(age), Duration::ZERO), None)
         })
+    }
+
+    /// Returns the first beat at which an agent finds a stall, if its kernel always reports the
+    /// same. It has written 100 bytes. Each beat has its gap, and the bytes that were received.
+    fn first_stalled(sending: Sending, beats: &[(u64, u64)]) -> Option<usize> {
+        let mut stall = OneWayStall::new(millis(500));
+        beats.iter().position(|&(gap, received)| {
+            stall.beat(millis(gap), sending, Some(Delivery { written: 100, received }))
+        })
+    }
+
+    #[test]
+    fn an_agent_notices_a_stall_that_its_kernel_does_not_report() {
+        let nothing = Sending::default();
+        assert_eq!(first_stalled(nothing, &[(500, 10); 9]), Some(2));
+        assert_eq!(first_stalled(nothing, &[(500, 100); 9]), None);
+
+        let slow_upload = [(500, 10), (500, 10), (500, 20), (500, 20), (500, 30)];
+        let pause = [(500, 10), (9_000, 10), (0, 10), (0, 10), (500, 10), (500, 100)];
+        assert_eq!(
+            [first_stalled(nothing, &slow_upload), first_stalled(nothing, &pause)],
+            [None; 2]
+        );
+        let in_flight = Sending { unacknowledged: 9, ..nothing };
+        assert_eq!(first_stalled(in_flight, &[(500, 10); 9]), None);
     }
 
     #[test]

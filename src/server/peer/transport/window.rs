@@ -30,6 +30,9 @@ const HALF_LIFE: Duration = Duration::from_secs(1);
 /// The number of receipts that measure a path again. The first may still wait behind the bytes of
 /// other connections.
 const PROBES: u8 = 2;
+/// With so many open requests, no sign of life is added. That takes a node which has read nothing
+/// for minutes.
+const REQUESTS_MAX: usize = 4_096;
 
 /// All connections count seconds from this time, so that those which share a slow link let it drain
 /// together. Otherwise each would take the queue of the others for a longer route.
@@ -58,6 +61,8 @@ pub(super) struct Window {
     late_since: Option<u64>,
     /// Set while the path is measured again, and nothing bulky is sent: the requests still to send.
     probes_left: Option<u8>,
+    /// True if a request must be sent although the window needs none.
+    owes_request: bool,
     /// The share that the peer grants to this node.
     peer_share: usize,
     /// When more than half of the window was last in use, or the window was last halved.
@@ -74,6 +79,7 @@ impl Window {
             fastest: None,
             late_since: None,
             probes_left: None,
+            owes_request: false,
             peer_share: BYTES_MIN,
             used_at: now,
         }
@@ -103,6 +109,16 @@ impl Window {
         }
     }
 
+    /// Makes the next request due at once, as a sign of life to which the peer must respond.
+    pub(super) fn add_request(&mut self) {
+        self.owes_request = self.requests.len() < REQUESTS_MAX;
+    }
+
+    /// Returns the shortest time that a receipt has taken on the current route.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.fastest
+    }
+
     /// Returns true if a receipt must be requested now, and records the request. The first request
     /// measures the path before this connection has sent anything bulky.
     pub(super) fn take_request(&mut self, now: Instant) -> bool {
@@ -112,7 +128,8 @@ impl Window {
             *left -= 1;
         }
 
-        let is_due = is_probe || self.unrequested >= self.step();
+        let is_owed = std::mem::take(&mut self.owes_request);
+        let is_due = is_probe || is_owed || self.unrequested >= self.step();
         if is_due {
             self.requests.push_back((now, std::mem::take(&mut self.unrequested)));
         }

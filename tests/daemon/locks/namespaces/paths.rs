@@ -18,6 +18,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::{Host, Net, TestHosts, VOTERS, ip, within};
+use crate::locks::lock_guarantee::compile_preload;
 use crate::support::agents::ALL;
 use crate::support::harness::{
     CLUSTER, Process, TEST_CONFIG, has, in_namespaces, is_root, quorumctl, quorumd, signal,
@@ -119,6 +120,26 @@ impl Site {
         Some(site)
     }
 
+    /// Like [`start`](Self::start), but no kernel reports its retransmissions.
+    fn with_partial_tcp_info() -> Option<Self> {
+        let mut site = Self::start()?;
+        let home = site.cluster.hosts.pop().unwrap().home.clone();
+        let library = compile_preload(&home);
+        let program = || {
+            let mut command = quorumd();
+            command.env("LD_PRELOAD", &library).env("PARTIAL_TCP_INFO", "1");
+            command
+        };
+        for host in 0..VOTERS {
+            site.cluster.hosts[host].daemon = None;
+            site.cluster.run_daemon_as(host, program());
+        }
+        site.cluster.hosts.iter().for_each(Host::until_ready);
+        site.cluster.hosts.push(start_agent_as(home, program()));
+        site.until_linked();
+        Some(site)
+    }
+
     /// Voters that serve no agents do not dial each other to compare their rules.
     fn without_agent() -> Option<Self> {
         Self::start_voters(&Authority::create(CLUSTER).unwrap(), "")
@@ -137,13 +158,17 @@ impl Site {
         let config = TEST_CONFIG.replace("raft:", "# raft:") + more_config;
         let cluster = TestHosts::start_voters(net, authority, config);
         let site = Self { cluster, agent_home: None };
-        site.until_all_write();
+        site.until_linked();
+        Some(site)
+    }
+
+    fn until_linked(&self) {
+        self.until_all_write();
         wait_until("each pair of voters has one connection", || {
-            let is_linked = |host| !site.status(host).to_string().contains("peer_unreachable");
+            let is_linked = |host| !self.status(host).to_string().contains("peer_unreachable");
             ((0..VOTERS).all(is_linked) && (0..VOTERS).flat_map(dialed_by).count() == 3)
                 .then_some(())
         });
-        Some(site)
     }
 
     fn socket(&self, host: usize) -> &Path {
@@ -214,8 +239,11 @@ impl Site {
 }
 
 fn start_agent(home: PathBuf) -> Host {
+    start_agent_as(home, quorumd())
+}
+
+fn start_agent_as(home: PathBuf, mut command: Command) -> Host {
     let (socket, log) = (home.join("s"), File::create(home.join("log")).unwrap());
-    let mut command = quorumd();
     command.args(["agent", "--name", "pod", "--token-file"]).arg(home.join("token"));
     command.arg("--socket").arg(&socket);
     let daemon = Some(Process::spawn(within(AGENT, &command).stderr(log)));
@@ -234,6 +262,36 @@ fn no_leader_stops_when_a_firewall_forgets_all_connections() {
     });
     assert_eq!(site.logged("connected to peer"), links_made, "a link has ended");
     assert!(site.logged("delivers nothing") > 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_partial_tcp_info_hides_no_forgotten_connection() {
+    let Some(site) = Site::with_partial_tcp_info() else { return };
+    let links_made = site.logged("connected to peer");
+    site.while_all_lead(|| {
+        let before = ports(0..=AGENT);
+        filter(&forgotten(&before));
+        site.until_all_write();
+        wait_until("the idle link between the followers is replaced too", || {
+            ports(0..VOTERS).is_disjoint(&before).then_some(())
+        });
+        site.until_linked();
+    });
+    assert_eq!(site.logged("connected to peer"), links_made, "a link has ended");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_partial_tcp_info_hides_no_stall_from_an_agent() {
+    let Some(site) = Site::with_partial_tcp_info() else { return };
+    let member = dialed_by(AGENT)[0].1.replace(":7403", "");
+    site.while_all_lead(|| {
+        filter(&format!("ip daddr {member} tcp dport 7403 tcp flags psh drop"));
+        wait_until("the agent leaves", || {
+            site.log(AGENT).contains("receives nothing").then_some(())
+        });
+    });
 }
 
 #[test]
@@ -350,7 +408,7 @@ fn a_link_takes_one_open_file() {
 
 #[test]
 #[ignore = "slow"]
-fn a_paused_member_is_not_dialed() {
+fn a_paused_member_keeps_its_connections() {
     let Some(site) = Site::without_agent() else { return };
     let leader = site.leader();
     let paused = site.pid((leader + 1) % VOTERS);
@@ -358,9 +416,10 @@ fn a_paused_member_is_not_dialed() {
     signal(paused, Signal::STOP);
     put(site.socket(leader), "/v1/kv/large", &"v".repeat(1 << 20)).expect(201);
     wait_for(Duration::from_secs(3), "a lost segment would be sent four times");
-    assert_eq!(ports(0..VOTERS), before, "a replacement waits for the paused member");
+    let waiting = &ports(0..VOTERS) - &before;
+    assert!(waiting.len() < VOTERS, "each peer may have one dial waiting: {waiting:?}");
     signal(paused, Signal::CONT);
-    site.until_all_write();
+    site.until_linked();
     assert_eq!(ports(0..VOTERS), before);
 }
 
