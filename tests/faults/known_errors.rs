@@ -31,7 +31,14 @@ fn is_found(name: &'static str, seconds: Time, faults: &str, checks: &str) -> bo
     eprintln!("{name} is planted, so runs should fail");
     let first = setting("SEED").unwrap_or(1);
     (first..first + RUNS_MAX).any(|seed| {
-        let mut plan = Plan { name, nemeses: 3, released: None, is_declared: false, ..plan(seed) };
+        let mut plan = Plan {
+            name,
+            nemeses: 3,
+            released: None,
+            is_declared: false,
+            has_proxies: false,
+            ..plan(seed)
+        };
         plan.restrict(faults);
         // These errors concern the callers of daemons.
         plan.has_agents = false;

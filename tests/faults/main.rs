@@ -6,7 +6,8 @@
 //! `declared/` has the cluster of half of the runs, and the incidents that only it must survive.
 //! `availability/` is a second kind of run, which asks whether services stay up.
 //! `killed.rs` is a third, which counts the grants that killed processes leave behind.
-//! `distance.rs` uses the same hosts to check that agents prefer near members.
+//! `distance.rs` uses the same hosts to check that agents prefer near members, and `mesh.rs` to
+//! check links through proxies.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -21,6 +22,7 @@ mod history;
 mod killed;
 mod known_errors;
 mod machine;
+mod mesh;
 mod nemesis;
 mod operator;
 mod run;
@@ -48,7 +50,10 @@ fn is_ready_to_run() -> bool {
     for device in ["/dev/fuse", "/dev/net/tun"] {
         assert!(Path::new(device).exists(), "this test needs {device}");
     }
-    assert!(has(&["cc", "ip", "mount", "nsenter", "python3", "unshare"]), "a program is missing");
+    assert!(
+        has(&["cc", "ip", "mount", "nft", "nsenter", "python3", "unshare"]),
+        "a program is missing"
+    );
 
     // Two clusters at once would overload a small machine.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
@@ -106,6 +111,30 @@ fn long_killed_processes_leave_no_grant() {
 fn long_agents_spread_over_the_near_members() {
     if is_ready_to_run() {
         distance::run(&tested_version());
+    }
+}
+
+#[test]
+#[ignore = "long: proxies between the members, as root"]
+fn long_proxies_hide_no_forgotten_connection() {
+    if is_ready_to_run() {
+        mesh::forget_connections(&tested_version());
+    }
+}
+
+#[test]
+#[ignore = "long: proxies between the members, as root"]
+fn long_proxies_keep_no_moved_voter_out() {
+    if is_ready_to_run() {
+        mesh::move_voter(&tested_version());
+    }
+}
+
+#[test]
+#[ignore = "long: proxies between the members, as root"]
+fn long_proxies_and_a_pause_let_no_copy_in() {
+    if is_ready_to_run() {
+        mesh::pause_original_beside_its_copy(&tested_version());
     }
 }
 

@@ -39,6 +39,8 @@ pub struct Plan {
     pub is_declared: bool,
     /// Some hosts run an agent.
     pub has_agents: bool,
+    /// The connections between members pass through proxies.
+    pub has_proxies: bool,
     pub faults: Vec<Fault>,
     pub tasks: Vec<Task>,
     pub incidents: Vec<Incident>,
@@ -65,6 +67,8 @@ impl Plan {
             released: released.filter(|_| seed.is_multiple_of(2)),
             is_declared: false,
             has_agents: true,
+            // These seeds use neither the released version nor new IP addresses.
+            has_proxies: seed % 8 == 3,
             incidents: Vec::new(),
             name: "faults",
             seed,
@@ -105,6 +109,7 @@ impl Plan {
             is_named(&Fault::Clone) || Task::NOT_DECLARED.iter().any(|task| is_named(task));
         assert!(!(needs_voters && needs_init), "{names}: no kind of cluster has all of these");
         self.is_declared = needs_voters || (self.is_declared && !needs_init);
+        self.has_proxies &= !self.is_declared;
     }
 
     fn results(&self) -> PathBuf {
@@ -124,6 +129,9 @@ pub fn run(plan: &Plan) -> Vec<Violation> {
         Cluster::new(&results, plan.released.as_ref().unwrap_or(&plan.version), rng.fork());
     cluster.is_declared = plan.is_declared;
     cluster.has_agents = plan.has_agents;
+    if plan.has_proxies {
+        cluster.hosts.iter().for_each(Host::add_proxy);
+    }
     cluster.recorder.note(format!("it is {}; {plan:?}", jiff::Timestamp::now()));
     let stuck = disturb(&cluster, plan, rng).and_then(|healthy| recover(&cluster, plan, &healthy));
     let stuck = stuck.err().map(|step| Violation {

@@ -44,14 +44,20 @@ impl<'a> ClonedHost<'a> {
 
     /// Runs the daemon until the cluster has refused it. The error says what it did instead.
     pub fn boot(&self, log: &Path) -> Result<(), String> {
+        self.until_refused_for_good(self.start(log), log)
+    }
+
+    pub fn start(&self, log: &Path) -> Process {
         let mut command = Command::new("nsenter");
         command.args(["--net=/run/netns/clone", "unshare", "--mount", "sh", "-c", BOOT]);
         command.arg(&self.original.home);
         command.args(Program::Daemon.command_line(&self.original.state().version, 0));
         command.current_dir(self.home.path()).env_remove("NOTIFY_SOCKET");
         command.stderr(File::options().create(true).append(true).open(log).unwrap());
+        Process::spawn(&mut command)
+    }
 
-        let mut daemon = Process::spawn(&mut command);
+    pub fn until_refused_for_good(&self, mut daemon: Process, log: &Path) -> Result<(), String> {
         let result = repeat_until(now() + 30 * SECOND, || {
             if daemon.0.try_wait().unwrap().is_none() {
                 return self.is_locked_out().then_some(Ok(()));
@@ -64,7 +70,16 @@ impl<'a> ClonedHost<'a> {
         result.unwrap_or_else(|| Err(format!("it still runs, with the links {}", self.links())))
     }
 
-    fn links(&self) -> Value {
+    /// Returns true if a peer has last refused a hello of the copy.
+    pub fn is_refused(&self) -> bool {
+        self.links().to_string().contains("the peer refuses this node")
+    }
+
+    pub fn has_link(&self) -> bool {
+        self.links().as_array().into_iter().flatten().any(|link| link["connected"] == true)
+    }
+
+    pub fn links(&self) -> Value {
         let status = query_socket(&self.home.path().join("socket"), "/v1/status");
         status.unwrap_or_default()["links"].take()
     }

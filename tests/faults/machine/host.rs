@@ -23,7 +23,7 @@ use super::files::Tearing;
 use super::network::Network;
 use super::programs::{self, Program, Version};
 use super::watchdog::Watchdog;
-use super::{run_tool, sensors};
+use super::{proxy, run_tool, sensors};
 use crate::history::{Event, Recorder};
 use crate::support::harness::repository;
 
@@ -67,6 +67,7 @@ pub struct State {
     /// The seconds by which the true date of the run is ahead of the machine's.
     pub skipped_seconds: i64,
     is_frozen: bool,
+    has_proxy: bool,
     /// The processes that have got SIGTERM, which systemd sends only once.
     stopping: BTreeSet<u32>,
     children: BTreeMap<Program, Child>,
@@ -140,6 +141,7 @@ impl Host {
             may_be_refused: false,
             skipped_seconds: 0,
             is_frozen,
+            has_proxy: false,
             stopping,
             children,
             started,
@@ -251,6 +253,16 @@ impl Host {
         (state.namespace, state.is_frozen) = (Some(namespace), false);
         dns::start(self.clone(), namespace);
         sensors::start(self.clone(), namespace);
+        if state.has_proxy {
+            proxy::start(self.clone(), namespace);
+        }
+    }
+
+    /// Lets this host dial its peers through proxies from now on. All of them need one too.
+    pub fn add_proxy(self: &Arc<Self>) {
+        let mut state = self.state();
+        state.has_proxy = true;
+        proxy::start(self.clone(), state.namespace.expect("the host has power"));
     }
 
     /// Ends the effects that the host has on others. [`power_off`](Self::power_off) must follow.

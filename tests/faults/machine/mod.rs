@@ -8,6 +8,7 @@ mod fuse;
 pub mod host;
 pub mod network;
 pub mod programs;
+mod proxy;
 mod sensors;
 pub mod watchdog;
 
