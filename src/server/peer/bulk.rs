@@ -50,7 +50,7 @@ async fn dial_and_send(
 ) -> Result<(), PeerError> {
     let mut opened = hello::open_connection(shared, peer, peer.ip(), None).await?;
     loop {
-        let hello = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk, None);
+        let hello = hello::exchange_hello(shared, peer, opened, LinkClass::Bulk);
         let mut dialed =
             timeout(HANDSHAKE_TIMEOUT, hello).await.map_err(|_| PeerError::TimedOut)??;
         log::debug!(peer = %peer.name, node = %peer.node, "connected to peer for snapshots");

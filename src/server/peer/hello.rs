@@ -210,13 +210,12 @@ impl Opener {
 }
 
 /// The second half of dialing: exchanges hello and response. Fails if one side refuses the other.
-/// The caller limits the wait. `silent_for` is given if the link that is to be replaced is silent.
+/// The caller limits the wait.
 pub(super) async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
     class: LinkClass,
-    silent_for: Option<Duration>,
 ) -> Result<Accepted, PeerError> {
     let OpenedConnection { route, verified, mut stream } = opened;
     let ip = stream.with_socket(TcpStream::peer_addr)?.ip().to_canonical();
@@ -239,6 +238,10 @@ pub(super) async fn exchange_hello(
     {
         return Err(PeerError::Refused(refusal));
     }
+
+    // The link is not read during a hello, so an incumbent that has resumed only fills the socket.
+    let link = peer.monitor().filter(|link| class == LinkClass::Consensus && !link.has_unread());
+    let silent_for = link.and_then(|link| link.silent_for());
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
     if let HelloAnswer::Accepted { claim } = &response

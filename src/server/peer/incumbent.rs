@@ -22,7 +22,7 @@ use super::dialer::Origin;
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// For so long, a silent incumbent keeps its link even if its address leads to another daemon. The
 /// kernel waits about as long for a host that has vanished.
-const SILENT_FOR_MAX: Duration = Duration::from_secs(4);
+pub(super) const SILENT_FOR_MAX: Duration = Duration::from_secs(4);
 
 /// What a connection shows about the daemon at its other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,12 +15,12 @@ use tokio::time::{sleep, timeout};
 use super::connection::Connection;
 use super::dialer::{Dialer, Origin, PAUSES, Turn};
 use super::hello::{self, Accepted, End, HANDSHAKE_TIMEOUT, OpenedConnection};
-use super::incumbent::Remote;
+use super::incumbent::SILENT_FOR_MAX;
 use super::links::{FLUSH_TIMEOUT, LinkContext, Peer};
 use super::renewal::{Renewal, SilenceDials, open_after_stall, until_hello_is_overtaken};
 use super::transport::jitter::upper_half;
 use super::transport::replacement::{GiveUp, StallSeries};
-use super::{Inbound, LinkChange, PeerError, bulk};
+use super::{Inbound, LinkChange, PeerError, PeerFault, bulk};
 
 /// A link that lasted this long counts as healthy. After it ends, the peer is dialed again without
 /// waiting.
@@ -55,7 +55,7 @@ pub(super) async fn run(
 
         let since = Instant::now();
         peer.linked(since);
-        set_remote(&shared, &peer, first.remote);
+        set_remote(&shared, &peer, &first);
         shared.peer_auth.link_changed(&peer.name, LinkChange::Began);
         log::info!(peer = %peer.name, node = %peer.node, "connected to peer");
         report_up(&shared, &peer).await;
@@ -103,7 +103,7 @@ async fn connect(
         };
         let reason = match opened {
             Ok(opened) => {
-                let hello = exchange_hello(shared, peer, opened, None, accepted);
+                let hello = exchange_hello(shared, peer, opened, accepted);
                 match timeout(HANDSHAKE_TIMEOUT, hello).await.unwrap_or(Err(PeerError::TimedOut)) {
                     Ok(first) => return Some(first),
                     Err(error) => dialer.hello_failed(&route, error),
@@ -125,10 +125,10 @@ async fn connect(
     }
 }
 
-fn set_remote(shared: &LinkContext, peer: &Peer, remote: Remote) {
-    peer.set_incumbent(remote);
-    shared.options.hints.ips.set_linked(&peer.name, remote.ip);
-    shared.options.hints.originals.met(&peer.name, remote.ip);
+fn set_remote(shared: &LinkContext, peer: &Peer, accepted: &Accepted) {
+    peer.set_incumbent(accepted);
+    shared.options.hints.ips.set_linked(&peer.name, accepted.remote.ip);
+    shared.options.hints.originals.met(&peer.name, accepted.remote.ip);
 }
 
 /// Exchanges the hello on a connection that this node has dialed.
@@ -143,11 +143,10 @@ async fn exchange_hello(
     shared: &LinkContext,
     peer: &Peer,
     opened: OpenedConnection,
-    silent_for: Option<Duration>,
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Result<Accepted, PeerError> {
     let is_smaller = shared.peer_auth.claim().node < peer.node;
-    let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus, silent_for);
+    let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
     tokio::pin!(response);
     loop {
         tokio::select! {
@@ -224,6 +223,10 @@ async fn carry_frames(
                     };
                     match replace(shared, peer, &connection, opened, accepted).await {
                         Replacement::Accepted(newer) => break Ok(*newer),
+                        Replacement::TooEarly(due) => {
+                            dials.wait_until(due);
+                            renewal.postpone();
+                        }
                         Replacement::Failed(error) => renewal.failed(error),
                         Replacement::LinkLost(error) => break Err(error),
                     }
@@ -245,7 +248,7 @@ async fn carry_frames(
 
         dials.replaced(&monitor);
         log::debug!(peer = %peer.name, "a new connection replaces the old one");
-        set_remote(shared, peer, newest.remote);
+        set_remote(shared, peer, &newest);
         connection.put_back_unfinished(&peer.outbox);
         shared.spawn(finish_replaced(Arc::clone(shared), Arc::clone(peer), connection));
     }
@@ -254,6 +257,9 @@ async fn carry_frames(
 /// The result of the hello on a connection that is to replace another one.
 enum Replacement {
     Accepted(Box<Accepted>),
+    /// Another boot has responded, which may take over the silent link at this time. That is no
+    /// failure, because the member may have moved.
+    TooEarly(Instant),
     /// The old connection is used again.
     Failed(PeerError),
     LinkLost(PeerError),
@@ -272,13 +278,18 @@ async fn replace(
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Replacement {
     let (old, new, is_probed) = (connection.monitor(), opened.monitor(), connection.is_probed());
-    let hello = exchange_hello(shared, peer, opened, old.silent_for(), accepted);
+    let takeover_at = old.silent_since().map(|since| since + SILENT_FOR_MAX);
+    let takeover_at = takeover_at.filter(|at| Instant::now() < *at);
+    let hello = exchange_hello(shared, peer, opened, accepted);
     let reason = tokio::select! {
         biased;
         response = hello => return match response {
             Ok(newer) => Replacement::Accepted(Box::new(newer)),
             Err(error @ PeerError::Refused(HelloRefusal::Removed)) => Replacement::LinkLost(error),
-            Err(error) if old.is_open() => Replacement::Failed(error),
+            Err(error) if old.is_open() => match (error, takeover_at) {
+                (PeerError::Fault(PeerFault::SecondDaemon), Some(at)) => Replacement::TooEarly(at),
+                _ => Replacement::Failed(error),
+            },
             Err(error) => Replacement::LinkLost(error),
         },
         reason = old.until_hello_fails(&new) => reason,

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use quorumd_base::{NodeId, limits, lock};
@@ -16,8 +16,9 @@ use tokio::time::timeout;
 
 use super::addresses::AddressHints;
 use super::hello::Accepted;
-use super::incumbent::{Conflict, Incumbent, Remote};
+use super::incumbent::{Conflict, Incumbent, SILENT_FOR_MAX};
 use super::refusals::RefusalLog;
+use super::transport::monitor::Monitor;
 use super::transport::outbox::Outbox;
 use super::transport::silence::Pace;
 use super::transport::window;
@@ -125,6 +126,9 @@ pub struct PeerStatus {
     pub name: String,
     /// The age of the link. `None` if there is no link.
     pub connected: Option<Duration>,
+    /// True if there is a link, but nothing has arrived on it for about five seconds. The peer is
+    /// paused, or a proxy keeps a dead connection open.
+    pub is_silent: bool,
     /// The IP address at the other end of the link. `None` if there is no link.
     pub ip: Option<IpAddr>,
     /// The reason why the last attempt to dial failed, or why the last link ended.
@@ -135,6 +139,13 @@ pub struct PeerStatus {
     pub queued: usize,
     /// Messages that found the queue full, or were in it when the link ended.
     pub dropped: u64,
+}
+
+impl PeerStatus {
+    /// Returns true if there is a link, and it is not silent.
+    pub(crate) fn is_working(&self) -> bool {
+        self.connected.is_some() && !self.is_silent
+    }
 }
 
 /// All links of one node. Dropping it aborts all tasks at once; [`Links::shutdown`] writes the
@@ -191,7 +202,9 @@ struct PeerState {
     address: Option<String>,
     connected: Option<Instant>,
     incumbent: Option<Incumbent>,
-    last_error: Option<PeerError>,
+    /// Watches the link's connection, without keeping it open.
+    monitor: Weak<Monitor>,
+    last_error: Option<(PeerError, Instant)>,
     failures: u64,
 }
 
@@ -369,8 +382,14 @@ impl LinkContext {
         delay: Duration,
     ) -> Arc<Peer> {
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
-        let state =
-            PeerState { address, connected: None, incumbent: None, last_error: None, failures: 0 };
+        let state = PeerState {
+            address,
+            connected: None,
+            incumbent: None,
+            monitor: Weak::new(),
+            last_error: None,
+            failures: 0,
+        };
         let peer = Arc::new(Peer {
             node,
             name,
@@ -468,9 +487,16 @@ impl Peer {
         self.incumbent().map(|incumbent| incumbent.remote.ip)
     }
 
-    /// Records the other end of the connection that the link uses from now on.
-    pub(super) fn set_incumbent(&self, remote: Remote) {
-        lock(&self.state).incumbent = Some(Incumbent::new(remote));
+    /// Returns the monitor of the link's connection, if there is a link.
+    pub(super) fn monitor(&self) -> Option<Arc<Monitor>> {
+        lock(&self.state).monitor.upgrade()
+    }
+
+    /// Records the connection that the link uses from now on, and its other end.
+    pub(super) fn set_incumbent(&self, accepted: &Accepted) {
+        let mut state = lock(&self.state);
+        state.incumbent = Some(Incumbent::new(accepted.remote));
+        state.monitor = Arc::downgrade(&accepted.connection.monitor());
     }
 
     /// See [`Incumbent::expect_callback`].
@@ -500,6 +526,7 @@ impl Peer {
         let mut state = lock(&self.state);
         state.connected = None;
         state.incumbent = None;
+        state.monitor = Weak::new();
         drop(state);
 
         self.outbox.clear();
@@ -510,19 +537,26 @@ impl Peer {
     /// Records that an attempt to dial failed, or that a link was lost.
     pub(super) fn failed(&self, error: PeerError) {
         let mut state = lock(&self.state);
-        state.last_error = Some(error);
+        state.last_error = Some((error, Instant::now()));
         state.failures += 1;
     }
 
     fn status(&self, now: Instant) -> PeerStatus {
         let (queued, dropped) = self.outbox.counts();
+        let silent_since = self.monitor().and_then(|monitor| monitor.silent_since());
+        let silent_since = silent_since.filter(|since| now >= *since + SILENT_FOR_MAX);
+
         let state = lock(&self.state);
+        // An error from before the silence must not be taken for its reason.
+        let last_error =
+            state.last_error.filter(|(_, at)| silent_since.is_none_or(|since| *at >= since));
         PeerStatus {
             node: self.node,
             name: self.name.clone(),
             connected: state.connected.map(|since| now - since),
+            is_silent: silent_since.is_some(),
             ip: state.incumbent.map(|incumbent| incumbent.remote.ip),
-            last_error: state.last_error,
+            last_error: last_error.map(|(error, _)| error),
             failures: state.failures,
             queued,
             dropped,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorumd_base::{Rng, log};
+use quorumd_base::{Rng, lock, log};
 use quorumd_engine::wire::HelloRefusal;
 use quorumd_support::os::Backoff;
 use tokio::time::{sleep, sleep_until};
@@ -26,9 +26,15 @@ const SPREAD_MAX: Duration = Duration::from_millis(200);
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 /// The longest times from one dial beside a silent connection to the next.
 const SILENT_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+/// The longest random wait before the first of these dials, unless the link is between voters. The
+/// learners all find a paused leader silent at once. A longer wait would cost them short leases.
+const SILENT_SPREAD_MAX: Duration = Duration::from_millis(250);
+/// The longest waits after such a dial has timed out. A paused leader must later work through the
+/// handshakes that all learners have given up.
+const TIMEOUT_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 /// After so much silence, a connection is replaced even if the last replacements were silent too.
 /// No kernel would end it.
-const SILENT_FOR_MAX: Duration = Duration::from_secs(8);
+const PAUSED_FOR_MAX: Duration = Duration::from_secs(8);
 /// The time in which both kernels send again what a partition has lost, or end the connection.
 const KERNEL_RECOVERS_WITHIN: Duration = Duration::from_secs(5);
 /// How long a hello may be without a response before the peer is dialed again.
@@ -66,6 +72,44 @@ pub(super) async fn open_after_stall(
     }
 }
 
+/// The kind of a silent link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ends {
+    /// These links are few, and an election may wait for them.
+    Voters,
+    /// Hundreds of these links can become silent together.
+    WithLearner,
+}
+
+/// The times of the dials during one silence.
+struct Schedule {
+    /// The earliest time of the next dial. `None` until the first one is planned.
+    due: Option<Instant>,
+    pauses: Backoff,
+    timeout_pauses: Backoff,
+}
+
+impl Schedule {
+    const NEW: Self = Self { due: None, pauses: SILENT_PAUSES, timeout_pauses: TIMEOUT_PAUSES };
+
+    fn next(&mut self, ends: Ends, rng: &mut Rng, now: Instant) -> Instant {
+        *self.due.get_or_insert_with(|| match ends {
+            Ends::Voters => now,
+            Ends::WithLearner => now + between(rng, Duration::ZERO, SILENT_SPREAD_MAX),
+        })
+    }
+
+    fn began(&mut self, rng: &mut Rng, now: Instant) {
+        self.due = Some(now + upper_half(rng, self.pauses.pause()));
+    }
+
+    fn timed_out(&mut self, ends: Ends, rng: &mut Rng, now: Instant) {
+        if ends == Ends::WithLearner {
+            self.due = Some(now + upper_half(rng, self.timeout_pauses.pause()));
+        }
+    }
+}
+
 /// The dials beside the silent connections with one peer.
 ///
 /// A paused peer completes no handshake, so it has one dial waiting, which ends when it resumes.
@@ -73,26 +117,26 @@ pub(super) struct SilenceDials<'a> {
     shared: &'a LinkContext,
     peer: &'a Peer,
     rng: Rng,
-    /// The earliest time of the next dial.
-    due: Instant,
-    pauses: Backoff,
+    schedule: Schedule,
     series: StallSeries,
 }
 
 impl<'a> SilenceDials<'a> {
     pub(super) fn new(shared: &'a LinkContext, peer: &'a Peer, rng: Rng) -> Self {
-        let (due, pauses, series) = (Instant::now(), SILENT_PAUSES, StallSeries::new());
-        Self { shared, peer, rng, due, pauses, series }
+        Self { shared, peer, rng, schedule: Schedule::NEW, series: StallSeries::new() }
     }
 
     /// Waits until a connection has stayed silent during the whole handshake of a new one, and
     /// returns the new one. Cancel-safe.
     pub(super) async fn open_connection(&mut self, monitor: &Monitor) -> OpenedConnection {
         loop {
-            monitor.until_silent().await;
+            if monitor.silent_since().is_none() {
+                self.schedule = Schedule::NEW;
+                monitor.until_silent().await;
+            }
             tokio::select! {
                 biased;
-                () = monitor.until_heard() => self.start_over(),
+                () = monitor.until_heard() => {}
                 opened = self.dial(monitor) => return opened,
             }
         }
@@ -101,19 +145,21 @@ impl<'a> SilenceDials<'a> {
     async fn dial(&mut self, monitor: &Monitor) -> OpenedConnection {
         let Self { shared, peer, .. } = *self;
         loop {
-            sleep_until(self.due.into()).await;
+            let are_voters = lock(&shared.fellow_voters).contains(&peer.node);
+            let ends = if are_voters { Ends::Voters } else { Ends::WithLearner };
+            sleep_until(self.schedule.next(ends, &mut self.rng, Instant::now()).into()).await;
             let now = Instant::now();
-            self.due = now + upper_half(&mut self.rng, self.pauses.pause());
+            self.schedule.began(&mut self.rng, now);
             self.series.stalled(now);
 
             let is_paused =
-                self.series.is_paused(now) && monitor.silent_for() < Some(SILENT_FOR_MAX);
+                self.series.is_paused(now) && monitor.silent_for() < Some(PAUSED_FOR_MAX);
             if is_paused {
                 continue;
             }
             // `open_after_stall` is then in charge, which spends no handshake on a partition.
             if monitor.explains_silence().await {
-                self.due = now + KERNEL_RECOVERS_WITHIN;
+                self.wait_until(now + KERNEL_RECOVERS_WITHIN);
                 continue;
             }
 
@@ -125,6 +171,9 @@ impl<'a> SilenceDials<'a> {
                 }
                 Err(error) => {
                     log::debug!(peer = %peer.name, reason = %error, "cannot reach a silent peer");
+                    if error == PeerError::TimedOut {
+                        self.schedule.timed_out(ends, &mut self.rng, Instant::now());
+                    }
                 }
             }
         }
@@ -132,7 +181,7 @@ impl<'a> SilenceDials<'a> {
 
     /// Notes that either node has replaced the connection that `old` watches.
     pub(super) fn replaced(&mut self, old: &Monitor) {
-        self.start_over();
+        self.schedule = Schedule::NEW;
         if old.silent_for().is_none() {
             return;
         }
@@ -144,8 +193,9 @@ impl<'a> SilenceDials<'a> {
         }
     }
 
-    fn start_over(&mut self) {
-        (self.due, self.pauses) = (Instant::now(), SILENT_PAUSES);
+    /// Sets the time of the next dial during the current silence.
+    pub(super) fn wait_until(&mut self, due: Instant) {
+        self.schedule.due = Some(due);
     }
 }
 
@@ -232,20 +282,25 @@ impl<'a> Renewal<'a> {
         });
     }
 
-    /// Records that an attempt to replace the connection failed. If its renewal was due, chooses
-    /// the time of the next attempt. After a stall, only the kernel's next failure causes one.
-    pub(super) fn failed(&mut self, error: PeerError) {
+    /// Chooses the time of the next attempt, if the renewal was due. After a stall, only the
+    /// kernel's next failure causes one.
+    pub(super) fn postpone(&mut self) {
         let now = Instant::now();
         if self.due <= now {
             self.due = now + upper_half(self.rng, self.pauses.pause());
         }
+    }
+
+    /// Records that an attempt to replace the connection failed, and postpones the next one.
+    pub(super) fn failed(&mut self, error: PeerError) {
+        self.postpone();
         if error == PeerError::Refused(HelloRefusal::NotReady) {
             return self.peer.expect_callback();
         }
 
         let Peer { name, .. } = self.peer;
         self.peer.failed(error);
-        if !self.shared.refusals.record(error, name, now) {
+        if !self.shared.refusals.record(error, name, Instant::now()) {
             return;
         }
         if error.is_ordinary() {
@@ -255,6 +310,44 @@ impl<'a> Renewal<'a> {
                 peer = %name, address = self.peer.address(), reason = %error,
                 "cannot renew the link to a peer; still using the old one"
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn only_voters_dial_each_other_at_once() {
+        let now = Instant::now();
+        let first = |ends, seed| {
+            let mut schedule = Schedule::NEW;
+            schedule.next(ends, &mut Rng::new(seed), now) - now
+        };
+        assert_eq!(first(Ends::Voters, 1), Duration::ZERO);
+
+        let waits = BTreeSet::from_iter((0..100).map(|seed| first(Ends::WithLearner, seed)));
+        assert!(waits.len() > 90);
+        assert!(waits.iter().all(|wait| *wait <= SILENT_SPREAD_MAX));
+    }
+
+    #[test]
+    fn learners_dial_ever_more_rarely_while_handshakes_time_out() {
+        let (mut rng, mut now) = (Rng::new(1), Instant::now());
+        let (mut voter, mut learner) = (Schedule::NEW, Schedule::NEW);
+        for most in [1, 2, 4, 8, 8].map(Duration::from_secs) {
+            voter.began(&mut rng, now);
+            learner.began(&mut rng, now);
+            now += hello::HANDSHAKE_TIMEOUT;
+            voter.timed_out(Ends::Voters, &mut rng, now);
+            learner.timed_out(Ends::WithLearner, &mut rng, now);
+
+            assert!(voter.next(Ends::Voters, &mut rng, now) <= now);
+            let wait = learner.next(Ends::WithLearner, &mut rng, now) - now;
+            assert!((most / 2..=most).contains(&wait), "{wait:?}");
         }
     }
 }

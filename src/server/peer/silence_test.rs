@@ -26,6 +26,9 @@ struct Path {
     forgotten: usize,
     /// This connection delivers only the dialer's first write, so its hello is lost.
     loses_hello: Option<usize>,
+    /// On new connections, everything after the listener's first write waits, so the handshake
+    /// completes, but not the hello.
+    holds_responses: bool,
     /// Everything waits, as it does for a paused daemon.
     is_paused: bool,
 }
@@ -38,7 +41,14 @@ struct Proxy {
 impl Proxy {
     async fn start(to: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let path = Path { to, dials: 0, forgotten: 0, loses_hello: None, is_paused: false };
+        let path = Path {
+            to,
+            dials: 0,
+            forgotten: 0,
+            loses_hello: None,
+            holds_responses: false,
+            is_paused: false,
+        };
         let path = Arc::new(watch::Sender::new(path));
         let proxy = Self { address: listener.local_addr().unwrap(), path: Arc::clone(&path) };
         tokio::spawn(async move {
@@ -50,8 +60,11 @@ impl Proxy {
 
                 let (dialer, listener) = (dialer.into_split(), listener.into_split());
                 let writes = if path.borrow().loses_hello == Some(number) { 1 } else { usize::MAX };
-                tokio::spawn(forward(dialer.0, listener.1, number, writes, path.subscribe()));
-                tokio::spawn(forward(listener.0, dialer.1, number, usize::MAX, path.subscribe()));
+                let there = Direction { number, writes, held_from: usize::MAX };
+                let held_from = if path.borrow().holds_responses { 1 } else { usize::MAX };
+                let back = Direction { number, writes: usize::MAX, held_from };
+                tokio::spawn(forward(dialer.0, listener.1, there, path.subscribe()));
+                tokio::spawn(forward(listener.0, dialer.1, back, path.subscribe()));
             }
         });
         proxy
@@ -67,16 +80,25 @@ impl Proxy {
     }
 }
 
+/// One direction of the connection with this number.
+struct Direction {
+    number: usize,
+    /// How many writes are delivered.
+    writes: usize,
+    /// The first write that waits while responses are held.
+    held_from: usize,
+}
+
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    number: usize,
-    writes: usize,
+    Direction { number, writes, held_from }: Direction,
     mut path: watch::Receiver<Path>,
 ) {
     let mut buffer = vec![0; 64 * 1024];
-    for _ in 0..writes {
+    for write in 0..writes {
         let count = from.read(&mut buffer).await.unwrap_or(0);
+        path.wait_for(|path| write < held_from || !path.holds_responses).await.unwrap();
         path.wait_for(|path| !path.is_paused && number >= path.forgotten).await.unwrap();
         if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
             return;
@@ -172,6 +194,34 @@ async fn another_boot_at_the_address_takes_over_a_silent_link() {
     proxy.path.send_modify(|path| path.to = moved.address());
     alpha.until_up("beta").await;
     exchange(&mut alpha, &mut moved, 1).await;
+
+    assert!(proxy.path.borrow().dials <= 3, "one dial finds the boot, and one takes over");
+    let status = alpha.links.status();
+    assert_eq!((status.peers[0].failures, status.refusals.len()), (0, 0));
+}
+
+#[tokio::test]
+async fn an_original_that_resumes_during_the_hello_to_its_copy_keeps_its_link() {
+    let cluster = Cluster::new();
+    let mut original = cluster.start("beta");
+    let (alpha, proxy) = link(&cluster, &mut original).await;
+    let mut copy = next_boot_of_beta(&cluster);
+    proxy.forget();
+    proxy.path.send_modify(|path| path.to = copy.address());
+
+    // The first dial is too early for a takeover, and the second one is not.
+    copy.until_up("alpha").await;
+    proxy.path.send_modify(|path| path.holds_responses = true);
+    copy.until_up("alpha").await;
+
+    // Both directions resume together, so the original's probe has then reached alpha's socket.
+    proxy.path.send_modify(|path| path.forgotten = 0);
+    original.until_message().await;
+    proxy.path.send_modify(|path| path.holds_responses = false);
+
+    alpha.until_refused(PeerFault::SecondDaemon.into(), 1).await;
+    assert!(alpha.links.send(node(2), message(1, 1)));
+    while original.until_message().await != (node(1), message(1, 1)) {}
 }
 
 #[tokio::test]
@@ -186,10 +236,13 @@ async fn a_paused_original_keeps_its_connection_and_its_copy_out() {
     assert!(proxy.is_dialed(3, DEADLINE).await, "a dial must time out, and be repeated");
     alpha.until_refused(PeerFault::SecondDaemon.into(), 5).await;
     assert!(copy.events.try_recv().is_err());
+    let status = alpha.links.status().peers.remove(0);
+    assert!(status.connected.is_some() && !status.is_working());
 
     proxy.path.send_modify(|path| path.is_paused = false);
     assert!(!proxy.is_dialed(4, LONG_SILENCE).await);
     assert!(alpha.events.try_recv().is_err(), "nothing was lost");
+    assert!(alpha.links.status().peers[0].is_working());
     // The original has also received what alpha sends on each refusal, to test its link.
     assert!(alpha.links.send(node(2), message(1, 1)));
     while original.until_message().await != (node(1), message(1, 1)) {}

@@ -75,7 +75,7 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
     let links = Family::<[(&str, String); 1], Gauge>::default();
     for link in &status.links {
         let peer = [("peer", link.name.clone())];
-        links.get_or_create(&peer).set(i64::from(link.connected.is_some()));
+        links.get_or_create(&peer).set(i64::from(link.is_working()));
     }
     registry.register("peer_connected", "1 if this node has a connection to the member", links);
 
@@ -329,6 +329,7 @@ mod tests {
                 name: "web2".to_owned(),
                 node: NodeId(2),
                 connected: Some(Duration::ZERO),
+                is_silent: false,
                 ip: None,
                 last_error: None,
                 failures: 0,

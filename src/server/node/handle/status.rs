@@ -75,7 +75,7 @@ impl NodeStatus {
     pub(crate) fn other_incarnations(&self) -> impl Iterator<Item = &PeerStatus> {
         self.links.iter().filter(|link| {
             self.replica.membership.is_voter(link.node)
-                && link.connected.is_none()
+                && !link.is_working()
                 && link.last_error == Some(PeerError::Refused(HelloRefusal::WrongNode))
         })
     }
@@ -90,13 +90,13 @@ impl NodeStatus {
         stays && others.any(|(other, it)| it.name == self.name && membership.is_voter(*other))
     }
 
-    /// Returns true if this node is connected neither to a leader nor to a majority of the voters,
-    /// so that none of its requests can complete.
+    /// Returns true if this node has working links neither with a leader nor with a majority of the
+    /// voters, so that none of its requests can complete.
     pub(crate) fn is_isolated(&self) -> bool {
         let replica = &self.replica;
-        let has_link = |node| self.has_link(node);
-        !replica.leader.is_some_and(has_link)
-            && !replica.membership.is_quorum(|node| node == replica.node || has_link(node))
+        let reaches = |node| self.links.iter().any(|link| link.node == node && link.is_working());
+        !replica.leader.is_some_and(reaches)
+            && !replica.membership.is_quorum(|node| node == replica.node || reaches(node))
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorumd_base::limits::SEGMENT_BYTES_MAX;
 use quorumd_base::lock;
+use rustix::io::ioctl_fionread;
 use rustix::net::sockopt::set_socket_linger;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -135,9 +136,19 @@ impl Monitor {
         step == Step::Probe
     }
 
+    /// Returns since when the connection has counted as silent.
+    pub(in crate::peer) fn silent_since(&self) -> Option<Instant> {
+        *self.silent_since.borrow()
+    }
+
     /// Returns for how long the connection has counted as silent.
     pub(in crate::peer) fn silent_for(&self) -> Option<Duration> {
-        self.silent_since.borrow().map(|since| since.elapsed())
+        self.silent_since().map(|since| since.elapsed())
+    }
+
+    /// Returns true if something has arrived that was not read yet, and so has ended no silence.
+    pub(in crate::peer) fn has_unread(&self) -> bool {
+        self.stream.with_socket(|socket| ioctl_fionread(socket)).is_ok_and(|bytes| bytes > 0)
     }
 
     /// Waits until the connection is silent.

@@ -46,8 +46,9 @@ impl Pace {
     /// A learner gets a heartbeat every 300 ms, so its link with the leader needs no probes. Its
     /// other links are tested within `DEAD_WITHIN`.
     pub(in crate::peer) const OF_LEARNER: Self = Self::millis(500, 8_000);
-    /// A voter has hundreds of these, and leaves the first probe and dial to the learner.
-    pub(in crate::peer) const TOWARDS_LEARNER: Self = Self::millis(5_000, 16_000);
+    /// A voter has hundreds of these, and leaves the first probe and dial to the learner. But only
+    /// the leader can notice that the responses to its heartbeats are lost.
+    pub(in crate::peer) const TOWARDS_LEARNER: Self = Self::millis(1_000, 16_000);
     /// The sender of a snapshot gets receipts, and the connection is idle afterwards.
     pub(in crate::peer) const OF_SNAPSHOTS: Self = Self::millis(1_000, 16_000);
     /// This node has closed the connection, which the peer must respond to like a probe.
@@ -208,6 +209,14 @@ mod tests {
         assert!(idle(Pace::OF_LEARNER) < idle(Pace::TOWARDS_LEARNER));
     }
 
+    #[test]
+    fn a_leader_soon_notices_that_it_does_not_hear_a_learner() {
+        let start = Instant::now();
+        let mut silence = Silence::new(start);
+        silence.written(start);
+        assert_eq!(until_silent(&mut silence, Pace::TOWARDS_LEARNER, LAN, start), millis(1_350));
+    }
+
     /// Returns the probes in a minute. The peer responds to them at once. It also sends a heartbeat
     /// this often, to which this node responds.
     fn probes(pace: Pace, heartbeat_every: u64, round_trip: Duration) -> usize {
@@ -232,6 +241,7 @@ mod tests {
     fn heartbeats_need_no_probes_and_an_idle_learner_few() {
         assert_eq!(probes(Pace::BETWEEN_VOTERS, 100, LAN), 0);
         assert_eq!(probes(Pace::OF_LEARNER, 300, LAN), 0);
+        assert_eq!(probes(Pace::TOWARDS_LEARNER, 300, LAN), 0);
         assert_eq!(probes(Pace::OF_LEARNER, u64::MAX, LAN), 7);
     }
 
