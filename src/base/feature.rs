@@ -87,6 +87,9 @@ features! {
     IdentifiedBackups = 9,
     /// Any empty voter can create the cluster, at the request of an operator.
     RequestedBootstrap = 9,
+    /// A node that is too busy to read still gives signs of life, so its peers may judge its
+    /// silence. This depends on the format that the node can read, and not on the cluster's.
+    SilentLinks = 9,
 }
 
 impl Feature {

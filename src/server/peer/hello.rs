@@ -239,9 +239,13 @@ pub(super) async fn exchange_hello(
         return Err(PeerError::Refused(refusal));
     }
 
+    // The link is not read during a hello, so an incumbent that has resumed only fills the socket.
+    let link = peer.monitor().filter(|link| class == LinkClass::Consensus && !link.has_unread());
+    let silent_for = link.and_then(|link| link.silent_for());
+
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
     if let HelloAnswer::Accepted { claim } = &response
-        && peer.incumbent().is_some_and(|incumbent| incumbent.remote.boot != claim.boot)
+        && peer.incumbent().is_some_and(|it| !it.yields_to(claim.boot, route.origin, silent_for))
     {
         peer.resolve(Conflict::OtherBoot);
         return Err(PeerFault::SecondDaemon.into());
@@ -271,7 +275,7 @@ pub(super) async fn exchange_hello(
         *lock(&peer.listens_at) = Some(ip);
     }
     let remote = Remote { boot: claim.boot, ip };
-    let connection = Connection::new(node, stream, received, BytesMut::new());
+    let connection = Connection::new(claim, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
 }
 
@@ -419,7 +423,7 @@ async fn receive_hello(
         let node = hello.claim.node;
         let name = hello.name;
         let stream = SharedStream::new(stream);
-        let connection = Connection::new(node, stream, buffer, encoded.into());
+        let connection = Connection::new(&hello.claim, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote, dialed_by: End::Peer };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
