@@ -59,7 +59,7 @@ const LAYERS: &[(&str, &str)] = &[
 const SERVER_FOLDERS: &[&str] = &[
     "pki",
     "peer/transport", "peer",
-    "node/process", "node/identity", "node/handle", "node/threads", "node",
+    "node/process", "node/split_brain", "node/identity", "node/handle", "node/threads", "node",
     "enroll/state", "enroll/members", "enroll/certificates", "enroll",
     "host",
     "telemetry",
