@@ -3,7 +3,7 @@
 //! Links stay with the hosts that they have reached, but names and IP addresses can move to new
 //! hosts. An empty node there bootstraps no second cluster while a member dials it
 //! (`identity/empty_voter.rs`). If it has done so already, both clusters learn of that
-//! (`enroll/members/split.rs`, `identity/rivals.rs`).
+//! (`split_brain/second.rs`, `split_brain/rivals.rs`).
 //!
 //! Lookups and dials do not wait for each other, so a slow name server leaves no gap in the dials.
 
@@ -17,7 +17,7 @@ use quorumd_engine::replica::Role;
 use quorumd_engine::wire::{HelloAnswer, HelloRefusal, Overlap};
 use tokio::task::JoinSet;
 
-use super::identity::rivals::Age;
+use super::split_brain::rivals::Age;
 use super::{Node, sleep_at_most};
 use crate::peer::{Origin, identify, resolve};
 
@@ -141,7 +141,13 @@ impl ListedAddresses {
             self.taken.remove(&name);
             return;
         }
-        self.node.shared.introducer.peer_auth.encounters().stranger.set(name.clone());
+        self.node
+            .shared
+            .introducer
+            .peer_auth
+            .encounters()
+            .stranger
+            .set(name.clone(), Instant::now());
         // The other cluster may be granting locks, so it learns of each further name at once.
         if self.taken.insert(name.clone()) {
             self.dial(name);

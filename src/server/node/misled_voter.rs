@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorumd_engine::replica::Role;
 use quorumd_engine::wire::{Claim, HelloAnswer};
 
-use super::identity::rivals::Age;
+use super::split_brain::rivals::Age;
 use super::{Node, sleep_at_most};
 use crate::peer::{Origin, identify};
 
@@ -19,7 +19,9 @@ impl Node {
     pub(super) async fn observe_misled_voter(self) {
         loop {
             sleep_at_most(INTERVAL).await;
-            let Some(name) = self.encounters().misled.get().cloned() else { continue };
+            let Some(name) = self.encounters().misled.get(Instant::now()).cloned() else {
+                continue;
+            };
             if let Some(claim) = self.probe_unlinked(&name).await {
                 let rivals = &mut self.shared.introducer.peer_auth.encounters().rivals;
                 rivals.record(&name, &claim, Age::Established, Instant::now());

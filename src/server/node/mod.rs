@@ -2,7 +2,7 @@
 //!
 //! This folder moves bytes and wakes tasks. It decides nothing that could lose, duplicate or
 //! mislabel a request. Start at `start.rs`, which finds the node's cluster (`identity/`), starts
-//! the `threads/` of this table, and returns a `handle/`.
+//! the `threads/` of this table, and returns a `handle/`. `split_brain/` judges other clusters.
 //!
 //! | thread or task | owns | input | ends |
 //! |---|---|---|---|
@@ -39,6 +39,7 @@ mod node_test;
 mod original;
 mod process;
 mod rival_revision;
+pub(crate) mod split_brain;
 mod start;
 mod threads;
 

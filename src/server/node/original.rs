@@ -1,15 +1,5 @@
-//! Finds out whether this daemon runs on a copy of a member's disk, beside the original.
-//!
-//! Peers cannot tell a copy from a member that has rebooted or moved. So the daemon itself looks
-//! for a second daemon with the same incarnation, and only a response counts as evidence:
-//!
-//! - **At its member address**, after a peer has refused it (`peer/incumbent.rs`). If the original
-//!   is there, the copy shares its network and its names, and ends. A copy whose certificates are
-//!   outdated gets no response any more, and relies on an earlier one from the same IP address.
-//! - **At its former IP address**, if it has started at a new one. If the original is there, the
-//!   copy may be part of a restore drill. It goes on, but leaves the real members alone
-//!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
-//!   twice: at its former IP address, and where its name leads now.
+//! Probes the addresses at which the original would run if this daemon were a copy, and acts on the
+//! verdict of `split_brain/copies.rs`.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -22,24 +12,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::process::error::Ended;
+use super::split_brain::copies::{self, Daemon, Verdict};
 use super::{Member, Node};
 use crate::peer::PeerFault::{CertificateExpired, CertificateIssuer};
 use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};
-
-/// Who was found at an address.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Daemon {
-    This,
-    /// Another daemon has responded with the wanted incarnation.
-    Other {
-        boot: Boot,
-        ip: IpAddr,
-    },
-    /// One side does not trust the certificate of the other.
-    Unauthenticated {
-        ip: IpAddr,
-    },
-}
 
 /// Looks for the daemons of one member.
 struct Probe {
@@ -70,15 +46,12 @@ impl Node {
             let Member { name, address } = member.clone();
             let mut probe =
                 Probe { node: self.clone(), incarnation, member: member.clone(), awaited: None };
-            let ended = match probe.daemon_at(&address, Origin::Stated).await {
-                Some(Daemon::This) => return,
-                Some(Daemon::Other { .. }) => Ended::Copy { name, address },
-                Some(Daemon::Unauthenticated { ip })
-                    if self.originals().contains(&(name.clone(), ip)) =>
-                {
-                    Ended::OutdatedCopy { name, address }
-                }
-                Some(Daemon::Unauthenticated { .. }) | None => continue,
+            let found = probe.daemon_at(&address, Origin::Stated).await;
+            let ended = match copies::judge(&name, found, &self.originals()) {
+                Verdict::Original => return,
+                Verdict::Copy => Ended::Copy { name, address },
+                Verdict::OutdatedCopy => Ended::OutdatedCopy { name, address },
+                Verdict::Unknown => continue,
             };
             self.shared.ended.send_replace(Some(Arc::new(ended)));
             return;
@@ -133,10 +106,8 @@ impl Probe {
         let recorded = self.member.address.clone();
         let Some(former) = with_ip(&recorded, former_ip) else { return false };
         if self.incarnation == self.node.status().replica.node {
-            return matches!(
-                self.daemon_at(&former, Origin::Seen).await,
-                Some(Daemon::Other { .. })
-            );
+            let found = self.daemon_at(&former, Origin::Seen).await;
+            return copies::judge(&self.member.name, found, &Locations::new()) == Verdict::Copy;
         }
 
         let listed = self.node.shared.introducer.hints.configured(&self.member.name);
@@ -144,16 +115,17 @@ impl Probe {
         if current == former {
             return false;
         }
-        let copy = self.daemon_at(&current, Origin::Stated).await;
-        let Some(Daemon::Other { boot: boot_of_copy, ip }) = copy else { return false };
-        if ip == former_ip {
+        let before = self.daemon_at(&current, Origin::Stated).await;
+        if !copies::has_moved(before, former_ip) {
             return false;
         }
 
-        // One host may have both addresses, and its daemon may restart between two probes.
-        let original = self.daemon_at(&former, Origin::Seen).await;
-        matches!(original, Some(Daemon::Other { boot, .. }) if boot != boot_of_copy)
-            && self.daemon_at(&current, Origin::Stated).await == copy
+        let at_former_ip = self.daemon_at(&former, Origin::Seen).await;
+        if at_former_ip.is_none() {
+            return false;
+        }
+        let after = self.daemon_at(&current, Origin::Stated).await;
+        copies::runs_twice(before, at_former_ip, after)
     }
 
     async fn daemon_at(&mut self, address: &str, origin: Origin) -> Option<Daemon> {

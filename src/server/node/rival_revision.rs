@@ -1,5 +1,5 @@
-//! The file `rival-revision`, in which a member remembers that a rival (`identity/rivals.rs`) has
-//! issued higher fencing tokens. Databases remember those tokens long after the rival has stopped.
+//! The file `rival-revision`, in which a member remembers that a rival (`split_brain/rivals.rs`)
+//! has issued higher fencing tokens. Databases remember those tokens long after it has stopped.
 //!
 //! The file only feeds a health problem. It is removed when this cluster's revision has passed the
 //! one in it, and an operator may delete it earlier.
@@ -12,6 +12,7 @@ use quorumd_base::{Revision, log};
 use quorumd_support::os::replace_file;
 use tokio::task::spawn_blocking;
 
+use super::split_brain::rivals;
 use super::{Node, sleep_at_most};
 
 pub(crate) const RIVAL_REVISION_FILE: &str = "rival-revision";
@@ -30,7 +31,7 @@ fn update(
     seen: Option<Revision>,
 ) -> std::io::Result<Option<Revision>> {
     let (path, saved) = (data_dir.join(RIVAL_REVISION_FILE), read(data_dir));
-    let wanted = saved.max(seen).filter(|highest| *highest > own);
+    let wanted = rivals::revision_to_remember(own, saved, seen);
     match wanted {
         _ if wanted == saved => {}
         Some(revision) => replace_file(&path, 0o600, format!("{revision}\n"))?,

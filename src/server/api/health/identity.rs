@@ -1,6 +1,7 @@
 //! Describes the problems that arise when volumes go back in time, or names move to other hosts.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
@@ -11,14 +12,14 @@ const GUIDE: &str = "see \"Volumes went back in time\" in docs/operations/recove
 const COPY_GUIDE: &str = "see \"A copy has reached a member\" in docs/operations/recovery.md";
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
-    let encounters = node.encounters();
+    let (encounters, now) = (node.encounters(), Instant::now());
     let lost =
         lost_history(node, status).or_else(|| rolled_back(node, status, &encounters.rolled_back));
     let notes = [
         (HealthCode::HistoryLost, lost),
-        (HealthCode::SecondCluster, encounters.stranger.get().map(|name| second_cluster(name))),
-        (HealthCode::SecondCluster, misled(node, status, encounters.misled.get())),
-        (HealthCode::VoterReplaced, replaced(status, encounters.expecting_successor.get())),
+        (HealthCode::SecondCluster, encounters.stranger.get(now).map(|name| second_cluster(name))),
+        (HealthCode::SecondCluster, misled(node, status, encounters.misled.get(now))),
+        (HealthCode::VoterReplaced, replaced(status, encounters.expecting_successor.get(now))),
     ];
     notes.into_iter().filter_map(|(code, detail)| Some(code.note(detail?))).collect()
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorumd_base::NodeId;
 use quorumd_client::messages::health::HealthCode;
@@ -54,7 +54,7 @@ fn observe(node: &Node, status: &NodeStatus) -> BTreeSet<Concern> {
     let mut concerns = BTreeSet::new();
     let mut add = |kind, member: &str| concerns.insert(Concern { kind, member: member.to_owned() });
 
-    if node.encounters().stranger.get().is_some() {
+    if node.encounters().stranger.get(Instant::now()).is_some() {
         add(ConcernKind::SecondCluster, &status.name);
     }
     if replica.lost_entry.is_none() && (replica.disk_hangs || replica.why_behind().is_some()) {

@@ -1,6 +1,6 @@
 //! Reports another cluster that serves in place of this one, and the tokens that it leaves behind.
 //!
-//! `node/identity/rivals.rs` weighs the evidence. Neither problem stops or changes anything,
+//! `node/split_brain/rivals.rs` weighs the evidence. Neither problem stops or changes anything,
 //! because only an operator knows which cluster is the right one.
 
 use std::convert::Infallible;
@@ -11,6 +11,7 @@ use quorumd_client::messages::health::HealthCode;
 
 use super::check_ready;
 use crate::enroll::split_block;
+use crate::node::split_brain::rivals::revision_to_remember;
 use crate::node::{Node, NodeStatus, RIVAL_REVISION_FILE, Topic, sleep_at_most};
 
 const GUIDE: &str = "see \"Two clusters are running\" in docs/operations/recovery.md";
@@ -48,7 +49,7 @@ pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
              {GUIDE}"
         )));
     }
-    if encounters.rival_revision.is_some_and(|revision| revision > status.revision) {
+    if revision_to_remember(status.revision, encounters.rival_revision, None).is_some() {
         notes.push(HealthCode::TokensBehind.note(format!(
             "another cluster has run in place of this one, with higher fencing tokens. First stop \
              that cluster, and all programs that write to this one. Then save a backup and \

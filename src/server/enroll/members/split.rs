@@ -1,38 +1,24 @@
-//! Blocks a new cluster that has taken the place of another one. Both would run every service.
-//!
-//! Nobody else may stop a cluster by talking to it, so only one that is minutes old is blocked:
-//!
-//! - A node that has always been alone, if a cluster with another CA dials it as its member, as
-//!   after `quorumd init` on a reinstalled host. Any host could pretend that.
-//! - A cluster that has bootstrapped itself and was never recovered or restored, if most of its
-//!   voters respond at the listed addresses of an older cluster with the same CA.
-//!
-//! All other clusters only report such dialers.
+//! Blocks a new cluster that has taken the place of another one: gathers the facts for
+//! `node/split_brain/second.rs`, and records its verdict in the store.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorumd_base::{DRAINED_KEY, Epoch, Index, Revision, log};
+use quorumd_base::{DRAINED_KEY, Index, Revision, WallMillis, log};
 use quorumd_client::messages::Drained;
-use quorumd_engine::state::EpochStart;
-use quorumd_engine::wire::Overlap;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::enroll::state::store::{Change, Stored, find, now_ms};
+use crate::node::split_brain::second::{
+    Declared, DeclaredVerdict, LoneNode, LoneVerdict, RESOLVED_WITHIN,
+};
 use crate::node::{Node, NodeStatus, sleep_at_most};
 
-/// How long after its first start a cluster can be blocked.
-const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
-/// Members dial again after at most a second. A new cluster has no history of jobs, so all of them
-/// would run at once if it granted locks before that.
-const DIALED_WITHIN: Duration = Duration::from_millis(1_500);
-/// Replaces that time if another cluster looks for a member at this IP address. The address may
-/// only be recycled, so the member's host name decides, which can take two slow lookups.
-const RESOLVED_WITHIN: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How soon a member notices that another one has blocked the cluster.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,39 +38,38 @@ async fn watch_lone_node(
     mut undecided: Option<watch::Sender<()>>,
     was_split: &AtomicBool,
 ) {
-    let mut within = DIALED_WITHIN;
+    let mut previous = LoneVerdict::AwaitDial;
     loop {
         let status = node.status();
-        let was_alone =
-            status.replica.members.len() <= 1 && status.replica.membership_index <= Index(1);
-        if !was_alone || age(&status) > YOUNG_FOR {
-            return;
+        let replica = &status.replica;
+        let facts = LoneNode {
+            was_always_alone: replica.members.len() <= 1 && replica.membership_index <= Index(1),
+            age: age(&status),
+            uptime: status.uptime.as_duration(),
+            foreign_dialer: status.foreign_dialer,
+            has_foreign_ip: status.has_foreign_ip,
+        };
+
+        let verdict = facts.verdict();
+        match verdict {
+            LoneVerdict::AwaitLookup if verdict != previous && undecided.is_some() => log::warn!(
+                "another cluster had a member at this IP address; requests wait for up to \
+                 {RESOLVED_WITHIN:?}, in case that cluster dials this node by name"
+            ),
+            LoneVerdict::AwaitDial | LoneVerdict::AwaitLookup => {}
+            LoneVerdict::Serve => drop(undecided.take()),
+            LoneVerdict::Block { dialer } => {
+                was_split.store(true, Ordering::SeqCst);
+                // The key stays after `undrain`, so that a node is blocked only once.
+                let was_blocked = find::<Drained>(node, DRAINED_KEY).is_some();
+                if was_blocked || block(node, lone_node_reason(dialer, &status.name)).await {
+                    return;
+                }
+            }
+            LoneVerdict::Established => return,
         }
 
-        if let Some(note) = dialed_note(&status) {
-            was_split.store(true, Ordering::SeqCst);
-            let name = &status.name;
-            let reason = format!(
-                "{note}. So it serves no keys, locks, services or jobs. To make it that \
-                 member again, remove its configuration and data, and join with a token from \
-                 `quorumctl token create --replace {name}`. If the other cluster is gone for good, \
-                 restore a backup or run `quorumctl undrain {name}`"
-            );
-            // The key stays after `undrain`, so that a node is blocked only once.
-            if find::<Drained>(node, DRAINED_KEY).is_some() || block(node, reason).await {
-                return;
-            }
-        } else {
-            if status.has_foreign_ip && undecided.is_some() && within < RESOLVED_WITHIN {
-                within = RESOLVED_WITHIN;
-                log::warn!(
-                    "another cluster had a member at this IP address; requests wait for up to \
-                     {within:?}, in case that cluster dials this node by name"
-                );
-            }
-            undecided.take_if(|_| status.uptime.as_duration() > within);
-        }
-
+        previous = verdict;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -95,21 +80,22 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
         // Any member may have blocked the cluster, and this one may learn of that much later.
         was_split.fetch_or(split_block(node).is_some(), Ordering::SeqCst);
         let status = node.status();
-        if !is_young(node, &status, first_epoch) {
-            if status.replica.ready {
-                return;
+        let facts = Declared {
+            first_epoch,
+            epoch: status.epoch,
+            age: age(&status),
+            is_ready: status.replica.ready,
+            voters: status.replica.membership.voter_names(),
+            overlap: node.encounters().overlap.get(Instant::now()).cloned(),
+        };
+
+        match facts.verdict(WallMillis(now_ms(node))) {
+            DeclaredVerdict::Block if !was_split.load(Ordering::SeqCst) => {
+                let is_blocked = block(node, declared_reason(&status.name)).await;
+                was_split.fetch_or(is_blocked, Ordering::SeqCst);
             }
-        } else if !was_split.load(Ordering::SeqCst)
-            && node.encounters().overlap.get().is_some_and(|it| yields(&status, first_epoch, it))
-        {
-            let reason = format!(
-                "this cluster has just bootstrapped itself at the addresses of an older one with \
-                 the same secret. So it serves no keys, locks, services or jobs. Stop its daemons, \
-                 and mount the old volumes or move the new data away. If the older cluster \
-                 should go, stop it, and restore a backup or run `quorumctl undrain {}`",
-                status.name
-            );
-            was_split.fetch_or(block(node, reason).await, Ordering::SeqCst);
+            DeclaredVerdict::Block | DeclaredVerdict::Serve => {}
+            DeclaredVerdict::Established => return,
         }
 
         tokio::select! {
@@ -119,16 +105,23 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
     }
 }
 
-/// Returns true if the cluster has bootstrapped itself lately, and is still in its first epoch.
-fn is_young(node: &Node, status: &NodeStatus, first_epoch: Epoch) -> bool {
-    // A voter that replaces another one is young itself, and its clock may be wrong.
-    let age_ms = now_ms(node).saturating_sub(EpochStart::time_of(first_epoch).0);
-    status.epoch == first_epoch && age(status).max(Duration::from_millis(age_ms)) <= YOUNG_FOR
+fn lone_node_reason(dialer: IpAddr, name: &str) -> String {
+    format!(
+        "{}. So it serves no keys, locks, services or jobs. To make it that member again, remove \
+         its configuration and data, and join with a token from `quorumctl token create --replace \
+         {name}`. If the other cluster is gone for good, restore a backup or run `quorumctl \
+         undrain {name}`",
+        describe_dialer(dialer, name)
+    )
 }
 
-/// Returns true if an older cluster has found most of this cluster's voters at its own addresses.
-fn yields(status: &NodeStatus, first_epoch: Epoch, overlap: &Overlap) -> bool {
-    overlap.first_epoch < first_epoch && overlap.covers(&status.replica.membership.voter_names())
+fn declared_reason(name: &str) -> String {
+    format!(
+        "this cluster has just bootstrapped itself at the addresses of an older one with the same \
+         secret. So it serves no keys, locks, services or jobs. Stop its daemons, and mount the \
+         old volumes or move the new data away. If the older cluster should go, stop it, and \
+         restore a backup or run `quorumctl undrain {name}`"
+    )
 }
 
 /// Drains this node, and records why the cluster is blocked. Returns false if that has failed.
@@ -155,11 +148,11 @@ pub(crate) fn split_block(node: &Node) -> Option<String> {
 
 /// Says that a member of another cluster dials this node, if one does.
 pub(crate) fn dialed_note(status: &NodeStatus) -> Option<String> {
-    let from = status.foreign_dialer?;
-    let name = &status.name;
-    Some(format!(
-        "{from} has another CA, and dials this node as the member {name} of its own cluster"
-    ))
+    Some(describe_dialer(status.foreign_dialer?, &status.name))
+}
+
+fn describe_dialer(from: IpAddr, name: &str) -> String {
+    format!("{from} has another CA, and dials this node as the member {name} of its own cluster")
 }
 
 /// Returns the time since the first start. Not every file system knows when a file was created.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Instant;
 
 use quorumd_base::{NodeId, Priority, Term, lock};
 use quorumd_engine::wire::Concern;
 
 use super::Node;
 use super::mailbox::Mail;
-use crate::node::identity::encounters::Recent;
+use crate::node::split_brain::encounters::Recent;
 
 type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 
@@ -18,7 +19,7 @@ pub(crate) struct ReceivedConcerns(Mutex<Reports>);
 
 impl ReceivedConcerns {
     pub(crate) fn record(&self, peer: NodeId, term: Term, concerns: Vec<Concern>) {
-        lock(&self.0).entry(peer).or_default().set((term, concerns));
+        lock(&self.0).entry(peer).or_default().set((term, concerns), Instant::now());
     }
 
     /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
@@ -36,10 +37,11 @@ impl Node {
 
     /// Returns what each member has lately reported in this term.
     pub(crate) fn received_concerns(&self, term: Term) -> BTreeMap<NodeId, Vec<Concern>> {
+        let now = Instant::now();
         let mut reports = lock(&self.shared.concerns.0);
-        reports.retain(|_, report| report.get().is_some());
+        reports.retain(|_, report| report.get(now).is_some());
         let current = reports.iter().filter_map(|(sender, report)| {
-            let (sent_in, concerns) = report.get()?;
+            let (sent_in, concerns) = report.get(now)?;
             (*sent_in == term).then(|| (*sender, concerns.clone()))
         });
         current.collect()

@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
-use crate::node::identity::encounters::Encounters;
 use crate::node::identity::peer_auth::NodePeerAuth;
+use crate::node::split_brain::encounters::Encounters;
 use crate::peer::{
     AddressHints, JoinCall, Origin, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
     with_ip,

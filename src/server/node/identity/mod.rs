@@ -5,7 +5,5 @@
 pub(super) mod bootstrap;
 mod continuity;
 pub(super) mod empty_voter;
-pub(super) mod encounters;
 pub(super) mod peer_auth;
-pub(super) mod rivals;
 pub(super) mod starting;

@@ -14,10 +14,9 @@ use tokio::sync::{Notify, mpsc};
 use super::bootstrap::Past;
 use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
-use super::encounters::Encounters;
-use super::rivals::Age;
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
+use crate::node::split_brain::encounters::Encounters;
 use crate::peer::{LinkChange, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
@@ -139,28 +138,12 @@ impl NodePeerAuth {
 
     /// Notes the hello of a node of another cluster, and returns the refusal.
     fn respond_to_stranger(&self, hello: &Hello, known_peers: &KnownPeers) -> HelloAnswer {
-        let Hello { name, claim, .. } = hello;
-        let own = known_peers.claim();
-        let refusal = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
-
-        let mut encounters = self.encounters();
-        encounters.stranger.set(name.clone());
-        if hello.to_node == Some(own.node) {
-            encounters.rivals.record(name, claim, Age::Established, Instant::now());
+        let (own, voters) = (known_peers.claim(), known_peers.voters());
+        let response = self.encounters().meet_stranger(hello, own, &voters, Instant::now());
+        if hello.overlap.is_some() {
+            self.overlap_reported.notify_one();
         }
-        let Some(overlap) = &hello.overlap else { return refusal };
-        encounters.overlap.set(overlap.clone());
-        self.overlap_reported.notify_one();
-        if !overlap.covers(&known_peers.voters()) {
-            return refusal;
-        }
-
-        let age = match claim.position {
-            Some(position) if position.epoch != overlap.first_epoch => Age::Established,
-            _ => Age::MayBeNew,
-        };
-        encounters.rivals.record(name, claim, age, Instant::now());
-        HelloAnswer::Rival { claim: own }
+        response
     }
 
     /// Notes that this node refuses a peer whose data is older than before.
@@ -247,7 +230,7 @@ impl NodePeerAuth {
         let reports = match refusal {
             HelloRefusal::RolledBack if may_have_met_copy => {
                 lock(&self.continuity).refused(by, Instant::now());
-                self.encounters().misled.set(by.to_owned());
+                self.encounters().misled.set(by.to_owned(), Instant::now());
                 return self.end_if_rolled_back(known_peers);
             }
             HelloRefusal::Removed => PeerReport::Removed(true),
@@ -317,7 +300,7 @@ impl PeerAuth for NodePeerAuth {
         match &response {
             HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
                 if self.past.has_voter_list() {
-                    self.encounters().expecting_successor.set(hello.name.clone());
+                    self.encounters().expecting_successor.set(hello.name.clone(), Instant::now());
                 }
             }
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
@@ -366,7 +349,7 @@ impl PeerAuth for NodePeerAuth {
                     self.self_probe.due.notify_one();
                 }
                 if *refusal == HelloRefusal::ClusterIdentity {
-                    self.encounters().stranger.set(peer_name.to_owned());
+                    self.encounters().stranger.set(peer_name.to_owned(), Instant::now());
                 }
                 self.notice_refusal(peer_name, *refusal, &known_peers);
             }

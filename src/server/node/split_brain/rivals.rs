@@ -62,6 +62,15 @@ impl Rivals {
     }
 }
 
+/// Returns the highest revision of a rival, until this cluster's `own` revision has passed it.
+pub(crate) fn revision_to_remember(
+    own: Revision,
+    remembered: Option<Revision>,
+    seen: Option<Revision>,
+) -> Option<Revision> {
+    remembered.max(seen).filter(|highest| *highest > own)
+}
+
 impl Sighting {
     fn is_recent(&self, now: Instant) -> bool {
         now.duration_since(self.at) < REMEMBERED_FOR
@@ -108,6 +117,14 @@ mod tests {
         assert_eq!(verdict(Age::MayBeNew, &[says(true, 5)]), (true, true));
         assert_eq!(verdict(Age::MayBeNew, &[says(true, 5), says(false, 6)]), (false, false));
         assert_eq!(verdict(Age::Established, &[says(false, 5)]), (false, true));
+    }
+
+    #[test]
+    fn higher_tokens_are_remembered_until_this_cluster_has_passed_them() {
+        let [high, higher] = [2_000, 3_000].map(|it| Some(Revision(it)));
+        assert_eq!(revision_to_remember(OWN, high, None), high);
+        assert_eq!(revision_to_remember(OWN, higher, high), higher);
+        assert_eq!(revision_to_remember(Revision(3_000), high, higher), None);
     }
 
     #[test]

@@ -1,0 +1,129 @@
+//! Remembers the hellos and responses which show that this node's place in its cluster is disputed.
+//!
+//! Only certificates of this node's CA get this far.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorumd_base::Revision;
+use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, Overlap};
+
+use super::rivals::{Age, Rivals};
+
+/// Nodes that meet do so again every few seconds, even if DNS is slow.
+pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(15);
+
+/// The last observation of each kind.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Encounters {
+    /// The name of a node of another cluster that has dialed this node, or responded to it.
+    pub(crate) stranger: Recent<String>,
+    /// What such a node has said about the addresses of its `voters`.
+    pub(crate) overlap: Recent<Overlap>,
+    /// The nodes of clusters that programs may take for this one.
+    pub(crate) rivals: Rivals,
+    /// The highest revision of such a cluster, even from before a restart (`rival_revision.rs`).
+    pub(crate) rival_revision: Option<Revision>,
+    /// The name of a member that has dialed this node as a later incarnation of its name.
+    pub(crate) expecting_successor: Recent<String>,
+    /// The name of a voter that calls this node rolled back, although it cannot be.
+    pub(crate) misled: Recent<String>,
+    /// The voters that this node has refused as rolled back, and not accepted since. They exit, so
+    /// the observation is not repeated.
+    pub(crate) rolled_back: BTreeSet<String>,
+}
+
+impl Encounters {
+    /// Notes the hello of a node of another cluster, and returns the refusal. `own` is this node's
+    /// claim, and `voters` are those of its cluster.
+    pub(crate) fn meet_stranger(
+        &mut self,
+        hello: &Hello,
+        own: Claim,
+        voters: &BTreeSet<String>,
+        now: Instant,
+    ) -> HelloAnswer {
+        let Hello { name, claim, .. } = hello;
+        let refusal = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
+
+        self.stranger.set(name.clone(), now);
+        if hello.to_node == Some(own.node) {
+            self.rivals.record(name, claim, Age::Established, now);
+        }
+        let Some(overlap) = &hello.overlap else { return refusal };
+        self.overlap.set(overlap.clone(), now);
+        if !overlap.covers(voters) {
+            return refusal;
+        }
+
+        let age = match claim.position {
+            Some(position) if position.epoch != overlap.first_epoch => Age::Established,
+            _ => Age::MayBeNew,
+        };
+        self.rivals.record(name, claim, age, now);
+        HelloAnswer::Rival { claim: own }
+    }
+}
+
+/// A value that is forgotten unless it is set again.
+#[derive(Clone, Debug)]
+pub(crate) struct Recent<T>(Option<(T, Instant)>);
+
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T> Recent<T> {
+    pub(crate) fn set(&mut self, value: T, now: Instant) {
+        self.0 = Some((value, now));
+    }
+
+    pub(crate) fn get(&self, now: Instant) -> Option<&T> {
+        let (value, at) = self.0.as_ref()?;
+        (now.duration_since(*at) < REMEMBERED_FOR).then_some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_base::{Boot, Epoch, NodeId};
+    use quorumd_engine::wire::{FORMAT, LinkClass};
+
+    use super::*;
+
+    fn claim(node: u64) -> Claim {
+        let state = crate::fixtures::member_state();
+        Claim { serves: true, ..Claim::new(NodeId(node), Boot(1), FORMAT, state) }
+    }
+
+    /// Returns whether node 1 responds as a rival, and whether it takes the dialer for one.
+    fn meet(to_node: u64, found: &[&str]) -> (bool, bool) {
+        let names = Vec::from_iter(found.iter().map(|name| (*name).to_owned()));
+        let hello = Hello {
+            class: LinkClass::Bootstrap,
+            cluster_name: "blue".to_owned(),
+            name: "q2".to_owned(),
+            to_name: "q1".to_owned(),
+            to_node: Some(NodeId(to_node)),
+            claim: claim(2),
+            overlap: (!names.is_empty()).then_some(Overlap { first_epoch: Epoch(1), names }),
+        };
+        let voters = ["q1", "q2", "q3"].map(str::to_owned).into();
+        let (mut encounters, now) = (Encounters::default(), Instant::now());
+        let response = encounters.meet_stranger(&hello, claim(1), &voters, now);
+
+        assert_eq!(encounters.stranger.get(now), Some(&hello.name));
+        assert_eq!(encounters.stranger.get(now + REMEMBERED_FOR), None);
+        (matches!(response, HelloAnswer::Rival { .. }), encounters.rivals.serving(now).is_some())
+    }
+
+    #[test]
+    fn a_stranger_is_a_rival_if_it_wants_this_incarnation_or_most_voters() {
+        assert_eq!(meet(9, &[]), (false, false));
+        assert_eq!(meet(9, &["q1"]), (false, false));
+        assert_eq!(meet(9, &["q1", "q3"]), (true, true));
+        assert_eq!(meet(1, &[]), (false, true));
+    }
+}
