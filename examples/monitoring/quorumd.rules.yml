@@ -22,9 +22,11 @@ groups:
           summary: "No daemon is ready, so nobody can write, and services stop"
           runbook: docs/troubleshooting.md#quorumdclusterdown
 
-      # Covers history_lost, split_cluster.
+      # Covers cluster_replaced, history_lost, split_cluster.
       - alert: QuorumdSplitBrain
-        expr: group by (job, code) (quorumd_problems{code=~"history_lost|split_cluster"})
+        expr: >-
+          group by (job, code)
+          (quorumd_problems{code=~"cluster_replaced|history_lost|split_cluster"})
         for: 1m
         labels: {severity: page}
         annotations:
@@ -298,7 +300,7 @@ groups:
           code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
           code!~"agent_ca_outdated|agent_limit|agent_rules_differ",
           code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
-          code!~"history_lost|service_stopped|split_brain|split_cluster",
+          code!~"cluster_replaced|history_lost|service_stopped|split_brain|split_cluster",
           code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",
           code!~"reports_nearly_full|service_down|service_flapping|service_no_standby",
           code!~"service_outdated|service_unmanaged|store_nearly_full|work_not_done"})

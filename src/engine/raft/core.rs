@@ -57,6 +57,8 @@ pub struct Raft {
     pub(super) undecided_until: Instant,
     /// When this node last transferred leadership, if it has followed no leader since.
     pub(super) yielded_at: Option<Instant>,
+    /// True if this node takes no part any more: see [`Raft::retire`].
+    is_retired: bool,
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) state: State,
@@ -148,6 +150,7 @@ impl Raft {
             contradicted: None,
             undecided_until: Instant::ZERO,
             yielded_at: None,
+            is_retired: false,
             log: Log::restored(snapshot_index, snapshot_term, restored.entries),
             configurations,
             state: State::Follower(Follower::new(None, None, now)),
@@ -168,7 +171,7 @@ impl Raft {
     /// transport has already authenticated it.
     pub fn step(&mut self, now: Instant, message: Message) {
         self.advance_clock(now);
-        if !self.accepts_message(&message) {
+        if self.is_retired || !self.accepts_message(&message) {
             return;
         }
         let Message { from, term, body, .. } = message;
@@ -188,6 +191,7 @@ impl Raft {
         self.advance_clock(now);
         let now = self.now;
         match &self.state {
+            _ if self.is_retired => {}
             State::Leader(_) => self.leader_timeout(),
             State::Follower(follower) if now >= follower.deadline => {
                 if self.membership().is_voter(self.node) {
@@ -209,6 +213,7 @@ impl Raft {
     /// comes before. Returns `None` if no timer is running.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
+            _ if self.is_retired => None,
             State::Leader(_) => self.leader_deadline(),
             State::Candidate(campaigner) | State::PreCandidate(campaigner) => {
                 Some(campaigner.deadline)
@@ -281,6 +286,19 @@ impl Raft {
             self.become_follower(self.term, None);
             self.campaign_soon();
         }
+    }
+
+    /// Makes this node a follower without a leader for good. It no longer votes, campaigns or
+    /// acknowledges, which to the others is the same as a crash.
+    pub fn retire(&mut self, now: Instant) {
+        self.advance_clock(now);
+        self.become_follower(self.term, None);
+        self.is_retired = true;
+    }
+
+    /// Returns true after [`retire`](Raft::retire).
+    pub fn is_retired(&self) -> bool {
+        self.is_retired
     }
 
     /// Reports a new connection to `peer`. Messages on an earlier one may be lost, so a leader

@@ -16,7 +16,7 @@ use crate::wire::decode_stamped;
 impl Replica {
     pub(super) fn apply(&mut self, now: Instant, entries: Vec<Entry>) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
-        if self.stopped {
+        if self.stopped || self.raft.is_retired() {
             return;
         }
 

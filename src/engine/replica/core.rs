@@ -142,6 +142,7 @@ impl Replica {
             }
             Event::AbandonLease(lease) => self.abandon_lease(lease),
             Event::AdoptLeases(leases) => self.submit_own(Operation::AdoptLeases { leases }, at),
+            Event::ClusterReplaced => self.retire(at),
             Event::Disk { full } => {
                 self.published.status |= self.disk.full != full;
                 self.disk.full = full;
@@ -294,9 +295,12 @@ impl Replica {
         self.publish_handover();
         self.update_contacts();
         self.publish_own_membership();
-        self.claim_position();
 
-        self.save_and_cut(now);
+        // The view of a retired voter may have uncommitted entries (`replaced.rs`).
+        if !self.raft.is_retired() {
+            self.claim_position();
+            self.save_and_cut(now);
+        }
         self.end_grace(now.instant);
     }
 
@@ -309,7 +313,7 @@ impl Replica {
         consider(self.group_deadline());
         consider(self.view().promises.next_deadline());
         consider(self.snapshot_deadline());
-        consider(self.save_deadline());
+        consider(self.save_deadline().filter(|_| !self.raft.is_retired()));
         consider(self.transfer.pings.next_deadline());
         consider(self.grace.map(|grace| grace.ends));
 
@@ -475,6 +479,7 @@ impl Replica {
     fn refuses(&self) -> Option<RequestError> {
         let reason = match self.own_membership.removal() {
             _ if self.draining => UnavailableReason::ShuttingDown,
+            _ if self.raft.is_retired() => UnavailableReason::Replaced,
             _ if self.lost_history.own.is_some() => UnavailableReason::HistoryLost,
             Some(removal) => UnavailableReason::Removed(removal),
             None => return None,
@@ -492,6 +497,9 @@ impl Replica {
     }
 
     fn peer_message(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
+        if self.raft.is_retired() {
+            return;
+        }
         if self.lost_history.own.is_some() {
             return self.seek_kept_history(now, from, &message);
         }

@@ -33,6 +33,9 @@ pub enum Event {
     /// to processes that are still running. The other leases of those boots expire, because nobody
     /// keeps them alive.
     AdoptLeases(Vec<LeaseId>),
+    /// `quorumd recover` has replaced this cluster: take no part in it any more, and refuse all
+    /// requests. The state stays readable.
+    ClusterReplaced,
     /// The disk became full, or can be written again.
     Disk {
         /// True if nothing may be appended, neither as leader nor for another leader.

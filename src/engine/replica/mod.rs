@@ -66,6 +66,7 @@ mod options;
 mod output;
 mod pings;
 mod recover;
+mod replaced;
 mod requests;
 mod retention;
 #[cfg(test)]

@@ -48,6 +48,8 @@ pub struct Options {
     pub has_voter_list: bool,
     /// When this voter last had a leader, as its data directory says at the start.
     pub last_contact: Option<WallMillis>,
+    /// True if an earlier process has handled `Event::ClusterReplaced`.
+    pub is_replaced: bool,
 }
 
 impl Default for Options {
@@ -71,6 +73,7 @@ impl Default for Options {
             resend_interval: Span::from_millis(500),
             has_voter_list: false,
             last_contact: None,
+            is_replaced: false,
         }
     }
 }

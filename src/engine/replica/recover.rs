@@ -174,6 +174,9 @@ impl Replica {
         self.update_contacts();
         self.claim_position();
         self.claim_absence();
+        if self.options.is_replaced {
+            self.retire(now);
+        }
     }
 }
 

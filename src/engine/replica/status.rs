@@ -232,6 +232,12 @@ pub enum UnavailableReason {
     /// This node was removed from the cluster.
     #[error("{0}")]
     Removed(Removal),
+    /// This voter has stopped, because `quorumd recover` has replaced its cluster.
+    #[error(
+        "`quorumd recover` has replaced this host's cluster: use a host of the new cluster, and \
+         run `quorumctl doctor`"
+    )]
+    Replaced,
     /// The daemon is stopping.
     #[error("this daemon is stopping")]
     ShuttingDown,

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term, WallMillis, limits};
+use quorumd_base::{
+    Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term, WallMillis, limits,
+};
 
 use super::WireError;
 use super::codec::{codes, message, one_of};
@@ -91,6 +93,9 @@ pub struct Claim {
     pub awaits_restore: bool,
     /// True if the node serves applications: it has a leader, and is not blocked.
     pub serves: bool,
+    /// Only in a probe or its response: this node's own recovery from the other node's cluster, or
+    /// that of a member, during which this voter had no leader.
+    pub recovery: Option<RecoveryReport>,
 }
 
 impl Claim {
@@ -106,6 +111,7 @@ impl Claim {
             has_voter_list: false,
             awaits_restore: false,
             serves: false,
+            recovery: None,
         }
     }
 }
@@ -132,6 +138,23 @@ pub struct Absence {
     pub since: WallMillis,
     /// When it made the claim.
     pub until: WallMillis,
+}
+
+/// Says that `quorumd recover` has taken a member out of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoveryReport {
+    /// The incarnation of that member.
+    pub member: NodeId,
+    /// The start of its data directory in which `recover` ran.
+    pub boot: Boot,
+    /// The term of its last entry from the old cluster.
+    pub last_term: Term,
+    /// When `recover` ran, on that member's clock.
+    pub at: WallMillis,
+    /// How long ago that was.
+    pub age: Span,
+    /// True if the sender is that member, or has heard this from it.
+    pub is_first_hand: bool,
 }
 
 /// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
@@ -215,7 +238,7 @@ pub enum HelloAnswer {
     /// The connection is refused and will be closed.
     Refused(HelloRefusal),
     /// Replaces the refusal `ClusterIdentity` if the hello's overlap names most voters of the
-    /// responding cluster.
+    /// responding cluster, or if a probe comes from a cluster that this node was recovered from.
     Rival {
         /// The claim of the responding node.
         claim: Claim,
@@ -334,7 +357,9 @@ message! {
         8 has_voter_list,
         9 awaits_restore,
         10 serves,
+        11 recovery,
     }
+    RecoveryReport { 1 member, 2 boot, 3 last_term, 4 at, 5 age, 6 is_first_hand }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }
 }

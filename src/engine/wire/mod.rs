@@ -88,7 +88,7 @@ pub use frame::{
 };
 pub use hello::{
     Absence, Claim, ClaimedState, FORMAT, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal,
-    LinkClass, Overlap, Position,
+    LinkClass, Overlap, Position, RecoveryReport,
 };
 pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 pub use learner_change::LearnerChange;

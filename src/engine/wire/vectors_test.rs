@@ -126,6 +126,7 @@ fn generated() -> String {
     owners(&mut line);
     line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
     rivals(&mut line);
+    recoveries(&mut line);
     lines
 }
 
@@ -360,6 +361,20 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::Audit { action: "a".to_owned() };
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+}
+
+/// Format 9.
+fn recoveries(line: &mut impl FnMut(&str, &[u8])) {
+    let mut claim = samples::hello(&mut Rng::new(1)).claim;
+    claim.recovery = Some(super::RecoveryReport {
+        member: NodeId(2),
+        boot: quorumd_base::Boot(3),
+        last_term: Term(4),
+        at: quorumd_base::WallMillis(5),
+        age: Span::from_secs(6),
+        is_first_hand: true,
+    });
+    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { claim }));
 }
 
 /// Format 8.

@@ -11,7 +11,7 @@ use std::fs;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow};
 use quorumd_base::ClusterId;
@@ -27,7 +27,8 @@ use super::files::check::read;
 use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use super::run::lock_data_dir;
 use crate::config::Config;
-use crate::node::{Clock, refuse_diverged};
+use crate::node::split_brain::outages::EVIDENT_AFTER;
+use crate::node::{Clock, record_recovery, refuse_diverged};
 
 /// The command line options of `quorumd recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -79,6 +80,7 @@ fn inspect(path: &Path) -> Result<(), Failure> {
 }
 
 fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
+    let began = Instant::now();
     let config = config(path)?;
     check_listed(&config)?;
     let _lock = lock_data_dir(&config.data_dir)?;
@@ -121,6 +123,13 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
     }
 
     let address = address(&config, &last_member)?;
+
+    // Voters that have failed just before this command could not prove that they had no leader.
+    std::thread::sleep(EVIDENT_AFTER.as_duration().saturating_sub(began.elapsed()));
+    let path = record_recovery(&config.data_dir, &last_member)
+        .context("nothing was changed, because the recovery cannot be recorded")?;
+    chown(&path, Some(log_owner.uid()), Some(log_owner.gid())).context("cannot set its owner")?;
+
     let cluster = ClusterId(random_u64() | 1);
     let start = EpochStart::draw(Clock.now().wall, random_u64());
     let (genesis, batch) = last_member.new_cluster(cluster, start, &address);

@@ -12,7 +12,8 @@
 //! | `saver` thread (`saver.rs`) | `state.redb` | one save at a time | after the replica thread |
 //! | address tasks (`addresses.rs`) | `peer-ips` | announcements | with the callers' runtime |
 //! | tasks of `listed_addresses.rs`, `last_contact.rs` | one file | a timer | likewise |
-//! | task of `rival_revision.rs` | one file | a timer | likewise |
+//! | tasks of `rival_revision.rs`, `outage_file.rs` | one file | a timer | likewise |
+//! | task of `old_voter.rs` | its probes, `replaced` | refusals | likewise |
 //! | task of `former_members.rs` | the names it has seen | the status | likewise |
 //! | `audit` thread (`audit.rs`) | `audited` | logged actions | after the replica thread |
 //! | `disk` thread (`disk.rs`) | nothing | a timer | after the replica thread |
@@ -36,8 +37,11 @@ mod listed_addresses;
 mod misled_voter;
 #[cfg(test)]
 mod node_test;
+mod old_voter;
 mod original;
+mod outage_file;
 mod process;
+mod recovery_files;
 mod rival_revision;
 pub(crate) mod split_brain;
 mod start;
@@ -61,6 +65,7 @@ pub(crate) use process::housekeeping::sleep_at_most;
 pub use process::options::Options;
 pub use process::timings::{PeerHistograms, Timings, duration_histogram, observe};
 pub(crate) use quorumd_engine::wire::{Concern, ConcernKind};
+pub(crate) use recovery_files::{REPLACED_FILE, record_recovery};
 pub(crate) use rival_revision::RIVAL_REVISION_FILE;
 pub use threads::disk::free_bytes;
 pub use threads::diverged_file::refuse_diverged;

@@ -28,7 +28,9 @@ use super::process::options::Options;
 use super::threads::consensus_thread::ConsensusThread;
 use super::threads::diverged_file::refuse_diverged;
 use super::threads::{Stores, addresses, spawn};
-use super::{Clock, Node, Past, StartPhase, Starting, last_contact, rival_revision};
+use super::{
+    Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files, rival_revision,
+};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
 
@@ -59,7 +61,8 @@ impl Node {
         // The peer port opens before the bootstrap, which needs the hellos of other nodes.
         let known_peers = first_known_peers(&options, &starting.past, &log);
         let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
-        peer_auth.encounters().rival_revision = rival_revision::read(&options.data_dir);
+        recall_encounters(&peer_auth, &options.data_dir, &log)?;
+        options.replica.is_replaced = peer_auth.encounters().replaced_by.is_some();
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
         let consensus = ConsensusThread::start().map_err(peer_port)?;
         let link_options = link_options(&options);
@@ -134,6 +137,20 @@ fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> 
     Ok((store, log))
 }
 
+/// Reads what earlier processes have recorded about other clusters.
+fn recall_encounters(
+    peer_auth: &NodePeerAuth,
+    data_dir: &Path,
+    log: &RecoveredLog,
+) -> Result<(), StartError> {
+    let cluster = log.genesis.as_ref().map(|genesis| genesis.cluster);
+    let mut encounters = peer_auth.encounters();
+    encounters.rival_revision = rival_revision::read(data_dir);
+    encounters.reports.recoveries = recovery_files::read_recoveries(data_dir);
+    encounters.replaced_by = recovery_files::read_replaced(data_dir, cluster)?;
+    Ok(())
+}
+
 fn link_options(options: &Options) -> peer::Options {
     let links = peer::Options::new(&options.cluster_name, &options.name, random_u64());
     links.hints.set_configured(addresses::configured(&options.seeds));
@@ -153,6 +170,7 @@ fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerRepo
     tokio::spawn(node.clone().record_addresses());
     tokio::spawn(node.clone().record_rival_revision());
     tokio::spawn(node.clone().observe_misled_voter());
+    tokio::spawn(node.clone().stop_if_replaced(node.record_outages()));
     if past.has_voter_list() {
         tokio::spawn(node.clone().dial_listed_addresses());
     }

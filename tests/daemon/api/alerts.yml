@@ -262,6 +262,17 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: old voters have stopped
+    interval: 15s
+    input_series:
+      - series: 'quorumd_problems{job="quorumd",instance="q2",code="cluster_replaced"}'
+        values: *only_meanwhile
+    promql_expr_test:
+      - expr: *pages
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorumdSplitBrain"}', value: 1}
+
   - name: two clusters serve, and one leaves higher tokens behind
     interval: 15s
     input_series:

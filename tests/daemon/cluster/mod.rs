@@ -10,6 +10,7 @@ pub mod kill;
 pub mod members;
 pub mod memory;
 pub mod never_back;
+pub mod old_voters;
 pub mod partition;
 pub mod pause;
 pub mod recover;

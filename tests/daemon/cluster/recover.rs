@@ -164,22 +164,17 @@ fn add_old_nodes(cluster: &mut Cluster, survivor: usize, [old, gone]: [usize; 2]
     }
 }
 
-/// The two other nodes start with their old data, and form a quorum of the old cluster. The new
-/// cluster ignores them.
+/// The two other nodes keep running, as a quorum of the old cluster. The new cluster ignores them.
 #[test]
 fn quorum_of_old_nodes_does_not_affect_the_new_cluster() {
     let mut cluster = Cluster::start();
     cluster.nodes[0].put("before", "v").expect(201);
     cluster.until_states_agree();
-    for node in 0..3 {
-        cluster.nodes[node].kill();
-    }
+    cluster.nodes[2].kill();
+    let old = cluster.agreed_leader(&[0, 1]);
     let (code, said) = recover(&cluster.nodes[2], &["--force-new-cluster", "--yes"]);
     assert_eq!(code, CLEAN, "{said}");
     cluster.restart_node(2);
-    cluster.run(0);
-    cluster.run(1);
-    let old = cluster.agreed_leader(&[0, 1]);
     cluster.nodes[old].put("old", "v").expect(201);
     cluster.nodes[2].put("new", "v").expect(201);
     for node in [0, 1] {

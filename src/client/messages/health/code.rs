@@ -104,6 +104,8 @@ codes! {
         "no other membership change can start";
     ClockBehind = "clock_behind", Warning, There, "timedatectl set-ntp true",
         "the node refuses the certificates of other members";
+    ClusterReplaced = "cluster_replaced", Critical, There, "quorumctl backup save --local FILE",
+        "programs on that host cannot write or acquire locks until it joins the new cluster";
     ConnectionsNearlyFull = "connections_nearly_full", Warning, There, "ps -f -u USER",
         "at the limit, applications are refused; stop what leaks them, or raise \
          limits.connections";
@@ -222,8 +224,9 @@ impl HealthCode {
     pub(super) fn causes(self) -> &'static [Self] {
         match self {
             Self::Behind => &[Self::HistoryLost, Self::DiskFull],
-            Self::NoLeader => &[Self::HistoryLost, Self::VoterReplaced],
+            Self::NoLeader => &[Self::ClusterReplaced, Self::HistoryLost, Self::VoterReplaced],
             Self::NotReady => &[
+                Self::ClusterReplaced,
                 Self::HistoryLost,
                 Self::VoterReplaced,
                 Self::NoLeader,
@@ -231,9 +234,12 @@ impl HealthCode {
                 Self::Behind,
             ],
             // Without a leader, a node cannot tell whether it is the one that is partitioned.
-            Self::PeerUnreachable => &[Self::HistoryLost, Self::VoterReplaced, Self::NoLeader],
+            Self::PeerUnreachable => {
+                &[Self::ClusterReplaced, Self::HistoryLost, Self::VoterReplaced, Self::NoLeader]
+            }
             Self::ReloadFailed => &[Self::RestartNeeded],
             Self::Removed => &[Self::CannotRejoin],
+            Self::SecondCluster => &[Self::ClusterReplaced],
             _ => &[],
         }
     }

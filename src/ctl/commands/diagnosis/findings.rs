@@ -228,6 +228,11 @@ fn hangs(facts: &Facts, member: &ClusterMemberView) -> bool {
 }
 
 fn silent_members(facts: &Facts) -> Vec<Finding> {
+    // The members that a replaced cluster misses are in the new one, and need no repair.
+    if known_problems(facts).iter().any(|(it, _)| it.code == HealthCode::ClusterReplaced) {
+        return Vec::new();
+    }
+
     let Ok(cluster) = &facts.cluster else { return Vec::new() };
     let silence = |member: &ClusterMemberView| {
         let error = escaped(member.error.as_ref()?.as_bytes());

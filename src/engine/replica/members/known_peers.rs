@@ -144,6 +144,11 @@ impl KnownPeers {
         (others, majority - usize::from(votes))
     }
 
+    /// Returns the highest boot that each peer has shown.
+    pub fn boots(&self) -> BTreeMap<NodeId, Boot> {
+        self.marks.values().map(|mark| (mark.node, mark.boot)).collect()
+    }
+
     /// Returns the response to a hello. The caller has compared it with the certificate, and
     /// checked the names in it.
     pub fn answer_hello(&self, hello: &Hello) -> HelloAnswer {

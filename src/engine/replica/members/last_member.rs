@@ -200,7 +200,8 @@ impl StateSummary {
     }
 }
 
-fn apply(machine: &mut StateMachine, entry: &Entry) -> Result<(), RecoverError> {
+/// Applies an entry outside of a replica: no caller, watcher or lease holder learns of it.
+pub(crate) fn apply(machine: &mut StateMachine, entry: &Entry) -> Result<(), RecoverError> {
     match &entry.payload {
         Payload::Command(bytes) => {
             let (stamp, command) = decode_stamped(bytes)

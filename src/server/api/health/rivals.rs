@@ -1,7 +1,7 @@
 //! Reports another cluster that serves in place of this one, and the tokens that it leaves behind.
 //!
-//! `node/split_brain/rivals.rs` weighs the evidence. Neither problem stops or changes anything,
-//! because only an operator knows which cluster is the right one.
+//! `node/split_brain/` weighs the evidence. Unless that proves this cluster replaced, both go on,
+//! because only an operator knows which one is right.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use quorumd_client::messages::health::HealthCode;
 use super::check_ready;
 use crate::enroll::split_block;
 use crate::node::split_brain::rivals::revision_to_remember;
-use crate::node::{Node, NodeStatus, RIVAL_REVISION_FILE, Topic, sleep_at_most};
+use crate::node::{Node, NodeStatus, REPLACED_FILE, RIVAL_REVISION_FILE, Topic, sleep_at_most};
 
 const GUIDE: &str = "see \"Two clusters are running\" in docs/operations/recovery.md";
 /// How soon hellos show that the cluster has been blocked or restored.
@@ -36,12 +36,21 @@ pub(in crate::api) async fn claim_service(node: &Node) -> Infallible {
 }
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
+    let encounters = node.encounters();
+    if let Some(member) = &encounters.replaced_by {
+        return vec![HealthCode::ClusterReplaced.note(format!(
+            "`quorumd recover` on {member} has replaced this cluster while it had no leader, so \
+             this voter has stopped. Save its keys, empty its data directory, and add it to the \
+             new cluster. To keep this cluster instead, stop the new one, and delete the file \
+             `{REPLACED_FILE}` in the data directories; see \"Old voters have returned\" in \
+             docs/operations/recovery.md"
+        ))];
+    }
+
     let mut notes = Vec::new();
     if !serves(node, status) {
         return notes;
     }
-
-    let encounters = node.encounters();
     if let Some(name) = encounters.rivals.serving(Instant::now()) {
         notes.push(HealthCode::SplitBrain.note(format!(
             "two clusters serve: this one, and that of a node {name} whose address is in the \

@@ -36,6 +36,8 @@ pub(crate) struct NodePeerAuth {
     encounters: Mutex<Encounters>,
     /// Holds a permit if a node of another cluster has sent an overlap.
     pub(crate) overlap_reported: Notify,
+    /// Holds a permit if a further member may know of a recovery.
+    pub(crate) suspect_found: Notify,
     /// True once this process and a member of its cluster have accepted each other.
     was_accepted: AtomicBool,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
@@ -98,6 +100,7 @@ impl NodePeerAuth {
             signs: Mutex::new(Signs::new()),
             encounters: Mutex::default(),
             overlap_reported: Notify::new(),
+            suspect_found: Notify::new(),
             was_accepted: AtomicBool::new(false),
             refusals: Mutex::default(),
             continuity: Mutex::default(),
@@ -134,6 +137,34 @@ impl NodePeerAuth {
 
     pub(crate) fn set_serves(&self, serves: bool) {
         lock(&self.known_peers()).set_serves(serves);
+    }
+
+    pub(crate) fn boots_of_peers(&self) -> BTreeMap<NodeId, Boot> {
+        lock(&self.known_peers()).boots()
+    }
+
+    /// Makes `node/old_voter.rs` ask the member `name` about a recovery.
+    fn suspect(&self, name: &str) {
+        if self.encounters().suspects.add(name, Instant::now()) {
+            self.suspect_found.notify_one();
+        }
+    }
+
+    /// Completes the `response` to a probe.
+    fn respond_to_probe(&self, hello: &Hello, response: HelloAnswer, own: Claim) -> HelloAnswer {
+        // A probe gets no link, so the age of its sender's data does not matter.
+        let response = match response {
+            HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
+                HelloAnswer::Accepted { claim: own.clone() }
+            }
+            response => response,
+        };
+
+        // The sender may be a copy, so its testimony counts only if its address confirms it.
+        if hello.claim.recovery.is_some() {
+            self.suspect(&hello.name);
+        }
+        self.encounters().reports.respond(&hello.claim, own, response, Clock.reading())
     }
 
     /// Notes the hello of a node of another cluster, and returns the refusal.
@@ -286,13 +317,7 @@ impl PeerAuth for NodePeerAuth {
         known_peers.set_time(Clock.now().wall);
         let response = known_peers.answer_hello(hello);
         if is_probe(hello) {
-            // A probe gets no link, so the age of its sender's data does not matter.
-            return match response {
-                HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
-                    HelloAnswer::Accepted { claim: known_peers.claim() }
-                }
-                response => response,
-            };
+            return self.respond_to_probe(hello, response, known_peers.claim());
         }
         if known_peers.cluster().is_none() {
             return self.respond_as_blank(hello, response);
@@ -350,6 +375,7 @@ impl PeerAuth for NodePeerAuth {
                 }
                 if *refusal == HelloRefusal::ClusterIdentity {
                     self.encounters().stranger.set(peer_name.to_owned(), Instant::now());
+                    self.suspect(peer_name);
                 }
                 self.notice_refusal(peer_name, *refusal, &known_peers);
             }

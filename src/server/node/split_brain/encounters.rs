@@ -2,12 +2,13 @@
 //!
 //! Only certificates of this node's CA get this far.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use quorumd_base::Revision;
+use quorumd_base::{Revision, limits};
 use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, Overlap};
 
+use super::replaced::OwnReports;
 use super::rivals::{Age, Rivals};
 
 /// Nodes that meet do so again every few seconds, even if DNS is slow.
@@ -31,6 +32,12 @@ pub(crate) struct Encounters {
     /// The voters that this node has refused as rolled back, and not accepted since. They exit, so
     /// the observation is not repeated.
     pub(crate) rolled_back: BTreeSet<String>,
+    /// The members that may know of a recovery.
+    pub(crate) suspects: Suspects,
+    /// What this node itself says about recoveries.
+    pub(crate) reports: OwnReports,
+    /// The name of the member whose recovery has stopped this voter, even before a restart.
+    pub(crate) replaced_by: Option<String>,
 }
 
 impl Encounters {
@@ -62,6 +69,23 @@ impl Encounters {
         };
         self.rivals.record(name, claim, age, now);
         HelloAnswer::Rival { claim: own }
+    }
+}
+
+/// Names that are forgotten unless they are added again.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Suspects(BTreeMap<String, Instant>);
+
+impl Suspects {
+    /// Returns true if the name is new.
+    pub(crate) fn add(&mut self, name: &str, now: Instant) -> bool {
+        self.0.retain(|_, at| now.duration_since(*at) < REMEMBERED_FOR);
+        let has_room = self.0.len() < limits::MEMBERS_MAX || self.0.contains_key(name);
+        has_room && self.0.insert(name.to_owned(), now).is_none()
+    }
+
+    pub(crate) fn contains(&self, name: &str, now: Instant) -> bool {
+        self.0.get(name).is_some_and(|at| now.duration_since(*at) < REMEMBERED_FOR)
     }
 }
 

@@ -1,0 +1,291 @@
+//! Decides whether `quorumd recover` has replaced this cluster, so that its voters must stop.
+//!
+//! A recovered member alone proves nothing: it may be a copy, or a mistake beside a healthy
+//! cluster. So a voter first *testifies* to a recovery, if all of this is true:
+//!
+//! 1. It has dialed the member at its address in the membership, and that incarnation has reported
+//!    the recovery. Or it has dialed another voter, which has just heard so itself.
+//! 2. It has no link with that member, and has met none of its later starts. Either would show
+//!    that a copy was recovered.
+//! 3. It had no leader when `recover` ran (`outages.rs`).
+//!
+//! A voter stops when a quorum of the voters testifies, itself included. A leader needs a quorum,
+//! and any two quorums share a voter, so the cluster had no leader. The recovered member does not
+//! count. It need not, because the others serve only if they are a quorum without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorumd_base::{Boot, ClusterId, NodeId, Span};
+use quorumd_engine::raft::Membership;
+use quorumd_engine::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal, RecoveryReport};
+
+use super::encounters::REMEMBERED_FOR;
+use super::outages::{EventTime, Outages};
+use crate::node::process::clock::Reading;
+
+/// A report, and when its age was right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DatedReport {
+    pub(crate) report: RecoveryReport,
+    pub(crate) at: Reading,
+}
+
+impl DatedReport {
+    fn as_of(self, now: Reading) -> RecoveryReport {
+        let age = self.report.age.as_micros().saturating_add(now.since(self.at).as_micros());
+        RecoveryReport { age: Span::from_micros(age), ..self.report }
+    }
+}
+
+/// What this node says about recoveries, in probes and in the responses to them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OwnReports {
+    /// The recoveries of this data directory, by the cluster that each has left.
+    pub(crate) recoveries: BTreeMap<ClusterId, DatedReport>,
+    /// The recovery of another member, to which this voter testifies.
+    pub(crate) testimony: Option<DatedReport>,
+}
+
+impl OwnReports {
+    /// Adds the testimony to this node's claim.
+    pub(crate) fn testify(&self, own: Claim, now: Reading) -> Claim {
+        Claim { recovery: self.testimony.map(|it| it.as_of(now)), ..own }
+    }
+
+    /// Adds to the `response` to a probe what its sender may learn.
+    pub(crate) fn respond(
+        &self,
+        sender: &Claim,
+        own: Claim,
+        response: HelloAnswer,
+        now: Reading,
+    ) -> HelloAnswer {
+        let ClaimedState::Member { cluster, .. } = sender.state else { return response };
+        match (response, self.recoveries.get(&cluster)) {
+            (HelloAnswer::Accepted { claim }, _) => {
+                HelloAnswer::Accepted { claim: self.testify(claim, now) }
+            }
+            (HelloAnswer::Refused(HelloRefusal::ClusterIdentity), Some(recovery)) => {
+                HelloAnswer::Rival { claim: Claim { recovery: Some(recovery.as_of(now)), ..own } }
+            }
+            (response, _) => response,
+        }
+    }
+}
+
+/// What a voter knows without asking.
+#[derive(Clone, Debug)]
+pub(crate) struct Facts<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) membership: &'a Membership,
+    pub(crate) outages: &'a Outages,
+    /// The members with which it has a link.
+    pub(crate) linked: BTreeSet<NodeId>,
+    /// The latest start of each member that it has met in this cluster.
+    pub(crate) boots: BTreeMap<NodeId, Boot>,
+}
+
+/// What a voter must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Serve,
+    /// Serve, but tell the other voters, and ask them.
+    Testify(DatedReport),
+    /// Stop for good, and still testify, so that the other voters stop too.
+    Stop(DatedReport),
+}
+
+/// What the members have last reported, when this voter dialed their addresses in the membership.
+#[derive(Debug, Default)]
+pub(crate) struct Inquiry(BTreeMap<NodeId, DatedReport>);
+
+impl Inquiry {
+    /// Notes the response to a probe of `member`.
+    pub(crate) fn record(&mut self, member: NodeId, response: &HelloAnswer, now: Reading) {
+        let report = match response {
+            HelloAnswer::Accepted { claim } if claim.node == member => claim.recovery,
+            // A node of another cluster speaks only for itself.
+            HelloAnswer::Rival { claim } if claim.node == member => {
+                claim.recovery.filter(|report| report.member == member)
+            }
+            _ => None,
+        };
+        self.0.retain(|node, heard| *node != member && is_recent(heard, now));
+        self.0.extend(report.map(|report| (member, DatedReport { report, at: now })));
+    }
+
+    pub(crate) fn verdict(&self, facts: &Facts<'_>, now: Reading) -> Verdict {
+        let recent = || self.0.iter().filter(|(_, heard)| is_recent(heard, now));
+
+        // If several members were recovered, all voters must choose the same one.
+        let credible = recent().filter(|(_, it)| it.report.is_first_hand && facts.confirm(it, now));
+        let chosen =
+            credible.min_by_key(|(from, it)| (it.report.member, **from != it.report.member));
+        let Some((&source, &DatedReport { report, at })) = chosen else { return Verdict::Serve };
+
+        // Hearsay is not passed on, or two voters would repeat it to each other for ever.
+        let is_first_hand = source == report.member;
+        let testimony = DatedReport { report: RecoveryReport { is_first_hand, ..report }, at };
+
+        let is_same =
+            |other: RecoveryReport| (other.member, other.at) == (report.member, report.at);
+        let testifies = |voter: NodeId| {
+            let has_said_so = recent().any(|(from, it)| *from == voter && is_same(it.report));
+            voter == facts.node || (has_said_so && voter != report.member)
+        };
+        if facts.membership.is_quorum(testifies) {
+            Verdict::Stop(testimony)
+        } else {
+            Verdict::Testify(testimony)
+        }
+    }
+}
+
+fn is_recent(heard: &DatedReport, now: Reading) -> bool {
+    now.since(heard.at).as_duration() < REMEMBERED_FOR
+}
+
+impl Facts<'_> {
+    /// Returns true if a member of this cluster was recovered while this voter had no leader.
+    fn confirm(&self, heard: &DatedReport, now: Reading) -> bool {
+        let RecoveryReport { member, boot, last_term, at, age, .. } = heard.as_of(now);
+        let has_gone_on = self.linked.contains(&member)
+            || self.boots.get(&member).is_some_and(|met| *met >= boot);
+
+        self.membership.is_voter(self.node)
+            && self.membership.contains(member)
+            && !has_gone_on
+            && self.outages.contain(EventTime { wall: at, age, after_term: last_term }, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_base::Term;
+    use quorumd_engine::wire::FORMAT;
+
+    use super::super::outages::tests::{at, led_until};
+    use super::*;
+    use crate::fixtures::{member_state, voters};
+
+    const RECOVERY: u64 = 200;
+    const NOW: u64 = 300;
+    const OTHER_CLUSTER: HelloAnswer = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
+
+    fn claim(node: u64) -> Claim {
+        Claim::new(NodeId(node), Boot(1), FORMAT, member_state())
+    }
+
+    /// Returns how node 1 responds to a probe, after it has left `cluster`.
+    fn recovered_from(cluster: u64) -> HelloAnswer {
+        let report = RecoveryReport {
+            member: NodeId(1),
+            boot: Boot(2),
+            last_term: Term(1),
+            at: at(RECOVERY).wall(),
+            age: Span::ZERO,
+            is_first_hand: true,
+        };
+        let recoveries = [(ClusterId(cluster), DatedReport { report, at: at(RECOVERY) })].into();
+        let reports = OwnReports { recoveries, testimony: None };
+        reports.respond(&claim(2), claim(1), OTHER_CLUSTER, at(NOW))
+    }
+
+    struct Voter {
+        node: u64,
+        membership: Membership,
+        outages: Outages,
+        inquiry: Inquiry,
+    }
+
+    impl Voter {
+        /// Returns one of `count` voters, whose leader was lost in a second.
+        fn new(node: u64, count: u64, lost_at: u64) -> Self {
+            let mut outages = led_until(lost_at);
+            outages.observe(None, at(NOW));
+            Self { node, membership: voters(count), outages, inquiry: Inquiry::default() }
+        }
+
+        fn informed(node: u64, count: u64, lost_at: u64) -> Self {
+            let mut voter = Self::new(node, count, lost_at);
+            voter.inquiry.record(NodeId(1), &recovered_from(1), at(NOW));
+            voter
+        }
+
+        fn facts(&self) -> Facts<'_> {
+            let Self { node, membership, outages, .. } = self;
+            let boots = [(NodeId(1), Boot(1))].into();
+            Facts { node: NodeId(*node), membership, outages, linked: BTreeSet::new(), boots }
+        }
+
+        fn verdict(&self) -> Verdict {
+            self.inquiry.verdict(&self.facts(), at(NOW))
+        }
+
+        fn ask(&mut self, other: &Self) {
+            let testimony = match other.verdict() {
+                Verdict::Serve => None,
+                Verdict::Testify(testimony) | Verdict::Stop(testimony) => Some(testimony),
+            };
+            let reports = OwnReports { testimony, ..OwnReports::default() };
+            let accepted = HelloAnswer::Accepted { claim: claim(other.node) };
+            let response = reports.respond(&claim(self.node), claim(other.node), accepted, at(NOW));
+            self.inquiry.record(NodeId(other.node), &response, at(NOW));
+        }
+
+        fn stops(&self) -> bool {
+            matches!(self.verdict(), Verdict::Stop(_))
+        }
+    }
+
+    #[test]
+    fn a_voter_stops_only_with_a_quorum_that_had_no_leader() {
+        let mut voter = Voter::informed(2, 5, 100);
+        voter.ask(&Voter::informed(3, 5, 100));
+        assert!(!voter.stops(), "the recovered member does not count");
+        voter.ask(&Voter::informed(4, 5, RECOVERY));
+        assert!(!voter.stops(), "node 4 had a leader");
+        voter.ask(&Voter::informed(5, 5, 150));
+        assert!(voter.stops());
+    }
+
+    #[test]
+    fn copies_that_had_no_leader_do_not_stop_a_voter_that_had_one() {
+        let mut voter = Voter::informed(2, 5, RECOVERY);
+        (3..=5).for_each(|copy| voter.ask(&Voter::informed(copy, 5, 100)));
+        assert_eq!(voter.verdict(), Verdict::Serve);
+    }
+
+    #[test]
+    fn one_voter_that_reaches_the_member_is_enough_but_hearsay_ends_with_it() {
+        let (mut near, mut far) = (Voter::informed(2, 3, 100), Voter::new(3, 3, 100));
+        far.ask(&near);
+        near.ask(&far);
+        assert!(near.stops() && far.stops());
+
+        near.inquiry.record(NodeId(1), &OTHER_CLUSTER, at(NOW));
+        assert_eq!(near.verdict(), Verdict::Serve);
+        assert_eq!(far.inquiry.verdict(&far.facts(), at(NOW + 15)), Verdict::Serve);
+    }
+
+    #[test]
+    fn a_recovered_copy_counts_for_nothing_if_the_member_has_gone_on() {
+        let voter = Voter::informed(2, 3, 100);
+        assert!(matches!(voter.verdict(), Verdict::Testify(_)));
+
+        let linked = Facts { linked: [NodeId(1)].into(), ..voter.facts() };
+        let restarted = Facts { boots: [(NodeId(1), Boot(2))].into(), ..voter.facts() };
+        for facts in [linked, restarted] {
+            assert_eq!(voter.inquiry.verdict(&facts, at(NOW)), Verdict::Serve);
+        }
+    }
+
+    #[test]
+    fn only_the_dialed_incarnation_reports_and_only_to_the_cluster_that_it_has_left() {
+        assert_eq!(recovered_from(7), OTHER_CLUSTER);
+
+        let mut voter = Voter::new(2, 3, 100);
+        voter.inquiry.record(NodeId(3), &recovered_from(1), at(NOW));
+        assert_eq!(voter.verdict(), Verdict::Serve);
+    }
+}
