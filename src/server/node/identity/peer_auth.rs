@@ -15,10 +15,9 @@ use super::bootstrap::Past;
 use super::consent::Consent;
 use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
-use super::encounters::Encounters;
-use super::rivals::Age;
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
+use crate::node::split_brain::encounters::Encounters;
 use crate::peer::{LinkChange, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
@@ -39,6 +38,8 @@ pub(crate) struct NodePeerAuth {
     encounters: Mutex<Encounters>,
     /// Holds a permit if a node of another cluster has sent an overlap.
     pub(crate) overlap_reported: Notify,
+    /// Holds a permit if a further member may know of a recovery.
+    pub(crate) suspect_found: Notify,
     /// True once this process and a member of its cluster have accepted each other.
     was_accepted: AtomicBool,
     /// The last rejection by each peer that has not accepted this node since. Contains only reasons
@@ -102,6 +103,7 @@ impl NodePeerAuth {
             consent: Mutex::default(),
             encounters: Mutex::default(),
             overlap_reported: Notify::new(),
+            suspect_found: Notify::new(),
             was_accepted: AtomicBool::new(false),
             refusals: Mutex::default(),
             continuity: Mutex::default(),
@@ -144,30 +146,42 @@ impl NodePeerAuth {
         lock(&self.known_peers()).set_serves(serves);
     }
 
+    pub(crate) fn boots_of_peers(&self) -> BTreeMap<NodeId, Boot> {
+        lock(&self.known_peers()).boots()
+    }
+
+    /// Makes `node/old_voter.rs` ask the member `name` about a recovery.
+    fn suspect(&self, name: &str) {
+        if self.encounters().suspects.add(name, Instant::now()) {
+            self.suspect_found.notify_one();
+        }
+    }
+
+    /// Completes the `response` to a probe.
+    fn respond_to_probe(&self, hello: &Hello, response: HelloAnswer, own: Claim) -> HelloAnswer {
+        // A probe gets no link, so the age of its sender's data does not matter.
+        let response = match response {
+            HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
+                HelloAnswer::Accepted { claim: own.clone() }
+            }
+            response => response,
+        };
+
+        // The sender may be a copy, so its testimony counts only if its address confirms it.
+        if hello.claim.recovery.is_some() {
+            self.suspect(&hello.name);
+        }
+        self.encounters().reports.respond(&hello.claim, own, response, Clock.reading())
+    }
+
     /// Notes the hello of a node of another cluster, and returns the refusal.
     fn respond_to_stranger(&self, hello: &Hello, known_peers: &KnownPeers) -> HelloAnswer {
-        let Hello { name, claim, .. } = hello;
-        let own = known_peers.claim();
-        let refusal = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
-
-        let mut encounters = self.encounters();
-        encounters.stranger.set(name.clone());
-        if hello.to_node == Some(own.node) {
-            encounters.rivals.record(name, claim, Age::Established, Instant::now());
+        let (own, voters) = (known_peers.claim(), known_peers.voters());
+        let response = self.encounters().meet_stranger(hello, own, &voters, Instant::now());
+        if hello.overlap.is_some() {
+            self.overlap_reported.notify_one();
         }
-        let Some(overlap) = &hello.overlap else { return refusal };
-        encounters.overlap.set(overlap.clone());
-        self.overlap_reported.notify_one();
-        if !overlap.covers(&known_peers.voters()) {
-            return refusal;
-        }
-
-        let age = match claim.position {
-            Some(position) if position.epoch != overlap.first_epoch => Age::Established,
-            _ => Age::MayBeNew,
-        };
-        encounters.rivals.record(name, claim, age, Instant::now());
-        HelloAnswer::Rival { claim: own }
+        response
     }
 
     /// Notes that this node refuses a peer whose data is older than before.
@@ -268,7 +282,7 @@ impl NodePeerAuth {
         let reports = match refusal {
             HelloRefusal::RolledBack if may_have_met_copy => {
                 lock(&self.continuity).refused(by, Instant::now());
-                self.encounters().misled.set(by.to_owned());
+                self.encounters().misled.set(by.to_owned(), Instant::now());
                 return self.end_if_rolled_back(known_peers);
             }
             HelloRefusal::Removed => PeerReport::Removed(true),
@@ -324,13 +338,7 @@ impl PeerAuth for NodePeerAuth {
         known_peers.set_time(Clock.now().wall);
         let response = known_peers.answer_hello(hello);
         if is_probe(hello) {
-            // A probe gets no link, so the age of its sender's data does not matter.
-            return match response {
-                HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
-                    HelloAnswer::Accepted { claim: known_peers.claim() }
-                }
-                response => response,
-            };
+            return self.respond_to_probe(hello, response, known_peers.claim());
         }
         if known_peers.cluster().is_none() {
             if hello.claim.has_request {
@@ -341,7 +349,7 @@ impl PeerAuth for NodePeerAuth {
         match &response {
             HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
                 if self.past.has_voter_list() {
-                    self.encounters().expecting_successor.set(hello.name.clone());
+                    self.encounters().expecting_successor.set(hello.name.clone(), Instant::now());
                 }
             }
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
@@ -390,7 +398,8 @@ impl PeerAuth for NodePeerAuth {
                     self.self_probe.due.notify_one();
                 }
                 if *refusal == HelloRefusal::ClusterIdentity {
-                    self.encounters().stranger.set(peer_name.to_owned());
+                    self.encounters().stranger.set(peer_name.to_owned(), Instant::now());
+                    self.suspect(peer_name);
                 }
                 self.notice_refusal(peer_name, *refusal, &known_peers);
             }
