@@ -29,9 +29,7 @@ use super::process::options::Options;
 use super::threads::consensus_thread::ConsensusThread;
 use super::threads::diverged_file::refuse_diverged;
 use super::threads::{Stores, addresses, spawn};
-use super::{
-    Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files, rival_revision,
-};
+use super::{Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files};
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
 
