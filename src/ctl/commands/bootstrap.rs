@@ -20,8 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 Run this once, on any one voter, after you have started the daemons. If the cluster had data, \
 mount the volumes instead, or run `quorumctl backup restore FILE`.
 
-Exit status: 0 when the new cluster serves; 4 if a cluster exists; 5 if not all voters were up and \
-empty in time; 6 if the cluster may have been created, but does not serve yet.
+Exit status: 0 when the new cluster serves; 4 if a cluster exists or a restore is waiting; 5 if \
+not all voters were up and empty in time; 6 if the cluster may have been created, but does not \
+serve yet.
 
 Examples:
   quorumctl bootstrap

@@ -4,8 +4,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use crate::support::harness::{Cluster, Node, Options, quorumd, wait_until};
+use quorumd::engine::wire::FORMAT_MIN;
+
+use crate::support::harness::{Cluster, Node, Options, quorumd, report_skipped, wait_until};
+use crate::support::http::post;
 
 /// The exit code if the data directory is in use or belongs to another node.
 const DATA_DIRECTORY: Option<i32> = Some(3);
@@ -128,6 +132,31 @@ fn former_members_with_the_same_list_begin_again_on_any_voter() {
 
     crate::support::harness::expect_ctl(&cluster.nodes[1].admin_socket(), 0, "bootstrap");
     cluster.nodes.iter_mut().for_each(Node::until_ready);
+}
+
+/// n1 and n3 were rebuilt, so only n2 keeps the released n1 from bootstrapping an empty cluster.
+#[test]
+fn a_restore_among_two_versions_starts_no_empty_cluster() {
+    let Some(released) = std::env::var_os("QUORUMD_RELEASED") else {
+        return report_skipped("QUORUMD_RELEASED is not set");
+    };
+    let mut cluster = Cluster::start();
+    for node in &mut cluster.nodes {
+        node.kill();
+        fs::remove_dir_all(&node.data).unwrap();
+    }
+    for node in [&cluster.nodes[0], &cluster.nodes[2]] {
+        fs::remove_file(node.home.join(format!("{}.member", node.name))).unwrap();
+    }
+    cluster.nodes[0].format = FORMAT_MIN;
+    cluster.nodes[0].run_as(Command::new(Path::new(&released).join("quorumd")));
+    (1..3).for_each(|node| cluster.run(node));
+    crate::setup::join::hosts::until_problem(&cluster.nodes[0], "starting", "waiting for n2");
+    cluster.nodes[1].until_waiting();
+
+    let late = post(&cluster.nodes[1].admin_socket(), "/v1/bootstrap?restore=true&timeout=6s", "");
+    assert!(late.expect(503).text().contains("older version"));
+    assert_eq!(cluster.nodes[0].status().unwrap()["state"], "starting");
 }
 
 #[test]

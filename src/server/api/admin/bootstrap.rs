@@ -53,7 +53,11 @@ fn respond(wanted: Beginning, outcome: BootstrapOutcome) -> ApiResult {
         BootstrapOutcome::Exists(Beginning::Backup) if wanted == Beginning::Backup => {
             Ok(accepted())
         }
-        BootstrapOutcome::Exists(_) => Err(ApiError::conflict(
+        BootstrapOutcome::Exists(Beginning::Backup) => Err(ApiError::conflict(
+            "nothing was changed, because this node already belongs to a cluster that a restore is \
+             starting from a backup: see `quorumctl status`",
+        )),
+        BootstrapOutcome::Exists(Beginning::Empty) => Err(ApiError::conflict(
             "nothing was changed, because this node already belongs to a cluster: see `quorumctl \
              status`",
         )),

@@ -6,11 +6,14 @@
 //!
 //! - A node that has a cluster consents no more.
 //! - A node that consents to an operator's request on another node gives up its own round.
-//! - While a node has a request, it consents only to requests on nodes with smaller names. So one
-//!   of several requests wins, and `bootstrap: auto` cannot overtake a restore.
+//! - While a node has a request, it consents only to requests that rank higher: a restore before an
+//!   empty cluster, and then the smaller name. So one of several requests wins, and neither
+//!   `quorumctl bootstrap` nor `bootstrap: auto` can overtake a restore.
 //!
 //! None of this is stored. A node that restarts has no round, and has a cluster only if it has made
 //! that durable.
+
+use quorumd_engine::replica::Beginning;
 
 /// What asks for a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,18 +34,28 @@ pub(super) struct Round {
 /// The state of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Consent {
-    /// The hash of the listed members. The claim of a former member has another one.
+    /// The hash of the listed members.
     pub(crate) members_digest: u64,
     has_cluster: bool,
-    has_request: bool,
+    request: Option<Beginning>,
     /// Counts the events that end a round.
     interruptions: u64,
 }
 
 impl Consent {
-    pub(super) fn set_request(&mut self, has_request: bool) {
-        self.has_request = has_request;
+    /// Returns the hash in the hello of a request. It differs from that of a first boot, so that
+    /// 0.7.0, which knows no requests, does not count the sender towards an empty cluster.
+    pub(super) fn request_digest(&self) -> u64 {
+        !self.members_digest
+    }
+
+    pub(super) fn set_request(&mut self, request: Option<Beginning>) {
+        self.request = request;
         self.interruptions += 1;
+    }
+
+    pub(super) fn has_restore(&self) -> bool {
+        self.request == Some(Beginning::Backup)
     }
 
     /// Notes that this node has adopted the identity of a cluster.
@@ -52,12 +65,15 @@ impl Consent {
 
     /// Returns true if this node consents to a bootstrap that no operator has requested.
     pub(super) fn allows_setting(&self) -> bool {
-        !self.has_cluster && !self.has_request
+        !self.has_cluster && self.request.is_none()
     }
 
     /// Returns true if the node `own` consents to the request on `other`.
-    pub(super) fn give(&mut self, own: &str, other: &str) -> bool {
-        let consents = !self.has_cluster && (!self.has_request || other < own);
+    pub(super) fn give(&mut self, own: &str, other: &str, wanted: Beginning) -> bool {
+        let ranks_higher = |request: Beginning| {
+            if request == wanted { other < own } else { wanted == Beginning::Backup }
+        };
+        let consents = !self.has_cluster && self.request.is_none_or(ranks_higher);
         self.interruptions += u64::from(consents);
         consents
     }
@@ -71,7 +87,7 @@ impl Consent {
     pub(super) fn decide(&mut self, round: Round, confirm: impl FnOnce() -> bool) -> bool {
         let is_valid = !self.has_cluster
             && round.interruptions == self.interruptions
-            && self.has_request == (round.cause == Cause::Request);
+            && self.request.is_some() == (round.cause == Cause::Request);
         let creates = is_valid && confirm();
         self.has_cluster |= creates;
         creates
@@ -82,7 +98,7 @@ impl Consent {
 mod tests {
     use quorumd_base::Rng;
 
-    use super::{Cause, Consent, Round};
+    use super::{Beginning, Cause, Consent, Round};
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -97,7 +113,7 @@ mod tests {
     fn step(voters: &mut [Voter; 3], own: usize) {
         let Some((round, mut others)) = voters[own].round.take() else {
             let consent = &voters[own].consent;
-            let cause = if consent.has_request { Cause::Request } else { Cause::Setting };
+            let cause = if consent.request.is_some() { Cause::Request } else { Cause::Setting };
             let others = Vec::from_iter((0..3).filter(|other| *other != own));
             let round = (consent.begin(cause), others);
             voters[own].round = (own == 0 || cause == Cause::Request).then_some(round);
@@ -109,7 +125,10 @@ mod tests {
         };
         let consents = match round.cause {
             Cause::Setting => voters[other].consent.allows_setting(),
-            Cause::Request => voters[other].consent.give(NAMES[other], NAMES[own]),
+            Cause::Request => {
+                let wanted = voters[own].consent.request.unwrap_or(Beginning::Empty);
+                voters[other].consent.give(NAMES[other], NAMES[own], wanted)
+            }
         };
         voters[own].round = consents.then_some((round, others));
     }
@@ -122,7 +141,8 @@ mod tests {
             for _ in 0..40 {
                 let own = rng.below(3) as usize;
                 if rng.chance(1, 5) {
-                    voters[own].consent.set_request(rng.chance(2, 3));
+                    let requests = [None, Some(Beginning::Empty), Some(Beginning::Backup)];
+                    voters[own].consent.set_request(requests[rng.below(3) as usize]);
                 } else {
                     step(&mut voters, own);
                 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
 use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
-use quorumd_engine::replica::{KnownPeers, View};
+use quorumd_engine::replica::{Beginning, KnownPeers, View};
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
@@ -211,9 +211,14 @@ impl NodePeerAuth {
     fn respond_to_request(&self, hello: &Hello, own: Claim) -> HelloAnswer {
         let is_quiet = self.signs().is_quiet();
         let mut consent = self.consent();
-        if hello.claim.state != (ClaimedState::Blank { members_digest: consent.members_digest }) {
+        let wanted = if hello.claim.awaits_restore { Beginning::Backup } else { Beginning::Empty };
+        let same_list = ClaimedState::Blank { members_digest: consent.request_digest() };
+        if wanted == Beginning::Empty && consent.has_restore() {
+            // This claim is an objection, which ends the other request.
+            HelloAnswer::Blank { claim: Claim { has_request: true, awaits_restore: true, ..own } }
+        } else if hello.claim.state != same_list {
             HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)
-        } else if is_quiet && consent.give(&hello.to_name, &hello.name) {
+        } else if is_quiet && consent.give(&hello.to_name, &hello.name, wanted) {
             HelloAnswer::Blank { claim: own }
         } else {
             HelloAnswer::Refused(HelloRefusal::NotReady)

@@ -1,7 +1,8 @@
 //! An operator's request for a new cluster, and its outcomes. `requested.rs` executes it.
 //!
 //! A request exists only in memory, and only while its caller waits. It either gets the outcome
-//! `Created`, or creates nothing at any time.
+//! `Created`, or creates nothing at any time. While a restore waits, requests for an empty cluster
+//! are refused.
 
 use std::fmt;
 use std::os::fd::OwnedFd;
@@ -39,6 +40,8 @@ pub enum BootstrapRefusal {
     NewHost(String),
     /// The node is a learner, or has joined with a token.
     NoVoter,
+    /// A restore waits on the voter with this name, or else on this node.
+    Restoring(Option<String>),
     /// The host at this IP address has another CA, and dials the node as its peer.
     Stranger(std::net::IpAddr),
 }
@@ -66,6 +69,12 @@ impl fmt::Display for BootstrapRefusal {
                 f,
                 "this node's configuration does not list it as a voter: run the command on one of \
                  `voters`, or on the host that ran `quorumd init`"
+            ),
+            Self::Restoring(voter) => write!(
+                f,
+                "a restore is waiting to start the cluster from a backup on {}: let it finish, or \
+                 stop it if you want an empty cluster",
+                voter.as_deref().unwrap_or("this node")
             ),
             Self::Stranger(ip) => write!(
                 f,
@@ -107,6 +116,22 @@ impl Request {
     }
 }
 
+/// Counts a restore until it is dropped.
+struct WaitingRestore<'a>(&'a watch::Sender<usize>);
+
+impl<'a> WaitingRestore<'a> {
+    fn new(restores: &'a watch::Sender<usize>) -> Self {
+        restores.send_modify(|count| *count += 1);
+        Self(restores)
+    }
+}
+
+impl Drop for WaitingRestore<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
 /// The requests of one node, which executes one at a time. All clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Requests {
@@ -114,12 +139,15 @@ pub(crate) struct Requests {
     receiver: Arc<Mutex<mpsc::Receiver<Request>>>,
     /// Set when no further request will be executed: the outcome of all that remain.
     end: watch::Sender<Option<BootstrapOutcome>>,
+    /// The number of restores that wait, including those in the queue.
+    restores: watch::Sender<usize>,
 }
 
 impl Requests {
     pub(super) fn new() -> Self {
         let (sender, receiver) = mpsc::channel(1);
-        Self { sender, receiver: Arc::new(Mutex::new(receiver)), end: watch::Sender::new(None) }
+        let receiver = Arc::new(Mutex::new(receiver));
+        Self { sender, receiver, end: watch::Sender::new(None), restores: watch::Sender::new(0) }
     }
 
     /// Requests a cluster for the caller on `connection`. Dropping the future withdraws the
@@ -136,6 +164,11 @@ impl Requests {
             watch::channel("this node is still loading, or busy with another request".to_owned());
         let request = Request { beginning, missing, deadline, connection, reply: Some(reply) };
 
+        let _restore =
+            (beginning == Beginning::Backup).then(|| WaitingRestore::new(&self.restores));
+        let mut restores = self.restores.subscribe();
+        let restore_waits = async { restores.wait_for(|count| *count > 0).await.is_ok() };
+
         let executed = async {
             self.sender.send(request).await.ok()?;
             (&mut outcome).await.ok()
@@ -145,6 +178,9 @@ impl Requests {
         let otherwise = tokio::select! {
             Some(outcome) = executed => return outcome,
             Some(outcome) = ended => outcome,
+            true = restore_waits, if beginning == Beginning::Empty => {
+                BootstrapOutcome::Refused(BootstrapRefusal::Restoring(None))
+            }
             () = sleep_until(deadline) => BootstrapOutcome::TimedOut(last_missing.borrow().clone()),
         };
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use quorumd_base::{Feature, Rng, log};
-use quorumd_engine::replica::{Bootstrap, BootstrapStep};
+use quorumd_engine::replica::{Beginning, Bootstrap, BootstrapStep};
 use quorumd_engine::wire::{Claim, ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
 use super::bootstrap::{BlankNode, PAUSES, Past};
@@ -30,6 +30,8 @@ enum Verdict {
     Agreed(Vec<(String, Claim)>),
     /// This member has the data of a cluster.
     HasData(String),
+    /// A restore waits on this node, which therefore objects to an empty cluster.
+    Restoring(String),
     /// Contains what is missing.
     Wait(String),
 }
@@ -45,7 +47,7 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
             executed = execute(node, links, &mut request, &mut rng) => Some(executed),
             () = abandoned => None,
         };
-        node.peer_auth.consent().set_request(false);
+        node.peer_auth.consent().set_request(None);
 
         match executed {
             Some(Ok(genesis)) => return genesis,
@@ -69,13 +71,14 @@ async fn execute(
     rng: &mut Rng,
 ) -> Result<Genesis, BootstrapRefusal> {
     check_host(node).await?;
-    node.peer_auth.consent().set_request(true);
+    node.peer_auth.consent().set_request(Some(request.beginning));
     request.missing.send_replace("not all other voters have responded".to_owned());
 
     let listed = BTreeSet::from_iter(node.seeds.keys().filter(|it| **it != node.name).cloned());
-    let members_digest = Bootstrap::members_digest(&node.seeds);
+    let members_digest = node.peer_auth.consent().request_digest();
     let state = ClaimedState::Blank { members_digest };
-    let own = Claim { state, has_request: true, ..node.peer_auth.claim() };
+    let awaits_restore = request.beginning == Beginning::Backup;
+    let own = Claim { state, has_request: true, awaits_restore, ..node.peer_auth.claim() };
     let since = Instant::now();
     let mut pauses = PAUSES;
     loop {
@@ -95,6 +98,7 @@ async fn execute(
                 return Err(BootstrapRefusal::HasData(name));
             }
             (_, Some(Obstacle::Stranger(ip))) => return Err(BootstrapRefusal::Stranger(ip)),
+            (Verdict::Restoring(name), _) => return Err(BootstrapRefusal::Restoring(Some(name))),
             (Verdict::Wait(missing), _) => missing,
             (Verdict::Agreed(_), _) if !node.peer_auth.signs().is_quiet() => {
                 "this node is still listening for members of an earlier cluster".to_owned()
@@ -148,6 +152,9 @@ fn judge(listed: &BTreeSet<String>, responses: &[Response]) -> Verdict {
             Ok(HelloAnswer::Refused(Format | Incarnation | Removed | Unknown)) => {
                 return Verdict::HasData(name.clone());
             }
+            Ok(HelloAnswer::Blank { claim }) if claim.has_request => {
+                return Verdict::Restoring(name.clone());
+            }
             Ok(HelloAnswer::Refused(NotReady)) => {
                 "it is starting, has heard of another cluster, or runs an older version: see \
                  `quorumctl status` there"
@@ -160,7 +167,8 @@ fn judge(listed: &BTreeSet<String>, responses: &[Response]) -> Verdict {
             }
             Ok(HelloAnswer::Blank { .. }) => "it runs an older version".to_owned(),
             Ok(HelloAnswer::Refused(ListedMembersDiffer)) => {
-                "its list of voters differs from this node's".to_owned()
+                "its list of voters differs from this node's, or it runs an older version"
+                    .to_owned()
             }
             Ok(HelloAnswer::Refused(refusal)) => refusal.to_string(),
             Ok(_) => "it belongs to a cluster".to_owned(),

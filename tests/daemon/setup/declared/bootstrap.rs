@@ -219,3 +219,32 @@ fn bootstrap_auto_does_not_overtake_a_restore() {
     fleet.run(0);
     until_problem(&fleet.voters[0], "awaits_restore", "waits for its backup");
 }
+
+/// The empty request comes first, and is on the voter with the smallest name.
+#[test]
+#[ignore = "slow"]
+fn a_waiting_restore_wins_over_an_empty_bootstrap() {
+    for (restoring, place) in [(1, "on q2"), (0, "on this node")] {
+        let mut fleet = Fleet::prepare(3);
+        fleet.run_by_default(0..2);
+        let socket = &fleet.voters[0].socket;
+        let refused = || {
+            let said = expect_ctl(socket, 4, "bootstrap --timeout 20s");
+            assert!(said.contains("a restore is waiting") && said.contains(place), "{said}");
+        };
+
+        let _caller = std::thread::scope(|scope| {
+            scope.spawn(refused);
+            until_log(&fleet.voters[0], REQUESTED);
+            let request = http::request("POST /v1/bootstrap?restore=true&timeout=1m", &[], b"");
+            http::send(&fleet.voters[restoring].socket, &request).unwrap()
+        });
+        // So is one that comes later.
+        refused();
+
+        fleet.run_by_default([2]);
+        until_problem(&fleet.voters[0], "awaits_restore", "waits for its backup");
+        let late = expect_ctl(&fleet.voters[0].socket, 4, "bootstrap");
+        assert!(late.contains("a restore is starting"), "{late}");
+    }
+}
