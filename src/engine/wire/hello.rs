@@ -155,6 +155,10 @@ pub struct RecoveryReport {
     pub age: Span,
     /// True if the sender is that member, or has heard this from it.
     pub is_first_hand: bool,
+    /// When that member's daemon first started after `recover`, on its clock.
+    pub started_at: WallMillis,
+    /// How long ago that start was.
+    pub start_age: Span,
 }
 
 /// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
@@ -357,9 +361,18 @@ message! {
         8 has_voter_list,
         9 awaits_restore,
         10 serves,
-        11 recovery,
+        12 recovery,
     }
-    RecoveryReport { 1 member, 2 boot, 3 last_term, 4 at, 5 age, 6 is_first_hand }
+    RecoveryReport {
+        1 member,
+        2 boot,
+        3 last_term,
+        4 at,
+        5 age,
+        6 is_first_hand,
+        7 started_at,
+        8 start_age,
+    }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }
 }

@@ -373,6 +373,8 @@ fn recoveries(line: &mut impl FnMut(&str, &[u8])) {
         at: quorumd_base::WallMillis(5),
         age: Span::from_secs(6),
         is_first_hand: true,
+        started_at: quorumd_base::WallMillis(7),
+        start_age: Span::from_secs(2),
     });
     line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { claim }));
 }

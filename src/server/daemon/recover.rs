@@ -28,7 +28,7 @@ use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use super::run::lock_data_dir;
 use crate::config::Config;
 use crate::node::split_brain::outages::EVIDENT_AFTER;
-use crate::node::{Clock, record_recovery, refuse_diverged};
+use crate::node::{Clock, record_recovery, refuse_diverged, resume_outages};
 
 /// The command line options of `quorumd recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -96,6 +96,7 @@ fn force_new_cluster(path: &Path, is_confirmed: bool) -> Result<(), Failure> {
 
     let path = config.data_dir.join("raft.log");
     let (mut store, mut log) = RaftStore::open_path(&path, fresh).map_err(storage)?;
+    resume_outages(&config.data_dir, log.boot);
     check_identity(&config, &log)?;
     let log_owner = fs::metadata(&path).context("cannot read the owner of raft.log")?;
 

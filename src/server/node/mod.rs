@@ -58,6 +58,7 @@ pub use identity::bootstrap::Past;
 pub use identity::empty_voter::Obstacle;
 pub use identity::starting::{NO_MAJORITY, StartPhase, StartStatus, Starting};
 pub(crate) use ip_file::saved_ips;
+pub(crate) use outage_file::resume_outages;
 pub use process::clock::Clock;
 pub use process::error::{Ended, StartError};
 pub use process::heap::Allocator;

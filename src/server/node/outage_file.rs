@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use quorumd_base::log;
+use quorumd_base::{Boot, log};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -41,19 +41,33 @@ fn write(data_dir: &Path, outages: Outages, synced: Option<Outages>) -> io::Resu
     Ok(outages)
 }
 
+/// Continues the record in `boot`. Must be called as soon as `raft.log` is open, which counts a
+/// boot even if the process gets no further. The next boot trusts only a record of this one.
+pub(crate) fn resume_outages(data_dir: &Path, boot: Boot) {
+    let Some(earlier) = read(data_dir) else { return };
+    if let Err(error) = write_or_remove(data_dir, earlier.resume(boot, Clock.reading()), None) {
+        log::warn!(%error, "cannot write the file `{NAME}` in the data directory");
+    }
+}
+
+/// An outdated file would pass off the time since its last note as an outage.
+fn write_or_remove(
+    data_dir: &Path,
+    outages: Outages,
+    synced: Option<Outages>,
+) -> io::Result<Outages> {
+    write(data_dir, outages, synced).inspect_err(|_| {
+        let _ = fs::remove_file(data_dir.join(NAME));
+    })
+}
+
 /// Writes each version of the record, or the latest one if the disk is slow.
 async fn save(data_dir: PathBuf, mut record: watch::Receiver<Outages>) {
     let (mut synced, mut has_warned) = (None, false);
     while record.changed().await.is_ok() {
         let (data_dir, outages) = (data_dir.clone(), record.borrow_and_update().clone());
         let before = synced.take();
-        let write_or_remove = move || {
-            // An outdated file would pass off the time since then as an outage.
-            write(&data_dir, outages, before).inspect_err(|_| {
-                let _ = fs::remove_file(data_dir.join(NAME));
-            })
-        };
-        match spawn_blocking(write_or_remove).await {
+        match spawn_blocking(move || write_or_remove(&data_dir, outages, before)).await {
             Ok(Ok(on_disk)) => (synced, has_warned) = (Some(on_disk), false),
             Ok(Err(error)) if !has_warned => {
                 log::warn!(%error, "cannot write the file `{NAME}` in the data directory");
@@ -70,12 +84,9 @@ impl Node {
     pub(super) fn record_outages(&self) -> watch::Receiver<Outages> {
         let status = self.status();
         let (data_dir, boot) = (PathBuf::from(&status.storage.data_dir), status.replica.boot);
-        let resumed = read(&data_dir).map(|earlier| earlier.resume(boot, Clock.reading()));
-        let has_file = resumed.is_some();
+        let resumed = read(&data_dir).filter(|outages| outages.belong_to(boot));
 
         let (sender, record) = watch::channel(resumed.unwrap_or_else(|| Outages::new(boot)));
-        // The next start trusts the file only if this one has written it.
-        sender.send_if_modified(|_| has_file);
         tokio::spawn(save(data_dir, record.clone()));
         tokio::spawn(self.clone().note_leaders(sender));
         record
@@ -108,10 +119,27 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::{Boot, Term};
+    use quorumd_base::Term;
 
     use super::*;
     use crate::node::process::clock::Reading;
+    use crate::node::split_brain::outages::tests::{at, led_until};
+
+    #[test]
+    fn the_record_outlasts_incomplete_starts_but_no_start_that_ignores_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut outages = led_until(100);
+        outages.observe(None, at(200));
+        write(directory.path(), outages.clone(), None).unwrap();
+
+        for boot in [Boot(2), Boot(3)] {
+            resume_outages(directory.path(), boot);
+            outages = outages.resume(boot, at(200));
+            assert_eq!(read(directory.path()).as_ref(), Some(&outages));
+        }
+        resume_outages(directory.path(), Boot(5));
+        assert_eq!(read(directory.path()), Some(Outages::new(Boot(5))));
+    }
 
     #[test]
     fn a_damaged_file_is_repaired_and_the_longest_record_needs_no_more_space() {

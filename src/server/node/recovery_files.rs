@@ -1,7 +1,7 @@
 //! The files in which both sides remember a `quorumd recover` (`split_brain/replaced.rs`).
 //!
-//! - `recoveries`, on the recovered member, says when it has left which cluster. Without the file,
-//!   the old voters are not told.
+//! - `recoveries`, on the recovered member, says when it has left which cluster, and when its
+//!   daemon first started after that. Without the file, the old voters are not told.
 //! - `replaced`, on an old voter, keeps it stopped. An operator deletes the file to undo that.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorumd_base::{Boot, ClusterId, NodeId, Span, Term};
+use quorumd_base::{Boot, ClusterId, NodeId, Span, Term, log};
 use quorumd_engine::replica::LastMember;
 use quorumd_engine::wire::RecoveryReport;
 use quorumd_support::os::replace_file;
@@ -30,6 +30,8 @@ struct Recovery {
     boot: u64,
     last_term: u64,
     at: Reading,
+    /// The daemon's first start after `recover`.
+    started: Option<Reading>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +47,10 @@ fn read_list(data_dir: &Path) -> Vec<Recovery> {
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
+fn write_list(data_dir: &Path, list: &[Recovery]) -> io::Result<()> {
+    replace_file(&data_dir.join(RECOVERIES), 0o600, serde_json::to_vec(list)?)
+}
+
 /// Records that a member leaves its cluster now, and returns the path of the file. The record has
 /// no effect while the member's log still belongs to that cluster.
 pub(crate) fn record_recovery(data_dir: &Path, member: &LastMember) -> io::Result<PathBuf> {
@@ -57,27 +63,42 @@ pub(crate) fn record_recovery(data_dir: &Path, member: &LastMember) -> io::Resul
         boot: member.log().boot.get(),
         last_term: member.all.term.get(),
         at: Clock.reading(),
+        started: None,
     });
 
-    let path = data_dir.join(RECOVERIES);
-    replace_file(&path, 0o600, serde_json::to_vec(&list)?)?;
-    Ok(path)
+    write_list(data_dir, &list)?;
+    Ok(data_dir.join(RECOVERIES))
 }
 
-/// Returns the recoveries of this data directory, by the cluster that each has left.
-pub(super) fn read_recoveries(data_dir: &Path) -> BTreeMap<ClusterId, DatedReport> {
-    let report = |Recovery { cluster, member, boot, last_term, at }| {
+/// Records `now` if this is the daemon's first start after a recovery. Returns the recoveries of
+/// this data directory, by the cluster that each has left.
+pub(super) fn record_start(data_dir: &Path, now: Reading) -> BTreeMap<ClusterId, DatedReport> {
+    let mut list = read_list(data_dir);
+    if list.iter().any(|recovery| recovery.started.is_none()) {
+        for recovery in &mut list {
+            recovery.started.get_or_insert(now);
+        }
+        // If this fails, a later start counts as the first, which stops no further cluster.
+        if let Err(error) = write_list(data_dir, &list) {
+            log::warn!(%error, "cannot write the file `{RECOVERIES}` in the data directory");
+        }
+    }
+
+    let report = |Recovery { cluster, member, boot, last_term, at, started }| {
+        let started = started.unwrap_or(now);
         let report = RecoveryReport {
             member: NodeId(member),
             boot: Boot(boot),
             last_term: Term(last_term),
             at: at.wall(),
-            age: Span::ZERO,
+            age: started.since(at),
             is_first_hand: true,
+            started_at: started.wall(),
+            start_age: Span::ZERO,
         };
-        (ClusterId(cluster), DatedReport { report, at })
+        (ClusterId(cluster), DatedReport { report, at: started })
     };
-    read_list(data_dir).into_iter().map(report).collect()
+    list.into_iter().map(report).collect()
 }
 
 pub(super) fn write_replaced(data_dir: &Path, cluster: ClusterId, by: String) -> io::Result<()> {
@@ -110,6 +131,21 @@ pub(super) fn read_replaced(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::split_brain::outages::tests::at;
+
+    #[test]
+    fn only_the_first_start_after_a_recovery_is_recorded() {
+        let directory = tempfile::tempdir().unwrap();
+        let recovery =
+            Recovery { cluster: 7, member: 1, boot: 2, last_term: 1, at: at(100), started: None };
+        write_list(directory.path(), &[recovery]).unwrap();
+
+        for second in [130, 900] {
+            let dated = record_start(directory.path(), at(second))[&ClusterId(7)];
+            assert_eq!((dated.at, dated.report.started_at), (at(130), at(130).wall()));
+            assert_eq!((dated.report.at, dated.report.age), (at(100).wall(), Span::from_secs(30)));
+        }
+    }
 
     #[test]
     fn a_stop_holds_for_its_cluster_and_a_damaged_file_does_not_end_it() {

@@ -29,7 +29,8 @@ use super::threads::consensus_thread::ConsensusThread;
 use super::threads::diverged_file::refuse_diverged;
 use super::threads::{Stores, addresses, spawn};
 use super::{
-    Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files, rival_revision,
+    Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files, resume_outages,
+    rival_revision,
 };
 use crate::peer::{self, JoinSender, Links};
 use crate::pki::LiveTls;
@@ -107,6 +108,10 @@ impl Node {
         let members = replica.raft().membership();
         let ip_files = IpFiles::load(&options.data_dir, &options.name, members, &hints);
 
+        // A start that has failed before this point has replaced no cluster.
+        let recoveries = recovery_files::record_start(&options.data_dir, Clock.reading());
+        peer_auth.encounters().reports.recoveries = recoveries;
+
         let stores = Stores { raft: raft_store, state: state_store, saved_bytes, identity };
         let introducer = Introducer {
             tls,
@@ -133,6 +138,7 @@ fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> 
         cluster_name: options.cluster_name.clone(),
     };
     let (store, log) = RaftStore::open_path(&options.data_dir.join("raft.log"), fresh)?;
+    resume_outages(&options.data_dir, log.boot);
     check_identity(options, &log)?;
     Ok((store, log))
 }
@@ -146,7 +152,6 @@ fn recall_encounters(
     let cluster = log.genesis.as_ref().map(|genesis| genesis.cluster);
     let mut encounters = peer_auth.encounters();
     encounters.rival_revision = rival_revision::read(data_dir);
-    encounters.reports.recoveries = recovery_files::read_recoveries(data_dir);
     encounters.replaced_by = recovery_files::read_replaced(data_dir, cluster)?;
     Ok(())
 }

@@ -137,8 +137,15 @@ fn voters_that_serve_before_they_learn_of_it_stop_too_and_an_operator_can_undo_t
     let keepalive = grant_lease(cluster.socket(1));
     cluster.nodes.iter_mut().for_each(Node::kill);
     recover(&cluster.nodes[0]);
+    cluster.restart_node(0);
 
-    // The outage must outlast further restarts.
+    // The outage must outlast a `recover` that nobody confirms, and further restarts.
+    for node in &cluster.nodes[1..] {
+        let mut declined = quorumd();
+        declined.args(["recover", "--force-new-cluster", "--config"]).arg(&node.config);
+        let output = declined.output().unwrap();
+        assert!(said(&output).contains("confirm with --yes"), "{}", said(&output));
+    }
     for key in ["first", "second"] {
         cluster.nodes.iter_mut().for_each(Node::kill);
         (1..=2).for_each(|voter| cluster.run(voter));
@@ -162,6 +169,19 @@ fn voters_that_serve_before_they_learn_of_it_stop_too_and_an_operator_can_undo_t
     cluster.nodes[1..].iter_mut().for_each(Node::until_ready);
     assert_eq!(cluster.nodes[2].get("/v1/kv/second").text(), "kept");
     post(cluster.socket(1), &keepalive, "").expect(200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_recovered_member_that_first_starts_after_the_old_voters_have_returned_stops_nothing() {
+    let mut cluster = Cluster::start();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    recover(&cluster.nodes[0]);
+
+    (1..=2).for_each(|voter| cluster.run(voter));
+    cluster.nodes[1..].iter_mut().for_each(Node::until_ready);
+    cluster.restart_node(0);
+    assert_only_pages(&cluster, 0, &[1, 2]);
 }
 
 #[test]
@@ -232,6 +252,8 @@ fn a_copy_that_was_recovered_during_an_outage_stops_nothing_at_the_address_of_it
     let [original, copy] = ["original", "copy"].map(|name| data.with_file_name(name));
     assert!(Command::new("cp").arg("-a").args([&data, &original]).status().unwrap().success());
     recover(&cluster.nodes[0]);
+    cluster.restart_node(0);
+    cluster.nodes[0].kill();
     fs::rename(&data, &copy).unwrap();
     fs::rename(&original, &data).unwrap();
 

@@ -70,9 +70,14 @@ impl Outages {
         Self { boot: boot.get(), last_note: None, list: VecDeque::new() }
     }
 
+    /// Returns true if the start `boot` keeps this record.
+    pub(crate) fn belong_to(&self, boot: Boot) -> bool {
+        self.boot == boot.get()
+    }
+
     /// Continues the record of an earlier process in the start `boot`.
     pub(crate) fn resume(mut self, boot: Boot, now: Reading) -> Self {
-        if self.boot != boot.previous().get() {
+        if !self.belong_to(boot.previous()) {
             return Self::new(boot);
         }
         self.boot = boot.get();
@@ -115,22 +120,29 @@ impl Outages {
         !has_recent_note || self.list != synced.list
     }
 
-    /// Returns true if an event lies in one outage by all that is known about its time.
-    pub(crate) fn contain(&self, event: EventTime, now: Reading) -> bool {
-        let began_before = |from: Reading| from.wall() < event.wall && now.since(from) > event.age;
-        let ended_after =
-            |until: Reading| event.wall < until.wall() && now.since(until) < event.age;
+    /// Returns true if all events lie in the same outage.
+    pub(crate) fn contain(&self, events: &[EventTime], now: Reading) -> bool {
+        self.list.iter().any(|outage| events.iter().all(|event| outage.contains(*event, now)))
+    }
+}
 
-        self.list.iter().any(|outage| {
-            let may_follow_term = event.after_term.get() <= outage.last_term;
-            began_before(outage.from)
-                && outage.until.is_none_or(|until| ended_after(until) && may_follow_term)
-        })
+impl Outage {
+    /// Returns true if an event lies in this outage by all that is known about its time.
+    fn contains(&self, event: EventTime, now: Reading) -> bool {
+        let began_before = self.from.wall() < event.wall && now.since(self.from) > event.age;
+        let lasted_beyond = match self.until {
+            Some(until) => {
+                let may_follow_term = event.after_term.get() <= self.last_term;
+                event.wall < until.wall() && now.since(until) < event.age && may_follow_term
+            }
+            None => event.wall <= now.wall(),
+        };
+        began_before && lasted_beyond
     }
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     const START_MS: u64 = 1_800_000_000_000;
@@ -160,7 +172,7 @@ pub(super) mod tests {
     /// Returns the first and the last second that count as an outage.
     fn extent(outages: &Outages, now: Reading) -> Option<(u64, u64)> {
         let end = now.uptime_ms / 1_000;
-        let mut seconds = (0..end).filter(|second| outages.contain(event(*second, end), now));
+        let mut seconds = (0..end).filter(|second| outages.contain(&[event(*second, end)], now));
         let first = seconds.next()?;
         Some((first, seconds.next_back().unwrap_or(first)))
     }
@@ -214,15 +226,24 @@ pub(super) mod tests {
         let mut outages = led_until(2 * HOUR);
         outages.observe(Some(Term(2)), at(4 * HOUR));
         let (early, inside) = (event(HOUR, 4 * HOUR), event(3 * HOUR, 4 * HOUR));
-        assert!(outages.contain(inside, at(4 * HOUR)));
+        assert!(outages.contain(&[inside], at(4 * HOUR)));
 
         for (wrong, what) in [
             (EventTime { wall: inside.wall, ..early }, "the other clock is ahead"),
             (EventTime { age: inside.age, ..early }, "it was set back after the event"),
             (EventTime { after_term: Term(2), ..inside }, "it was behind during the event"),
         ] {
-            assert!(!outages.contain(wrong, at(4 * HOUR)), "{what}");
+            assert!(!outages.contain(&[wrong], at(4 * HOUR)), "{what}");
         }
+    }
+
+    #[test]
+    fn an_open_outage_does_not_reach_into_the_future() {
+        let mut outages = led_until(100);
+        outages.observe(None, at(200));
+        let inside = event(150, 200);
+        assert!(outages.contain(&[inside], at(200)));
+        assert!(!outages.contain(&[EventTime { wall: at(201).wall(), ..inside }], at(200)));
     }
 
     #[test]

@@ -7,7 +7,8 @@
 //!    the recovery. Or it has dialed another voter, which has just heard so itself.
 //! 2. It has no link with that member, and has met none of its later starts. Either would show
 //!    that a copy was recovered.
-//! 3. It had no leader when `recover` ran (`outages.rs`).
+//! 3. It had no leader from when `recover` ran until the recovered daemon first started
+//!    (`outages.rs`). A cluster that returned in between was never replaced by one that served.
 //!
 //! A voter stops when a quorum of the voters testifies, itself included. A leader needs a quorum,
 //! and any two quorums share a voter, so the cluster had no leader. The recovered member does not
@@ -23,7 +24,7 @@ use super::encounters::REMEMBERED_FOR;
 use super::outages::{EventTime, Outages};
 use crate::node::process::clock::Reading;
 
-/// A report, and when its age was right.
+/// A report, and when its ages were right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DatedReport {
     pub(crate) report: RecoveryReport,
@@ -32,8 +33,10 @@ pub(crate) struct DatedReport {
 
 impl DatedReport {
     fn as_of(self, now: Reading) -> RecoveryReport {
-        let age = self.report.age.as_micros().saturating_add(now.since(self.at).as_micros());
-        RecoveryReport { age: Span::from_micros(age), ..self.report }
+        let elapsed = now.since(self.at).as_micros();
+        let older = |age: Span| Span::from_micros(age.as_micros().saturating_add(elapsed));
+        let RecoveryReport { age, start_age, .. } = self.report;
+        RecoveryReport { age: older(age), start_age: older(start_age), ..self.report }
     }
 }
 
@@ -146,16 +149,19 @@ fn is_recent(heard: &DatedReport, now: Reading) -> bool {
 }
 
 impl Facts<'_> {
-    /// Returns true if a member of this cluster was recovered while this voter had no leader.
+    /// Returns true if a member of this cluster was recovered and started in one outage.
     fn confirm(&self, heard: &DatedReport, now: Reading) -> bool {
-        let RecoveryReport { member, boot, last_term, at, age, .. } = heard.as_of(now);
+        let report = heard.as_of(now);
+        let RecoveryReport { member, boot, last_term: after_term, .. } = report;
+        let recovered = EventTime { wall: report.at, age: report.age, after_term };
+        let started = EventTime { wall: report.started_at, age: report.start_age, after_term };
         let has_gone_on = self.linked.contains(&member)
             || self.boots.get(&member).is_some_and(|met| *met >= boot);
 
         self.membership.is_voter(self.node)
             && self.membership.contains(member)
             && !has_gone_on
-            && self.outages.contain(EventTime { wall: at, age, after_term: last_term }, now)
+            && self.outages.contain(&[recovered, started], now)
     }
 }
 
@@ -169,6 +175,7 @@ mod tests {
     use crate::fixtures::{member_state, voters};
 
     const RECOVERY: u64 = 200;
+    const FIRST_START: u64 = 250;
     const NOW: u64 = 300;
     const OTHER_CLUSTER: HelloAnswer = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
 
@@ -183,10 +190,12 @@ mod tests {
             boot: Boot(2),
             last_term: Term(1),
             at: at(RECOVERY).wall(),
-            age: Span::ZERO,
+            age: Span::from_secs(FIRST_START - RECOVERY),
             is_first_hand: true,
+            started_at: at(FIRST_START).wall(),
+            start_age: Span::ZERO,
         };
-        let recoveries = [(ClusterId(cluster), DatedReport { report, at: at(RECOVERY) })].into();
+        let recoveries = [(ClusterId(cluster), DatedReport { report, at: at(FIRST_START) })].into();
         let reports = OwnReports { recoveries, testimony: None };
         reports.respond(&claim(2), claim(1), OTHER_CLUSTER, at(NOW))
     }
@@ -247,6 +256,20 @@ mod tests {
         assert!(!voter.stops(), "node 4 had a leader");
         voter.ask(&Voter::informed(5, 5, 150));
         assert!(voter.stops());
+    }
+
+    #[test]
+    fn a_voter_testifies_only_if_one_outage_covers_the_recovery_and_the_first_start() {
+        for (led, testifies) in [
+            (FIRST_START + 10..=NOW, true),
+            (RECOVERY + 10..=NOW, false),
+            (RECOVERY + 10..=RECOVERY + 20, false),
+        ] {
+            let mut voter = Voter::informed(2, 3, 100);
+            led.clone().for_each(|second| voter.outages.observe(Some(Term(2)), at(second)));
+            voter.outages.observe(None, at(NOW));
+            assert_eq!(voter.verdict() != Verdict::Serve, testifies, "a leader in {led:?}");
+        }
     }
 
     #[test]
