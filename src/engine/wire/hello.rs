@@ -158,6 +158,10 @@ pub struct RecoveryReport {
     pub age: Span,
     /// True if the sender is that member, or has heard this from it.
     pub is_first_hand: bool,
+    /// When that member's daemon first started after `recover`, on its clock.
+    pub started_at: WallMillis,
+    /// How long ago that start was.
+    pub start_age: Span,
 }
 
 /// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
@@ -363,7 +367,16 @@ message! {
         11 has_request,
         12 recovery,
     }
-    RecoveryReport { 1 member, 2 boot, 3 last_term, 4 at, 5 age, 6 is_first_hand }
+    RecoveryReport {
+        1 member,
+        2 boot,
+        3 last_term,
+        4 at,
+        5 age,
+        6 is_first_hand,
+        7 started_at,
+        8 start_age,
+    }
     Position { 1 index, 2 term, 3 checksum, 4 epoch, 5 revision }
     Absence { 1 since, 2 until }
 }
