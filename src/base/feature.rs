@@ -83,6 +83,11 @@ features! {
     Owners = 7,
     /// A candidate can choose its time to live, so its step may last almost as long as its lease.
     CandidateTtls = 8,
+    /// The operation `Rise` raises the numbers to the clock after the voters have restarted.
+    Rises = 9,
+    /// A waiter from before a rise or a new epoch holds only with a new token, which the operation
+    /// `Requeue` gives it.
+    RequeuedWaiters = 9,
 }
 
 impl Feature {

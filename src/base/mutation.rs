@@ -289,6 +289,8 @@ mutations! {
     RestoreIgnoresBackup,
     /// A local read with a minimum revision is served before the node has that revision.
     RevisionWaitIgnored,
+    /// The numbers do not rise after the voters have restarted.
+    RiseOmitted,
     /// The saved state contains entries that are not in the durable log yet.
     SaveAheadOfLog,
     /// A save omits one of the changed rows (etcd#13766).
@@ -374,6 +376,10 @@ mutations! {
     VoteToShorterLog,
     /// A voter's election timeout counts from its decision, although its vote waits for the disk.
     VoterCampaignsAfterSlowWrite,
+    /// A waiter from before a rise becomes the holder with its old token.
+    WaiterKeepsLowToken,
+    /// A watch continues although it has seen revisions that a rollback has lost.
+    WatchCrossesLostRevisions,
     /// A watcher whose next events were compacted continues without an error.
     WatchLosesAtCompaction,
     /// A resumed watch starts with the last revision that was already delivered.

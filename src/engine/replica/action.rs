@@ -1,5 +1,6 @@
 //! The closed list of actions that a replica has its owner carry out.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorumd_base::{LeaseId, NodeId, Revision};
@@ -76,11 +77,18 @@ pub struct Published {
     /// The new revision, if a snapshot has replaced the state or an epoch has begun. Every watcher
     /// of the view must then read it again.
     pub installed: Option<Revision>,
+    /// The revisions before and after each rise, oldest first.
+    pub rises: Vec<Range<Revision>>,
     /// What operators have done, oldest first. A restart repeats those after the saved state.
     pub audit: Vec<AuditRecord>,
 }
 
 impl Published {
+    /// Returns the last revision that the store has reached without an event.
+    pub fn skipped_to(&self) -> Option<Revision> {
+        self.installed.max(self.rises.last().map(|rise| rise.end))
+    }
+
     /// Returns true if nothing changed.
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
@@ -89,6 +97,7 @@ impl Published {
             && self.queues.is_empty()
             && !self.status
             && self.installed.is_none()
+            && self.rises.is_empty()
             && self.audit.is_empty()
     }
 }

@@ -100,12 +100,17 @@ impl Replica {
             view.history.push(events.clone());
             self.published.events.push(events);
         }
+        let (before, after) = (view.history.newest(), view.machine.revision());
         match applied.compacted {
-            _ if view.machine.revision() > view.history.newest() => {
-                let revision = view.machine.revision();
-                log::info!(%revision, epoch = %view.machine.epoch(), "a new epoch has begun");
+            _ if after > before && matches!(command.operation, Operation::Rise { .. }) => {
+                view.history.rise_to(after);
+                self.published.rises.push(before..after);
+            }
+            _ if after > before => {
+                let epoch = view.machine.epoch();
+                log::info!(revision = %after, %epoch, "a new epoch has begun");
                 view.history = History::of(self.options.watch_history(), &view.machine);
-                self.published.installed = Some(revision);
+                self.published.installed = Some(after);
             }
             Some(revision) => {
                 view.history.trim(revision);

@@ -46,6 +46,8 @@ pub struct Options {
     pub resend_interval: Span,
     /// True if the node has a list of `voters`: see `history/epoch.rs`.
     pub has_voter_list: bool,
+    /// True if the numbers rise and jump to the clock, as in all clusters but a developer's.
+    pub follows_clock: bool,
     /// When this voter last had a leader, as its data directory says at the start.
     pub last_contact: Option<WallMillis>,
 }
@@ -70,6 +72,7 @@ impl Default for Options {
             digest_every: limits::DIGEST_INTERVAL_ENTRIES,
             resend_interval: Span::from_millis(500),
             has_voter_list: false,
+            follows_clock: false,
             last_contact: None,
         }
     }

@@ -1,4 +1,5 @@
 //! Decides how much history to keep: the leader proposes compaction by count, by bytes and by age.
+//! The history also spans only a limited number of rises, each of which takes a row.
 //!
 //! Compaction is on by default: without it, a few keys that change often can fill gigabytes
 //! (etcd#11352). `state/` decides what a compaction removes.
@@ -67,6 +68,10 @@ impl Retention {
         if let Some(age) = options.history_age_ms {
             let oldest = WallMillis(now.wall.0.saturating_sub(age));
             target = target.max(machine.revision_at(oldest));
+        }
+
+        if let Some(rise) = machine.surplus_rises().last() {
+            target = target.max(rise.to);
         }
 
         let target = target.min(revision);

@@ -72,7 +72,9 @@ impl Operation {
             | Self::Jump { .. }
             | Self::Lead(_)
             | Self::RaiseFormat { .. }
+            | Self::Requeue { .. }
             | Self::RevokeIdle { .. }
+            | Self::Rise { .. }
             | Self::StartEpoch { .. }
             | Self::Withdraw { .. } => Delivery::Overtakes,
             Self::End { .. }
@@ -82,6 +84,11 @@ impl Operation {
             | Self::RevokeLeases { .. }
             | Self::RevokeWithCause { .. } => Delivery::Releases,
         }
+    }
+
+    /// Returns true if a leader appends this before all else, because disks may have gone back.
+    pub(crate) fn raises_numbers(&self) -> bool {
+        matches!(self, Self::Jump { .. } | Self::Rise { .. })
     }
 
     /// Returns what this operation does with leases.
@@ -121,8 +128,10 @@ impl Operation {
             | Self::Proclaim { .. }
             | Self::Put { lease: None, .. }
             | Self::RaiseFormat { .. }
+            | Self::Requeue { .. }
             | Self::RestoreKeys { .. }
             | Self::RevokeLeases { by: None, .. }
+            | Self::Rise { .. }
             | Self::StartEpoch { .. } => LeaseUse::None,
         }
     }

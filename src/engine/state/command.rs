@@ -282,6 +282,14 @@ pub enum Operation {
         /// The user who sent the request. `None`: the connection of the queue entry was closed.
         by: Option<u32>,
     },
+    /// Move the queue entry of a lease to the end of its queue, if it needs a new token before it
+    /// may hold. The outcome names the entry either way. Format 9.
+    Requeue {
+        /// The lock or election.
+        queue: QueueName,
+        /// The lease of the queue entry.
+        lease: LeaseId,
+    },
     /// Add the next keys of a backup to a restore that has begun.
     RestoreKeys {
         /// The id of the restore.
@@ -317,6 +325,11 @@ pub enum Operation {
         cause: String,
         /// True if the work has failed.
         has_failed: bool,
+    },
+    /// Continue at a later revision in the same epoch, because the voters have restarted. Format 9.
+    Rise {
+        /// The revision of the clock. Nothing changes if the store has reached it.
+        revision: Revision,
     },
     /// Start the next epoch, because other nodes may have shown changes that this history lacks.
     /// This compacts the history. Written by a recovery, and in format 6 instead of `Jump`.

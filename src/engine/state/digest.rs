@@ -83,6 +83,7 @@ enum Kind {
     Hold = 10,
     RepeatedAcquire = 20,
     Gap = 21,
+    LateHolder = 22,
 }
 
 impl Kind {
@@ -179,6 +180,7 @@ pub(super) fn row_hash(key: &RowKey, row: &Row) -> Option<u64> {
         (RowKey::Idempotency(key), Row::Idempotency(remembered)) => {
             Some(idempotency_hash(key, remembered))
         }
+        (RowKey::LateHolder(token), Row::LateHolder) => Some(late_holder_hash(*token)),
         (RowKey::Lease(_), Row::Lease(lease)) => Some(lease_hash(lease)),
         (RowKey::Queue(queue), Row::Queue { slots }) => Some(queue_hash(queue, *slots)),
         (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(request)) => {
@@ -338,9 +340,15 @@ pub(super) fn repeated_acquire_hash(token: Token, request: RequestId) -> u64 {
 
 /// Returns the hash of a gap in the revisions.
 pub(super) fn gap_hash(gap: &Gap) -> u64 {
-    let Gap { epoch, epoch_revision, from, to, has_lost_writes } = *gap;
+    let Gap { epoch, epoch_revision, from, to, has_lost_writes, is_rise } = *gap;
     let hash = Kind::Gap.hash().word(epoch.get()).word(epoch_revision.get());
-    hash.word(from.get()).word(to.get()).word(u64::from(has_lost_writes)).end()
+    let hash = hash.word(from.get()).word(to.get()).word(u64::from(has_lost_writes));
+    hash.optional(1, u64::from(is_rise)).end()
+}
+
+/// Returns the hash of the note that a holder needs a new token.
+pub(super) fn late_holder_hash(token: Token) -> u64 {
+    Kind::LateHolder.hash().word(token.get()).end()
 }
 
 /// Returns the hash of a restore that has begun.

@@ -10,7 +10,7 @@
 //! - **Leases** are numbered from 512 times the epoch, which leaves 500 million for each second.
 //! - **Revisions**, and tokens with them, jump by [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS), and
 //!   at least to the microseconds since 2026, which no earlier history can have reached. A
-//!   new cluster begins there too if it may replace a lost one, and otherwise with revision 1.
+//!   new cluster begins there too, by its genesis or by its first rise (`rise.rs`).
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
@@ -22,9 +22,14 @@ use super::{Outcome, StateMachine};
 const RANDOM_BITS: u32 = 20;
 const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
 const LEASES_PER_EPOCH: u64 = 512;
-const REVISIONS_PER_SECOND: u64 = 1_000_000;
-/// The beginning of 2026, in seconds since 1970.
-const REVISIONS_SINCE: u64 = 1_767_225_600;
+/// The last second since 1970 whose epochs programs can read from JSON exactly.
+const SECOND_MAX: u64 = limits::EXACT_NUMBER_MAX >> RANDOM_BITS;
+const REVISIONS_PER_MILLISECOND: u64 = 1_000;
+/// The beginning of 2026.
+const REVISIONS_SINCE: WallMillis = WallMillis(1_767_225_600_000);
+/// Leaves 100,000 leases for each second. No client can choose the ids that a rise skips, so it
+/// must not skip many.
+const REVISIONS_PER_LEASE: u64 = 10;
 
 /// The least numbers with which a new history begins. The state machine raises them if its own are
 /// greater.
@@ -39,10 +44,15 @@ pub struct EpochStart {
 impl EpochStart {
     /// Returns the numbers of a history that begins at `wall`.
     pub fn draw(wall: WallMillis, random: u64) -> Self {
-        let second = (wall.0 / 1_000).clamp(1, limits::EXACT_NUMBER_MAX >> RANDOM_BITS);
-        let revision = second.saturating_sub(REVISIONS_SINCE) * REVISIONS_PER_SECOND;
+        let second = (wall.0 / 1_000).clamp(1, SECOND_MAX);
         let epoch = Epoch(second << RANDOM_BITS | random & RANDOM_MASK);
-        Self { epoch, revision: Revision(revision) }
+        Self { epoch, revision: Self::revision_at(wall) }
+    }
+
+    /// Returns the microseconds since 2026. Whole seconds could be below the rise of a moment ago.
+    pub fn revision_at(wall: WallMillis) -> Revision {
+        let millis = wall.0.min(SECOND_MAX * 1_000).saturating_sub(REVISIONS_SINCE.0);
+        Revision(millis * REVISIONS_PER_MILLISECOND)
     }
 
     /// Returns the second in which an epoch was drawn, unless the clock was behind then.
@@ -119,9 +129,21 @@ impl StateMachine {
 
     /// Returns true if a lease of this epoch has had this number.
     pub(super) fn has_used_lease_number(&self, number: u64) -> bool {
+        self.leases_before_epoch() < number && number <= self.leases_created
+    }
+
+    /// Skips the lease numbers that a lost history of this epoch may have used before a rise.
+    pub(super) fn raise_lease_numbers(&mut self) {
+        // The epoch may have begun at revision 1, so only its time tells how long it has lasted.
+        let began = EpochStart::revision_at(EpochStart::time_of(self.epoch));
+        let elapsed = self.revision.get().saturating_sub(began.get());
+        let least = self.leases_before_epoch() + elapsed / REVISIONS_PER_LEASE;
+        self.leases_created = self.leases_created.max(least);
+    }
+
+    fn leases_before_epoch(&self) -> u64 {
         let is_drawn = self.epoch_revision > Revision(0);
-        let before = if is_drawn { self.epoch.get() * LEASES_PER_EPOCH } else { 0 };
-        before < number && number <= self.leases_created
+        if is_drawn { self.epoch.get() * LEASES_PER_EPOCH } else { 0 }
     }
 
     /// Applies `Operation::StartEpoch`.

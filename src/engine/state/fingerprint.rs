@@ -64,8 +64,10 @@ pub(super) fn fingerprint(command: &Command) -> u32 {
         | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
+        | Operation::Requeue { .. }
         | Operation::RestoreKeys { .. }
         | Operation::RevokeIdle { .. }
+        | Operation::Rise { .. }
         | Operation::StartEpoch { .. }
         | Operation::Withdraw { .. } => kind(0),
     };

@@ -43,6 +43,7 @@ pub(super) fn check_same(a: &StateMachine, b: &StateMachine) {
     assert_eq!(a.idempotency, b.idempotency, "the idempotency keys differ");
     assert_eq!(a.changed, b.changed, "the changed keys differ");
     assert_eq!(a.gaps, b.gaps, "the gaps differ");
+    assert_eq!(a.late_holders, b.late_holders, "the late holders differ");
     assert_eq!(a.keys, b.keys, "the keys differ");
     assert_eq!(a.retained, b.retained, "the retained versions differ");
     assert_eq!(a.staged, b.staged, "the keys of a backup differ");

@@ -3,6 +3,8 @@
 //! After a jump from revision 40 to 9,000, both revisions show the same keys, and the next change
 //! makes 9,001. If the volumes were restored, a lost history has used 41 and more. So the revisions
 //! between 40 and 9,000 are refused, and no watch crosses them.
+//!
+//! A rise leaves such a gap too (`rise.rs`).
 
 use quorumd_base::{Epoch, Revision};
 
@@ -11,10 +13,10 @@ use super::epoch::revision_after;
 use super::machine::Effects;
 use super::{EpochStart, Outcome, QueryError, Row, RowKey, StateMachine};
 
-/// A further jump compacts the history before the oldest gap. Must be equal on all replicas.
-pub(super) const GAPS_MAX: usize = 1_000;
+/// A further jump compacts the history before the oldest one. Must be equal on all replicas.
+pub(super) const JUMPS_MAX: usize = 1_000;
 
-/// The revisions that one jump has skipped: those between `from` and `to`.
+/// The revisions that one jump or rise has skipped: those between `from` and `to`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gap {
     /// The epoch that the jump has ended.
@@ -28,31 +30,38 @@ pub struct Gap {
     /// True if a member had writes that this history lacks. Their revisions may have been issued
     /// again before the jump.
     pub has_lost_writes: bool,
+    /// True if the epoch went on after the gap. Format 9.
+    pub is_rise: bool,
 }
 
 impl StateMachine {
     /// Applies `Operation::Jump`.
     pub(super) fn jump(&mut self, start: EpochStart, has_lost_writes: bool) -> Outcome {
         self.discard_staged();
-        if self.gaps.len() >= GAPS_MAX {
-            self.compact_at_once(self.gaps[0].to);
-            self.forget_oldest_gaps(1);
+        if self.jumps().count() >= JUMPS_MAX {
+            let oldest = self.gaps.iter().take_while(|gap| gap.is_rise).count();
+            self.compact_at_once(self.gaps[oldest].to);
+            self.forget_oldest_gaps(oldest + 1);
         }
 
-        let gap = Gap {
-            epoch: self.epoch,
-            epoch_revision: self.epoch_revision,
-            from: self.revision,
-            to: revision_after(start.revision, self.revision),
-            has_lost_writes,
-        };
+        let to = revision_after(start.revision, self.revision);
+        self.open_gap(Gap { has_lost_writes, ..self.gap_to(to) });
+        self.enter_epoch(Some(start.epoch));
+        Outcome::Done { revision: self.revision }
+    }
+
+    /// Returns the gap between the current revision and `to`.
+    pub(super) fn gap_to(&self, to: Revision) -> Gap {
+        let (epoch, epoch_revision) = (self.epoch, self.epoch_revision);
+        Gap { epoch, epoch_revision, from: self.revision, to, ..Gap::default() }
+    }
+
+    /// Stores a gap, and continues at its end.
+    pub(super) fn open_gap(&mut self, gap: Gap) {
         self.gaps.push(gap);
         self.digest.add(gap_hash(&gap));
         self.unsaved.create(RowKey::Gap(gap.to), Row::Gap(gap));
-
         self.revision = gap.to;
-        self.enter_epoch(Some(start.epoch));
-        Outcome::Done { revision: self.revision }
     }
 
     /// Compacts in one entry. Few callers wait for that, because the voters have just started.
@@ -63,21 +72,26 @@ impl StateMachine {
     }
 
     pub(super) fn forget_oldest_gaps(&mut self, count: usize) {
-        for gap in self.gaps.drain(..count) {
-            self.digest.subtract(gap_hash(&gap));
-            self.unsaved.remove(RowKey::Gap(gap.to));
+        for gap in Vec::from_iter(self.gaps.iter().take(count).rev().copied()) {
+            self.forget_gap(&gap);
         }
     }
 
-    /// Returns the gaps since the last restore or recovery, the oldest first. They outlast their
+    pub(super) fn forget_gap(&mut self, gap: &Gap) {
+        self.gaps.remove(self.gaps.partition_point(|it| it.to < gap.to));
+        self.digest.subtract(gap_hash(gap));
+        self.unsaved.remove(RowKey::Gap(gap.to));
+    }
+
+    /// Returns the jumps since the last restore or recovery, the oldest first. They outlast their
     /// compaction, because they tell programs which of their writes this history contains.
-    pub fn gaps(&self) -> &[Gap] {
-        &self.gaps
+    pub fn jumps(&self) -> impl DoubleEndedIterator<Item = &Gap> {
+        self.gaps.iter().filter(|gap| !gap.is_rise)
     }
 
     /// Returns true if a jump has begun this epoch, and not a bootstrap, restore or recovery.
     pub fn has_jumped(&self) -> bool {
-        !self.gaps.is_empty()
+        self.gaps.first().is_some_and(|gap| gap.epoch != self.epoch)
     }
 
     /// Returns the revision of the last bootstrap, restore or recovery.
@@ -87,10 +101,10 @@ impl StateMachine {
 
     /// Returns the oldest revision after which a watch can continue.
     pub fn watch_floor(&self) -> Revision {
-        self.compact_revision.max(self.gaps.last().map(|gap| gap.to).unwrap_or_default())
+        self.compact_revision.max(self.jumps().next_back().map(|gap| gap.to).unwrap_or_default())
     }
 
-    /// Refuses a revision that a jump has skipped.
+    /// Refuses a revision that a jump or a rise has skipped.
     pub fn check_not_skipped(&self, revision: Revision) -> Result<(), QueryError> {
         match self.gaps_after(revision).first() {
             Some(&Gap { from, to, .. }) if from < revision => Err(QueryError::Skipped { from, to }),
@@ -128,7 +142,7 @@ impl StateMachine {
     }
 
     /// Returns the gaps that end after `revision`.
-    fn gaps_after(&self, revision: Revision) -> &[Gap] {
+    pub(super) fn gaps_after(&self, revision: Revision) -> &[Gap] {
         &self.gaps[self.gaps.partition_point(|gap| gap.to <= revision)..]
     }
 }

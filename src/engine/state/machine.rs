@@ -29,11 +29,11 @@ use super::{
 
 /// The replicated state of a cluster at one applied index.
 ///
-/// - `revision` grows by one for each entry that changes a key. A new epoch makes it
+/// - `revision` grows by one for each entry that changes a key. A new epoch or a rise makes it
 ///   grow by more. It is stored and never derived from the keys, which a compaction may remove
 ///   (etcd#17780).
 /// - `changed` has exactly the revisions in `(compact_revision, revision]`, except those that a
-///   jump has skipped or reached. All versions of these revisions are retained. An older version
+///   gap has skipped or reached. All versions of these revisions are retained. An older version
 ///   is retained only if a reader at `compact_revision` sees it.
 /// - The key set of a lease, the entries of a queue and the digest always agree with the keys.
 /// - All fields but `unsaved`, `unsaved_requests` and `revision_times` depend on the log alone.
@@ -61,6 +61,8 @@ pub struct StateMachine {
     pub(super) holds: Holds,
     /// The last request that found each queue entry: see `withdraw.rs`.
     pub(super) repeated_acquires: BTreeMap<Token, RequestId>,
+    /// The holders that need a new token before they are told: see `requeue.rs`.
+    pub(super) late_holders: BTreeSet<Token>,
     pub(super) requests: BTreeMap<NodeId, AppliedRequests>,
     pub(super) idempotency: Idempotency,
     /// The keys of a backup that is being restored.
@@ -130,6 +132,7 @@ impl StateMachine {
             queue_usage: QueueUsage::default(),
             holds: Holds::default(),
             repeated_acquires: BTreeMap::new(),
+            late_holders: BTreeSet::new(),
             requests: BTreeMap::new(),
             idempotency: Idempotency::default(),
             staged: None,
@@ -281,6 +284,7 @@ impl StateMachine {
             }
             Operation::RaiseFormat { term, format } => self.raise_format(*term, *format),
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
+            Operation::Requeue { queue, lease } => self.requeue(request, queue, *lease, effects),
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
             Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, effects),
             Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, effects),
@@ -289,6 +293,7 @@ impl StateMachine {
                 effects.stated_end = Some((reason, cause.clone()));
                 self.revoke(request, &[*lease], Some(*by), effects)
             }
+            Operation::Rise { revision } => self.rise(*revision),
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
             Operation::Txn(txn) => self.txn(txn, effects),
             Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),

@@ -74,6 +74,7 @@ mod records;
 mod restore;
 #[cfg(test)]
 mod restore_test;
+mod rise;
 mod rows;
 #[cfg(test)]
 mod tests;

@@ -229,6 +229,9 @@ impl StateMachine {
             (RowKey::Hold(token), Row::Hold(hold)) if hold.token == token => {
                 self.holds.insert(hold);
             }
+            (RowKey::LateHolder(token), Row::LateHolder) => {
+                self.late_holders.insert(token);
+            }
             (RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(request)) => {
                 self.repeated_acquires.insert(token, request);
             }
@@ -304,8 +307,14 @@ impl StateMachine {
         }
         let compacted = self.compact_revision;
         let may_retain = retains_versions(self.format, &key);
-        let is_new_token = Feature::RenewedTokens.is_in(self.format)
-            && key.starts_with(kind_prefix(QueueKind::Election))
+        let is_renewable = |(feature, kind): &(Feature, QueueKind)| {
+            feature.is_in(self.format) && key.starts_with(kind_prefix(*kind))
+        };
+        let renewable = [
+            (Feature::RenewedTokens, QueueKind::Election),
+            (Feature::RequeuedWaiters, QueueKind::Lock),
+        ];
+        let is_new_token = renewable.iter().any(is_renewable)
             && content.as_ref().is_some_and(|it| it.version == 1);
         let event = self.keys.add(key.clone(), revision, author, |previous| {
             let is_retained = revision <= compacted && (previous.is_some() || content.is_none());

@@ -136,7 +136,11 @@ fn changed(row: &Row) -> Vec<Row> {
             holds[8].end = Some(HoldEnd { reason: EndReason::Expired, ..end });
             holds.into_iter().map(Row::Hold).collect()
         }
-        Row::Gap(it) => vec![Row::Gap(super::Gap { has_lost_writes: !it.has_lost_writes, ..it })],
+        Row::Gap(it) => vec![
+            Row::Gap(super::Gap { has_lost_writes: !it.has_lost_writes, ..it }),
+            Row::Gap(super::Gap { is_rise: !it.is_rise, ..it }),
+        ],
+        Row::LateHolder => Vec::new(),
         Row::RepeatedAcquire(it) => {
             vec![Row::RepeatedAcquire(quorumd_base::RequestId { node: NodeId(9), ..it })]
         }

@@ -38,17 +38,21 @@ pub enum RowKey {
     RepeatedAcquire(Token),
     /// The gap that ends at this revision.
     Gap(Revision),
+    /// The note that the holder with this token needs a new one.
+    LateHolder(Token),
 }
 
 /// The content of a row. It is always of the kind that its [`RowKey`] names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
-    /// The revisions that a jump has skipped. Format 7.
+    /// The revisions that a jump or a rise has skipped. Format 7.
     Gap(Gap),
     /// The period during which a queue entry held a lock or led an election.
     Hold(Hold),
     /// The outcome of a request with an idempotency key.
     Idempotency(Remembered),
+    /// The turn of a queue entry has come with a token that is too low. Format 9.
+    LateHolder,
     /// A lease. Its `keys` are not stored: they follow from the key versions.
     Lease(Lease),
     /// The counters of the whole state.
@@ -185,6 +189,7 @@ impl StateMachine {
         let small = outcomes.chain(leases).chain([meta]).chain(queues).chain(requests);
         let mut rows: Vec<_> = small.chain(versions).chain(holds).chain(repeated).collect();
         rows.extend(self.gaps.iter().map(|gap| (RowKey::Gap(gap.to), Row::Gap(*gap))));
+        rows.extend(self.late_holders.iter().map(|&it| (RowKey::LateHolder(it), Row::LateHolder)));
         rows.sort_by(|(a, _), (b, _)| a.cmp(b));
         rows
     }

@@ -170,9 +170,8 @@ impl Cursor {
         );
 
         // Revisions of different epochs cannot be compared.
-        let compacted = WatchError::Compacted { compact_revision: newest_dropped, revision };
         if request.epoch.is_some_and(|epoch| epoch != machine.epoch()) {
-            return Err(compacted);
+            return Err(WatchError::Compacted { compact_revision: newest_dropped, revision });
         }
 
         // Callers can send any number. `Revision::next` would panic at the greatest one.
@@ -188,9 +187,10 @@ impl Cursor {
         };
 
         // A reader that accepts a snapshot can do without the revisions that were dropped.
-        let is_in_history = position >= newest_dropped;
+        let is_in_history = machine.cross_rises(position).is_ok_and(|it| it >= newest_dropped);
         if !is_in_history && !request.initial {
-            return Err(compacted);
+            let compact_revision = newest_dropped.max(end_of_rise_over(position, machine));
+            return Err(WatchError::Compacted { compact_revision, revision });
         }
 
         let phase = match request.resume_after {
@@ -238,6 +238,9 @@ impl Cursor {
             });
         }
 
+        let crossed = machine.cross_rises(self.position);
+        self.position = crossed.unwrap_or(self.position);
+
         match &self.phase {
             Phase::Behind => self.resync_or_end(history, machine),
             Phase::Waiting { .. } if revision < self.position => Delivery::Idle,
@@ -246,7 +249,8 @@ impl Cursor {
                 self.next_part(history, machine, budget_bytes)
             }
             Phase::Snapshot { .. } => self.next_part(history, machine, budget_bytes),
-            // The remaining phases continue from `position`, so the history must reach back to it.
+            // The remaining phases continue from `position`, so the history must contain it.
+            _ if crossed.is_err() => self.resync_or_end(history, machine),
             _ if self.has_missed(&unread, history) => {
                 mutant!(WatchLosesAtCompaction, {
                     self.position = history.floor();
@@ -323,23 +327,19 @@ impl Cursor {
         }
 
         for events in history.since(self.position.next()) {
-            assert!(
-                events.revision == self.position.next(),
-                "revision {} follows position {}",
-                events.revision,
-                self.position
-            );
             self.position = events.revision;
             if let Some(selection) = self.filter.select(events) {
                 return Delivery::Changes { events: events.clone(), selection };
             }
         }
-        assert!(self.position == history.newest(), "idle at {}, not at the end", self.position);
+        assert!(self.position <= history.newest(), "idle at {}, past the end", self.position);
+        self.position = history.newest();
         Delivery::Idle
     }
 
     fn resync_or_end(&mut self, history: &History, machine: &StateMachine) -> Delivery {
-        let compact_revision = newest_dropped(history, machine);
+        let compact_revision =
+            newest_dropped(history, machine).max(end_of_rise_over(self.position, machine));
         let revision = machine.revision();
         if self.initial {
             self.phase = Phase::Snapshot { at: revision, after: None };
@@ -402,6 +402,14 @@ impl Cursor {
 /// node refuses the same revisions.
 fn newest_dropped(history: &History, machine: &StateMachine) -> Revision {
     history.floor().max(machine.compact_revision())
+}
+
+/// Returns the revision after the rise that has skipped `position`, or zero.
+fn end_of_rise_over(position: Revision, machine: &StateMachine) -> Revision {
+    match machine.cross_rises(position) {
+        Err(QueryError::Skipped { to, .. }) => to,
+        _ => Revision(0),
+    }
 }
 
 /// Reads the records of one part of a snapshot, at least one if any is left. Also returns true if

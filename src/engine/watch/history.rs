@@ -38,8 +38,8 @@ impl Default for HistoryOptions {
 /// The changes of the revisions in `(floor, newest]`. All watchers share them. No queue grows for
 /// a stuck reader.
 ///
-/// - Every revision in `(floor, newest]` is there exactly once and in order. There are no holes,
-///   because a revision exists only if a key changed.
+/// - Every revision in `(floor, newest]` that has changed a key is there exactly once and in order.
+///   Only rises leave holes.
 /// - `newest` is the store's revision. Neither end ever moves back (etcd#15271, etcd#17780).
 /// - `floor` is at least 1, the revision of the empty store, which has no events.
 /// - `bytes` is the sum of the weights of the stored revisions.
@@ -47,6 +47,7 @@ impl Default for HistoryOptions {
 pub struct History {
     options: HistoryOptions,
     floor: Revision,
+    newest: Revision,
     /// Only watches that are already open may read the revisions up to this one.
     forgotten: Revision,
     revisions: VecDeque<Arc<RevisionEvents>>,
@@ -58,28 +59,32 @@ impl History {
     pub fn new(options: HistoryOptions, revision: Revision) -> Self {
         assert!(options.revisions_max > 0, "a history needs room for a revision");
         assert!(revision >= Revision(1), "the empty store has revision 1, not {revision}");
-        Self { options, floor: revision, forgotten: revision, revisions: VecDeque::new(), bytes: 0 }
+        let (floor, newest, forgotten) = (revision, revision, revision);
+        Self { options, floor, newest, forgotten, revisions: VecDeque::new(), bytes: 0 }
     }
 
     /// Returns the history that a state machine still has. It replaces the old history after a
     /// start, and after a snapshot was installed: the revisions between the end of the old history
     /// and the new state are not known.
     pub fn of(options: HistoryOptions, machine: &StateMachine) -> Self {
-        let kept = u64::try_from(options.revisions_max).unwrap_or(u64::MAX);
-        let oldest = Revision(machine.revision().get().saturating_sub(kept));
-        let floor = machine.watch_floor().max(oldest).max(Revision(1));
+        let floor = machine.watch_floor().max(Revision(1));
+        let mut retained = machine.events_from(floor.next());
+        let last_dropped = retained.len().checked_sub(options.revisions_max.saturating_add(1));
+        let last_dropped = last_dropped.and_then(|rank| retained.nth(rank));
 
-        let mut history = Self::new(options, floor);
-        for events in machine.events_from(floor.next()) {
+        let mut history = Self::new(options, last_dropped.map_or(floor, |events| events.revision));
+        for events in retained {
+            history.rise_to(events.revision.previous());
             history.push(Arc::clone(events));
         }
-        assert!(
-            history.newest() == machine.revision(),
-            "the rebuilt history ends at {}, the store at {}",
-            history.newest(),
-            machine.revision()
-        );
+        history.rise_to(machine.revision());
         history
+    }
+
+    /// Notes that the store has reached `revision` without a change.
+    pub fn rise_to(&mut self, revision: Revision) {
+        assert!(revision >= self.newest, "a rise from {} back to {revision}", self.newest);
+        self.newest = revision;
     }
 
     /// Adds the next revision, and drops the oldest ones beyond the limits.
@@ -96,6 +101,7 @@ impl History {
 
         self.bytes += weight(&events);
         self.revisions.push_back(events);
+        self.newest = revision;
 
         // The newest revision stays whatever its size, or no watcher could receive it.
         while self.revisions.len() > self.options.revisions_max
@@ -103,7 +109,7 @@ impl History {
         {
             self.drop_oldest();
         }
-        assert!(self.newest() == revision, "new revision {revision} was dropped");
+        assert!(self.floor < revision, "new revision {revision} was dropped");
     }
 
     /// Drops the revisions before `compact_revision`, except the newest `grace_revisions`. These
@@ -114,7 +120,7 @@ impl History {
             "compaction at {compact_revision} is ahead of {}",
             self.newest()
         );
-        while self.floor.next() < compact_revision
+        while self.revisions.front().is_some_and(|oldest| oldest.revision < compact_revision)
             && self.revisions.len() > self.options.grace_revisions
         {
             self.drop_oldest();
@@ -132,7 +138,9 @@ impl History {
     pub fn end_grace(&mut self, compact_revision: Revision) {
         let stays = compact_revision > self.forgotten && self.bytes <= self.options.bytes_max;
         let last_to_drop = if stays { compact_revision.previous() } else { compact_revision };
-        while self.floor < last_to_drop && self.bytes > limits::WATCH_GRACE_BYTES {
+        while self.revisions.front().is_some_and(|oldest| oldest.revision <= last_to_drop)
+            && self.bytes > limits::WATCH_GRACE_BYTES
+        {
             self.drop_oldest();
         }
         self.revisions.shrink_to(2 * self.revisions.len());
@@ -140,19 +148,13 @@ impl History {
 
     fn drop_oldest(&mut self) {
         let oldest = self.revisions.pop_front().expect("callers drop existing revisions only");
-        assert!(
-            oldest.revision == self.floor.next(),
-            "{} does not follow the floor {}",
-            oldest.revision,
-            self.floor
-        );
         self.floor = oldest.revision;
         self.bytes -= weight(&oldest);
     }
 
     /// Returns the newest revision, which is also the store's revision.
     pub fn newest(&self) -> Revision {
-        self.revisions.back().map_or(self.floor, |events| events.revision)
+        self.newest
     }
 
     /// Returns the newest revision that is not stored. A watcher that has received everything up to
@@ -186,12 +188,7 @@ impl History {
     /// Returns the revisions from `from` on, oldest first. `from` must be above the floor.
     pub fn since(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionEvents>> {
         assert!(from > self.floor, "revision {from} is not above the floor {}", self.floor);
-
-        // The revisions have no holes, so the position of `from` follows from the floor.
-        let skipped = from.get() - self.floor.next().get();
-        let skipped = usize::try_from(skipped)
-            .map_or(self.revisions.len(), |skipped| skipped.min(self.revisions.len()));
-        self.revisions.range(skipped..)
+        self.revisions.range(self.revisions.partition_point(|events| events.revision < from)..)
     }
 }
 

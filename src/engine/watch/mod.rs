@@ -28,6 +28,7 @@
 //! - If a stream has received everything up to `R`, another stream on any node can continue it with
 //!   `resume_after = R`. There is no gap and no repetition, or the new stream is refused with
 //!   `Compacted`.
+//! - A rise ends only the streams whose position it has skipped. They have seen a lost history.
 //! - A progress message claims only what was sent.
 //! - Before the revision that a watcher requested, nothing is sent and no progress is claimed, even
 //!   if a snapshot from the leader is installed.

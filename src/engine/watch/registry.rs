@@ -4,6 +4,7 @@
 //! The cursor of a watcher decides what the watcher receives; `node/` wakes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,6 +35,8 @@ pub struct Registry {
     awaited: BTreeSet<(Revision, WatcherId)>,
     /// The backlogs are complete up to this revision. The store may be ahead for a moment.
     seen: Revision,
+    /// The revisions before and after the rises that `seen` has yet to cross.
+    rises: BTreeMap<Revision, Revision>,
     /// Bytes of unread revisions that are set aside for each watcher; none by default.
     room: u64,
 }
@@ -120,8 +123,24 @@ impl Registry {
         &mut self.watchers.get_mut(&id).expect("the watcher is registered").backlog
     }
 
-    /// Notes that the store has reached `revision` by changes that this registry has not seen.
+    /// Announces rises, before the revisions that follow them. Their gaps then count as read.
+    pub fn expect_rises(&mut self, rises: &[Range<Revision>]) {
+        self.rises.extend(rises.iter().map(|rise| (rise.start, rise.end)));
+    }
+
+    /// Notes that the store has reached `revision`, by rises or by changes that this registry has
+    /// not seen.
     fn skip_to(&mut self, revision: Revision) {
+        while let Some(rise) = self.rises.first_entry().filter(|rise| *rise.get() <= revision) {
+            let (before, after) = rise.remove_entry();
+            self.add_unseen(before);
+            self.seen = self.seen.max(after);
+        }
+        self.add_unseen(revision);
+    }
+
+    /// Adds the revisions up to this one that this registry has not seen to all backlogs.
+    fn add_unseen(&mut self, revision: Revision) {
         if revision > self.seen {
             for watcher in self.watchers.values_mut() {
                 watcher.backlog.add_range(self.seen.next()..=revision);
@@ -176,7 +195,8 @@ impl Registry {
     }
 
     /// Sets `woken` to all watchers. Needed after a snapshot was installed, because this node never
-    /// received the events of the revisions that the snapshot skipped.
+    /// received the events of the revisions that the snapshot skipped. Also needed after a rise,
+    /// which may have reached the start of a watcher.
     pub fn find_all_watchers(&mut self, revision: Revision, woken: &mut Vec<WatcherId>) {
         self.skip_to(revision);
 

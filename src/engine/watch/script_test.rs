@@ -124,6 +124,8 @@ enum Command {
     },
     /// Compacts the store.
     Compact(u64),
+    /// Lets the revision rise.
+    Rise(u64),
     /// Rebuilds the history from the store.
     Restart,
     /// Writes to the leader's copy of the store. This node does not receive the change.
@@ -251,6 +253,15 @@ impl Runner {
         Ok(output)
     }
 
+    fn rise(&mut self, revision: Revision) -> String {
+        self.registry.expect_rises(&[self.node.machine.revision()..revision]);
+        self.node.write(Operation::Rise { revision });
+        self.node.history.rise_to(revision);
+        let mut woken = Vec::new();
+        self.registry.find_all_watchers(revision, &mut woken);
+        format!("revision {revision}{}\n", self.wakes(&woken))
+    }
+
     fn install(&mut self) -> Result<String, Box<dyn Error>> {
         self.node.machine = self.leader.take().ok_or("the leader has no newer state")?;
         self.node.restart();
@@ -326,6 +337,7 @@ impl goldenscript::Runner for Runner {
                 let applied = self.node.write(Operation::Compact { revision: Revision(*revision) });
                 format!("{:?}\n", applied.outcome)
             }
+            Command::Rise(revision) => self.rise(Revision(*revision)),
             Command::Restart => {
                 self.node.restart();
                 self.status()

@@ -167,6 +167,8 @@ one_of! {
         55 Audit { 1 action: 0..=limits::INFO_BYTES_MAX },
         60 Jump { 1 start, 2 has_lost_writes },
         61 End { 1 queue, 2 token, 3 generation, 4 reason },
+        70 Rise { 1 revision },
+        71 Requeue { 1 queue, 2 lease },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -204,7 +206,9 @@ fn check_operation(operation: Operation) -> Result<Operation, WireError> {
         Operation::Delete { condition, .. } if condition != Condition::None => {
             Err(WireError::Malformed("a condition on several keys"))
         }
-        Operation::BeginRestoreAt { revision, .. } if revision.get() > limits::EXACT_NUMBER_MAX => {
+        Operation::BeginRestoreAt { revision, .. } | Operation::Rise { revision }
+            if revision.get() > limits::EXACT_NUMBER_MAX =>
+        {
             Err(INEXACT)
         }
         Operation::FinishRestore { epoch, .. } => check_epoch(epoch).map(|()| operation),

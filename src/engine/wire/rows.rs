@@ -28,6 +28,7 @@ const KEY_VERSION: u8 = 6;
 const KEY_HOLD: u8 = 7;
 const KEY_REPEATED: u8 = 8;
 const KEY_GAP: u8 = 9;
+const KEY_LATE_HOLDER: u8 = 10;
 
 /// Encodes the key of a row: its kind, then its parts, so that encoded keys sort like [`RowKey`].
 ///
@@ -79,6 +80,10 @@ pub fn encode_row_key(key: &RowKey) -> Vec<u8> {
             bytes.push(KEY_GAP);
             bytes.extend_from_slice(&to.0.to_be_bytes());
         }
+        RowKey::LateHolder(token) => {
+            bytes.push(KEY_LATE_HOLDER);
+            bytes.extend_from_slice(&token.0.to_be_bytes());
+        }
     }
     bytes
 }
@@ -106,6 +111,7 @@ pub fn decode_row_key(bytes: &[u8]) -> Result<RowKey, WireError> {
         KEY_HOLD => Ok(RowKey::Hold(Token(number(rest)?))),
         KEY_REPEATED => Ok(RowKey::RepeatedAcquire(Token(number(rest)?))),
         KEY_GAP => Ok(RowKey::Gap(Revision(number(rest)?))),
+        KEY_LATE_HOLDER => Ok(RowKey::LateHolder(Token(number(rest)?))),
         _ => Err(WireError::UnknownKind("row")),
     }
 }
@@ -146,6 +152,7 @@ fn key_kind(row: &Row) -> u8 {
         Row::Gap(_) => KEY_GAP,
         Row::Hold(_) => KEY_HOLD,
         Row::Idempotency(_) => KEY_IDEMPOTENCY,
+        Row::LateHolder => KEY_LATE_HOLDER,
         Row::Lease(_) => KEY_LEASE,
         Row::Meta(_) => KEY_META,
         Row::Queue { .. } => KEY_QUEUE,
@@ -173,6 +180,7 @@ one_of! {
         8 Hold(0),
         9 RepeatedAcquire(0),
         10 Gap(0),
+        11 LateHolder {},
     }
     EndReason {
         1 Released {},
@@ -191,7 +199,7 @@ codes! {
 
 message! {
     Author { 1 node, 2 uid, 3 at, 4 cause, 5 order }
-    Gap { _ to, 1 epoch, 2 epoch_revision, 3 from, 4 has_lost_writes }
+    Gap { _ to, 1 epoch, 2 epoch_revision, 3 from, 4 has_lost_writes, 5 is_rise }
     Hold {
         _ token,
         1 queue,

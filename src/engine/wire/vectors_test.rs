@@ -126,6 +126,7 @@ fn generated() -> String {
     owners(&mut line);
     line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
     rivals(&mut line);
+    rises(&mut line);
     lines
 }
 
@@ -410,9 +411,28 @@ fn jumps(line: &mut impl FnMut(&str, &[u8])) {
         from: Revision(9),
         to: start.revision,
         has_lost_writes: true,
+        is_rise: false,
     };
     let key = encode_row_key(&RowKey::Gap(gap.to));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Gap(gap)));
+}
+
+fn rises(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::state::Gap;
+
+    let (revision, lease) = (Revision(9_000), quorumd_base::LeaseId(3));
+    let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
+    for operation in [Operation::Rise { revision }, Operation::Requeue { queue, lease }] {
+        let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+        line("command-v1", &encode_command(&command));
+    }
+
+    let gap = Gap { from: Revision(9), to: revision, is_rise: true, ..Gap::default() };
+    let late_holder = (RowKey::LateHolder(quorumd_base::Token(7)), Row::LateHolder);
+    for (key, row) in [(RowKey::Gap(revision), Row::Gap(gap)), late_holder] {
+        let key = encode_row_key(&key);
+        line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
+    }
 }
 
 fn owners(line: &mut impl FnMut(&str, &[u8])) {

@@ -1,5 +1,5 @@
-//! The file `last_contact`, in which a voter of a declared cluster records when it last had a
-//! leader. An idle cluster writes nothing else, so no other file tells how long a voter was down.
+//! The file `last_contact`, in which a voter records when it last had a leader. An idle cluster
+//! writes nothing else, so no other file tells how long a voter was down.
 //!
 //! `replica/history/epoch.rs` decides what a long absence means. Without the file there is none.
 

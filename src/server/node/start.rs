@@ -114,10 +114,14 @@ impl Node {
             address_announced: Notify::new(),
             member_timeout: options.replica.raft.member_timeout(),
         };
+        let follows_clock = options.replica.follows_clock;
         let node = spawn(options, replica, stores, links, introducer, consensus, inbound);
         node.shared.introducer.peer_auth.view.get_or_init(|| Arc::clone(&node.shared.view));
         tokio::spawn(node.clone().record_former_members(seen_members));
         tokio::spawn(node.clone().save_ips(ip_files));
+        if follows_clock {
+            tokio::spawn(node.clone().record_contact());
+        }
         spawn_tasks(&node, &starting.past, reports);
         Ok(node)
     }
@@ -155,9 +159,6 @@ fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerRepo
     tokio::spawn(node.clone().observe_misled_voter());
     if past.has_voter_list() {
         tokio::spawn(node.clone().dial_listed_addresses());
-    }
-    if node.first_epoch().is_some() {
-        tokio::spawn(node.clone().record_contact());
     }
 }
 

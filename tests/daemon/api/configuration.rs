@@ -178,9 +178,9 @@ fn a_stream_resumes_without_a_snapshot_only_in_its_own_cluster() {
     let last = seen["revision"].to_string();
     assert_eq!(resume(&format!("&epoch={}", seen["epoch"]), &last), ["synced", "changes"]);
     assert_eq!(resume("", &last), ["resync", "snapshot"]);
-    assert_eq!(resume("", "999999"), ["resync", "snapshot"]);
+    assert_eq!(resume("", "999999999999999"), ["resync", "snapshot"]);
 
-    let future = [("Last-Event-ID", "999999")];
+    let future = [("Last-Event-ID", "999999999999999")];
     let without_snapshot = Stream::open(&node.socket, "GET /v1/watch?prefix=app/", &future, b"");
     assert_eq!(without_snapshot.next()["code"], "compacted");
 

@@ -17,7 +17,7 @@ fn names(value: &Value) -> BTreeSet<&str> {
 fn status_contains_all_documented_fields() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
-    put(cluster.socket(leader), "/v1/kv/a", "1").expect(201);
+    let written = put(cluster.socket(leader), "/v1/kv/a", "1").expect(201).json();
     cluster.until_states_agree();
     for (number, node) in cluster.nodes.iter().enumerate() {
         // Two followers can be ready before they are connected to each other.
@@ -45,7 +45,10 @@ fn status_contains_all_documented_fields() {
             assert!(names(&status).contains(name), "{name} is missing: {status:#}");
         }
         assert_eq!(status["node"], node.name.as_str());
-        assert_eq!((&status["cluster"], &status["revision"]), (&"blue".into(), &2.into()));
+        assert_eq!(
+            (&status["cluster"], &status["revision"]),
+            (&"blue".into(), &written["revision"])
+        );
         assert_eq!(status["leader"], cluster.nodes[leader].name.as_str());
         assert_eq!(status["role"], if number == leader { "leader" } else { "follower" });
         assert_eq!(status["health"], Value::Array(Vec::new()), "a healthy node has no notes");

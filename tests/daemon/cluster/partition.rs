@@ -118,7 +118,7 @@ fn watch_from_a_future_revision_ends_when_it_requires_a_leader_and_has_none() {
     let cluster = proxied();
     let follower = cluster.others(cluster.leader())[0];
     cluster.nodes[follower].until_readable();
-    let target = "GET /v1/watch?key=k&from=1000000&require_leader=true";
+    let target = "GET /v1/watch?key=k&from=999999999999999&require_leader=true";
     let watch = Stream::open(cluster.socket(follower), target, &[], b"");
 
     cluster.network.as_ref().unwrap().isolate(follower);

@@ -75,7 +75,7 @@ fn survivor_continues_as_a_new_cluster_that_refuses_old_nodes() {
     let (last, term) = (inspected_value(&said, "last entry").to_owned(), before["term"].clone());
     assert!(last.starts_with(&format!("term {term}, index ")), "{said}");
     assert!(inspected_value(&said, "role").starts_with("voter; voters: n1 n2 n3"), "{said}");
-    let state = format!("revision 11 of epoch {old_epoch}, 10 keys,");
+    let state = format!("revision {} of epoch {old_epoch}, 10 keys,", before["revision"]);
     assert!(inspected_value(&said, "state").starts_with(&state), "{said}");
     assert_eq!(recover(node, &["--inspect"]), (code, said), "`--inspect` must change nothing");
     let (_, other) = recover(&cluster.nodes[old], &["--inspect"]);

@@ -42,8 +42,9 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     run("undrain n3");
     cluster.nodes[0].put("_moves/db", r#"{"kind":"lock","to":"n2"}"#).expect(201);
     assert_eq!(ctl(&socket, &["pause", "a\"\nb", "--reason", "secret"]).0, Some(0));
-    ask(&socket, "DELETE /v1/kv?prefix=&all=true", &[], b"").expect(200);
-    post(&socket, "/v1/compact", r#"{"revision":2}"#).expect(200);
+    let deletion = ask(&socket, "DELETE /v1/kv?prefix=&all=true", &[], b"").expect(200);
+    let revision = deletion.number("quorumd-revision");
+    post(&socket, "/v1/compact", &format!(r#"{{"revision":{revision}}}"#)).expect(200);
     run(&format!("backup restore --yes {backup}"));
 
     // A stop saves no state, so the restart applies these entries again.
@@ -53,6 +54,7 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     cluster.nodes[1].until_ready();
     run("pause last");
 
+    let compacted = format!("compacted the history up to revision {revision}");
     let wanted = [
         r#"on n1 out of the lock "nightly""#,
         "made n1 the leader of the cluster",
@@ -61,7 +63,7 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
         r#"began to move "db" to "n2""#,
         r#"paused "a\"\nb""#,
         "deleted all keys",
-        "compacted the history up to revision 2",
+        compacted.as_str(),
         "restored a backup (keys: 1)",
         r#"paused "last""#,
     ];

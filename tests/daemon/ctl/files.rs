@@ -350,7 +350,7 @@ fn a_file_is_never_rendered_from_an_older_state_than_before() {
     assert_eq!(once(node).0, 0);
     let path = node.home.join("state/files.one.json");
     let mut note: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    note["position"]["revision"] = 1_000_000.into();
+    note["position"]["revision"] = 999_999_999_999_999_u64.into();
     fs::write(&path, note.to_string()).unwrap();
     node.put("app/one", "old").expect(200);
     let (status, output) = once(node);

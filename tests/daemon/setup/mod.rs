@@ -7,6 +7,7 @@ pub mod dev;
 pub mod join;
 pub mod moves;
 pub mod peer_port;
+pub mod rises;
 pub mod run;
 pub mod surroundings;
 pub mod units;

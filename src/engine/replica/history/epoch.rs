@@ -1,18 +1,24 @@
-//! Begins a new epoch if the voters of a declared cluster may have been restored from snapshots.
+//! Raises the numbers if the voters may have been restored from snapshots.
 //!
-//! Restored voters would issue the fencing tokens of the lost history again. A leader therefore
-//! lets all numbers jump, before it appends or confirms anything else, for either of two reasons:
+//! Restored voters would issue the fencing tokens of the lost history again. So before a leader
+//! appends or confirms anything else, it looks for these reasons:
 //!
-//! - **A long outage**, which voters cannot tell from a restore. All that have connected to the
-//!   leader have just started, and were without a leader for over ten minutes by their own clocks.
-//!   The numbers follow the slowest of these clocks. So one wrong clock among several neither
-//!   causes a jump nor lengthens it.
-//! - **A member with lost entries** (`lost.rs`). The numbers then exceed that member's, whatever
-//!   the clocks say.
+//! - **A restart**, which voters cannot tell from a restore. The leader and enough others for a
+//!   quorum have not caught up since their start. The numbers *rise* to the latest time that a
+//!   quorum of their clocks has reached, which disturbs nobody (`state/rise.rs`).
+//! - **A long outage.** All voters that have connected to the leader have just started, and were
+//!   without a leader for over ten minutes by their own clocks. The numbers *jump* to the clock.
+//! - **A member with lost entries** (`lost.rs`). The numbers then jump above that member's,
+//!   whatever the clocks say.
 //!
-//! A needless jump ends no lock, and loses neither keys nor their history (`state/jump.rs`).
+//! So one wrong clock among several neither causes a jump nor pushes the numbers ahead. A jump
+//! begins a new epoch. It ends no lock, and loses neither keys nor their history (`state/jump.rs`).
+//!
+//! In format 8, nothing rises, and only a declared cluster jumps.
 
-use quorumd_base::{Index, NodeId, Rng, Span, WallMillis, log};
+use std::collections::BTreeMap;
+
+use quorumd_base::{Feature, Index, NodeId, Rng, Span, WallMillis, log, mutant};
 
 use crate::replica::{Now, Replica};
 use crate::state::{EpochStart, Operation};
@@ -22,10 +28,12 @@ use crate::wire::Absence;
 ///
 /// [`Options::last_contact`]: crate::replica::Options::last_contact
 pub const CONTACT_INTERVAL: Span = Span::from_secs(20);
-/// A shorter outage changes no numbers.
+/// A shorter outage begins no epoch.
 const LONG_OUTAGE: Span = Span::from_secs(10 * 60);
+/// The last contact of a voter that has recorded none. No outage since then is long.
+const UNRECORDED: WallMillis = WallMillis(u64::MAX);
 
-/// A leader's progress towards a new epoch.
+/// A leader's progress towards a new epoch or a rise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum NewEpoch {
     /// None is needed, or it has begun.
@@ -37,6 +45,9 @@ pub(crate) enum NewEpoch {
     Submitted,
     /// The command is at this index.
     Appended(Index),
+    /// The voters have restarted at this time, in a format without rises. Requests go on, and the
+    /// numbers rise with the format, because the snapshots may be from before an upgrade.
+    AwaitsFormat(WallMillis),
 }
 
 fn is_long(Absence { since, until }: Absence) -> bool {
@@ -47,7 +58,7 @@ fn is_long(Absence { since, until }: Absence) -> bool {
 impl Replica {
     /// Makes hellos say since when this voter has been without a leader. Called at the start.
     pub(crate) fn claim_absence(&mut self) {
-        let since = self.options.last_contact;
+        let since = self.options.last_contact.or(self.options.follows_clock.then_some(UNRECORDED));
         self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
     }
 
@@ -56,20 +67,17 @@ impl Replica {
     pub(crate) fn consider_new_epoch(&mut self) {
         let has_reason =
             self.known_peers().claim().absence.is_some() || self.lost_history.is_suspected();
-        if self.new_epoch == NewEpoch::Settled
-            && self.leadership.leads
-            && has_reason
-            && self.known_peers().is_declared()
-        {
+        let may_act = self.options.follows_clock || self.known_peers().is_declared();
+        if !self.awaits_epoch() && self.leadership.leads && has_reason && may_act {
             self.new_epoch = NewEpoch::Undecided;
         }
     }
 
-    /// Forgets a jump that this node has planned as leader. Each leader decides for itself, and a
-    /// request that reached another one hours later would outdate all tokens for nothing.
+    /// Forgets a jump or rise that this node has planned as leader. Each leader decides for itself,
+    /// and a jump that reached another one hours later would outdate all tokens for nothing.
     pub(crate) fn abandon_new_epoch(&mut self) {
         if std::mem::take(&mut self.new_epoch) != NewEpoch::Settled {
-            self.requests.cancel_own(|it| matches!(it, Operation::Jump { .. }));
+            self.requests.cancel_own(Operation::raises_numbers);
         }
     }
 
@@ -83,31 +91,60 @@ impl Replica {
             // A member with higher numbers may have connected meanwhile.
             self.consider_new_epoch();
         }
-        if self.new_epoch != NewEpoch::Undecided
-            || !self.has_applied_own_term()
-            || self.lost_history.is_in_doubt()
-        {
-            return;
-        }
-
-        self.new_epoch = NewEpoch::Settled;
-        if let Some(jump) = self.needed_jump(now.wall) {
-            log::warn!(
-                "the voters may have been restored from snapshots, so revisions and fencing \
-                 tokens jump ahead"
-            );
-            self.new_epoch = NewEpoch::Submitted;
-            self.requests.submit_own(jump, now.instant);
+        match self.new_epoch {
+            NewEpoch::AwaitsFormat(restart) if self.has_rises() => self.rise(restart, now),
+            NewEpoch::Undecided
+                if self.has_applied_own_term() && !self.lost_history.is_in_doubt() =>
+            {
+                self.decide_new_epoch(now);
+            }
+            _ => {}
         }
     }
 
     /// Returns true if this leader must confirm no read yet. A voter that has caught up claims no
-    /// absence any more, so its next leader would not repeat a jump that was lost.
+    /// absence any more, so its next leader would not repeat a jump or rise that was lost.
     pub(crate) fn awaits_epoch(&self) -> bool {
-        self.new_epoch != NewEpoch::Settled
+        !matches!(self.new_epoch, NewEpoch::Settled | NewEpoch::AwaitsFormat(_))
     }
 
-    fn needed_jump(&self, wall: WallMillis) -> Option<Operation> {
+    fn has_rises(&self) -> bool {
+        self.options.follows_clock && Feature::Rises.is_in(self.view().machine.format())
+    }
+
+    fn decide_new_epoch(&mut self, now: Now) {
+        let restart = self.time_of_restart(now.wall).filter(|_| self.options.follows_clock);
+        let may_jump = self.has_rises() || self.known_peers().is_declared();
+        let jump = self.needed_jump(now.wall, restart.filter(|_| self.has_rises()));
+
+        match (jump.filter(|_| may_jump), restart) {
+            (Some(jump), _) => {
+                log::warn!(
+                    "the voters may have been restored from snapshots, so revisions and fencing \
+                     tokens jump ahead"
+                );
+                self.new_epoch = NewEpoch::Submitted;
+                self.requests.submit_own(jump, now.instant);
+            }
+            (None, Some(restart)) if self.has_rises() => self.rise(restart, now),
+            (None, Some(restart)) => self.new_epoch = NewEpoch::AwaitsFormat(restart),
+            (None, None) => self.new_epoch = NewEpoch::Settled,
+        }
+    }
+
+    fn rise(&mut self, restart: WallMillis, now: Now) {
+        self.new_epoch = NewEpoch::Settled;
+        mutant!(RiseOmitted, return);
+        let revision = EpochStart::revision_at(restart);
+        if revision > self.view().machine.revision() {
+            log::info!(%revision, "the voters have started, so the revision rises to the clock");
+            self.new_epoch = NewEpoch::Submitted;
+            self.requests.submit_own(Operation::Rise { revision }, now.instant);
+        }
+    }
+
+    /// Returns the jump that is needed, which goes at least as far as a rise at `restart`.
+    fn needed_jump(&self, wall: WallMillis, restart: Option<WallMillis>) -> Option<Operation> {
         let view = self.view();
         let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
         drop(view);
@@ -123,13 +160,31 @@ impl Replica {
 
         // Two restores of one snapshot must draw different epochs.
         let random = Rng::new(wall.0 ^ self.node.get()).next_u64();
-        let start = EpochStart::draw(outage_end.unwrap_or_default(), random);
+        let start = EpochStart::draw(outage_end.max(restart).unwrap_or_default(), random);
         let start = lost.map_or(start, |(epoch, revision)| start.after(epoch, revision));
         start.is_exact().then_some(Operation::Jump { start, has_lost_writes: lost.is_some() })
     }
 
     /// Returns the time on the slowest clock, if all voters that have connected were long absent.
     fn end_of_long_outage(&self, wall: WallMillis) -> Option<WallMillis> {
+        let voters = self.absences(wall)?;
+        let is_quorum = self.raft.membership().is_quorum(|node| voters.contains_key(&node));
+        let ends = voters.values().map(|it| it.filter(|it| is_long(*it)).map(|it| it.until));
+        // `None` is the smallest, so one voter without a long absence prevents the jump.
+        ends.min().flatten().filter(|_| is_quorum)
+    }
+
+    /// Returns the latest time that the clocks of a quorum of voters that have just started show.
+    fn time_of_restart(&self, wall: WallMillis) -> Option<WallMillis> {
+        let voters = self.absences(wall)?;
+        let clock = |node| voters.get(&node).copied().flatten().map(|absence| absence.until);
+        let is_reached =
+            |time: &WallMillis| self.raft.membership().is_quorum(|node| clock(node) >= Some(*time));
+        voters.keys().filter_map(|&node| clock(node)).filter(is_reached).max()
+    }
+
+    /// Returns what each voter that has connected claims, unless this leader has caught up.
+    fn absences(&self, wall: WallMillis) -> Option<BTreeMap<NodeId, Option<Absence>>> {
         let known_peers = self.known_peers();
         let own = Absence { until: wall, ..known_peers.claim().absence? };
         let membership = self.raft.membership();
@@ -139,12 +194,6 @@ impl Replica {
             |node: &NodeId| membership.is_voter(*node) && !self.lost_history.separates_from(*node);
         let others = known_peers.claims().iter().filter(|(node, _)| counts(node));
         let voters = others.map(|(node, claim)| (*node, claim.absence));
-        let voters: Vec<(NodeId, Option<Absence>)> =
-            voters.chain([(self.node, Some(own))]).collect();
-
-        let is_quorum = membership.is_quorum(|node| voters.iter().any(|(it, _)| *it == node));
-        let ends = voters.iter().map(|(_, it)| it.filter(|it| is_long(*it)).map(|it| it.until));
-        // `None` is the smallest, so one voter without a long absence prevents the jump.
-        ends.min().flatten().filter(|_| is_quorum)
+        Some(voters.chain([(self.node, Some(own))]).collect())
     }
 }

@@ -7,7 +7,7 @@ use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
 use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
 use crate::state::Outcome;
 use crate::storage::RecoveredLog;
-use crate::wire::{Genesis, HelloAnswer};
+use crate::wire::{FORMAT, Genesis, HelloAnswer};
 
 const SECOND: Span = Span::from_secs(1);
 const HOUR: u64 = 3_600_000;
@@ -25,9 +25,14 @@ struct Disk {
 }
 
 fn start(cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
+    start_in(FORMAT, cluster, node, disk, options);
+}
+
+/// Starts a node of a cluster that was bootstrapped in this format.
+fn start_in(format: u32, cluster: &mut Cluster, node: NodeId, disk: Disk, options: Options) {
     let mut log = blank_log(node, 3);
-    let (epoch, revision) = (Some(Epoch(5)), Some(Revision(100)));
-    log.genesis = log.genesis.map(|genesis| Genesis { epoch, revision, ..genesis });
+    let (epoch, revision, format) = (Some(Epoch(5)), Some(Revision(100)), Some(format));
+    log.genesis = log.genesis.map(|genesis| Genesis { epoch, revision, format, ..genesis });
     let Disk { boot, hard_state, entries } = disk;
     let log = RecoveredLog { boot: Boot(boot.get() + 1), hard_state, entries, ..log };
     let recovery = Recovery { log, machine: None };
@@ -428,4 +433,83 @@ fn a_compacted_log_brings_no_stopped_member_back() {
         cluster.paused.clear();
     });
     cluster.assert_third_voter_has_left();
+}
+
+/// The options of a voter from `init`, which has last had a leader at the time of the snapshots.
+fn following_clock() -> Options {
+    Options { follows_clock: true, has_voter_list: false, ..declared() }
+}
+
+fn revision_at(wall: u64) -> u64 {
+    (wall - 1_767_225_600_000) * 1_000
+}
+
+impl Cluster {
+    fn restart_with(&mut self, nodes: &[NodeId], options: &Options) {
+        for &node in nodes {
+            let disk = self.disk(node);
+            start(self, node, disk, options.clone());
+        }
+        self.connect_all();
+    }
+}
+
+#[test]
+fn one_wrong_clock_neither_prevents_nor_lengthens_a_rise() {
+    let soon = THEN + HOUR / 12;
+    for clocks in [[soon; 3], [soon, HOUR, soon], [THEN + 900 * HOUR, soon, soon]] {
+        let mut cluster = new_cluster();
+        let epoch = cluster.epoch();
+        cluster.set_clocks(clocks);
+        cluster.restart_with(&ALL, &following_clock());
+        let token = cluster.token("a");
+        assert!((revision_at(soon)..revision_at(soon + 9_000)).contains(&token), "{clocks:?}");
+        assert_eq!(cluster.epoch(), epoch);
+    }
+}
+
+#[test]
+fn only_the_restart_of_a_quorum_raises_the_numbers() {
+    for (nodes, rises) in [(&ALL[..1], false), (&ALL[1..2], false), (&ALL[..], true)] {
+        let mut cluster = new_cluster();
+        cluster.restart_with(nodes, &following_clock());
+        assert_eq!(cluster.token("a") > revision_at(THEN), rises, "{nodes:?}");
+    }
+}
+
+#[test]
+fn a_jump_for_a_later_snapshot_also_reaches_the_clock() {
+    let (mut cluster, disks) = after_snapshots();
+    let later = cluster.disk(NodeId(3));
+    let soon = THEN + HOUR / 12;
+    cluster.set_clocks([soon; 3]);
+    for (node, disk) in ALL.into_iter().zip([disks[0].clone(), disks[1].clone(), later]) {
+        start(&mut cluster, node, disk, following_clock());
+    }
+    cluster.connect_all();
+    cluster.paused.insert(NodeId(3));
+    let epoch = cluster.epoch();
+    assert!(cluster.token("a") > revision_at(soon));
+    assert!(cluster.epoch() > epoch);
+}
+
+#[test]
+fn in_format_8_nothing_rises_and_only_a_declared_cluster_jumps() {
+    let mut cluster = Cluster::new(3);
+    cluster.set_clocks([THEN + HOUR; 3]);
+    let empty = Disk { boot: Boot(0), hard_state: HardState::default(), entries: Vec::new() };
+    for (node, format) in ALL.into_iter().zip([9, 9, 8]) {
+        start_in(8, &mut cluster, node, empty.clone(), Options { format, ..following_clock() });
+    }
+    cluster.connect_all();
+    let leader = cluster.elect();
+    assert!(cluster.token("a") < 200);
+
+    // The snapshots may be from before the upgrade, so the leader makes up for the rise.
+    assert_ne!(leader, NodeId(3));
+    let disk = cluster.disk(NodeId(3));
+    start_in(8, &mut cluster, NodeId(3), disk, following_clock());
+    cluster.connect_all();
+    cluster.advance(Span::from_secs(5));
+    assert!(cluster.token("b") > revision_at(THEN + HOUR));
 }

@@ -27,6 +27,8 @@ pub enum Creates {
     Lease,
     /// An entry in this queue, under an existing lease.
     Waiter(QueueName),
+    /// A new token for such an entry.
+    Requeued(QueueName),
 }
 
 impl Creates {
@@ -36,6 +38,7 @@ impl Creates {
             Operation::Acquire(acquire) if matches!(acquire.holder, Holder::Existing(_)) => {
                 Self::Waiter(acquire.queue.clone())
             }
+            Operation::Requeue { queue, .. } => Self::Requeued(queue.clone()),
             _ => Self::Lease,
         }
     }
@@ -51,7 +54,8 @@ impl Creates {
             }
             // An entry that holds at once ends with its lease. The request may be a repeated one,
             // and the first caller relies on the entry.
-            (Self::Waiter(queue), Outcome::Acquired { token, ahead: 1.., .. }) => {
+            (Self::Waiter(queue), Outcome::Acquired { token, ahead: 1.., .. })
+            | (Self::Requeued(queue), Outcome::Acquired { token, .. }) => {
                 Some(Guarded::Waiter(queue, *token))
             }
             _ => None,

@@ -5,7 +5,7 @@
 use quorumd_base::{Instant, LeaseId, Revision, Span, Token};
 
 use crate::replica::{Promise, PromiseState, View};
-use crate::state::{Bind, QueueName};
+use crate::state::{Bind, Operation, QueueName};
 
 /// A holder is informed this long before its lease deadline, so that the message arrives in time.
 pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
@@ -39,6 +39,9 @@ pub enum Reporting {
 pub enum Standing {
     /// It holds the lock, and may be told so.
     Held(Promise),
+    /// Its token is too low to hold with. It continues with the token that [`Waiter::requeue`]
+    /// yields, unless it was told that it holds.
+    NeedsNewToken,
     /// Its entry is first, but this node must renew the lease before it can say for how long.
     NeedsRenewal,
     /// Its request ends. The caller of [`Waiter::standing`] must abandon an unconfirmed lease.
@@ -83,7 +86,16 @@ impl Waiter {
         let Some(lease) = view.machine.lease(self.lease) else {
             return Standing::Lost(Loss::LeaseEnded);
         };
-        let Some(position) = position else { return Standing::Lost(Loss::Released) };
+        let Some(position) = position else {
+            // Another request under the same lease may have fetched the new token.
+            let is_requeued = view.machine.is_too_low_for_new_holder(self.token)
+                && view.machine.is_queued(&self.queue, self.lease);
+            return if is_requeued {
+                Standing::NeedsNewToken
+            } else {
+                Standing::Lost(Loss::Released)
+            };
+        };
 
         // A caller that gets one response may renew an unbound lease through another node, so it
         // loses nothing if this node has no deadline. All other callers depend on this node.
@@ -95,13 +107,20 @@ impl Waiter {
             Some(_) | None => None,
         };
 
-        if position.ahead == 0 {
+        if view.machine.is_late_holder(self.token) {
+            Standing::NeedsNewToken
+        } else if position.ahead == 0 {
             lease_deadline.map_or(Standing::NeedsRenewal, Standing::Held)
         } else if self.deadline.is_some_and(|deadline| deadline <= now) {
             Standing::TimedOut
         } else {
             Standing::Waiting(position.ahead)
         }
+    }
+
+    /// Returns the write for [`Standing::NeedsNewToken`].
+    pub fn requeue(&self) -> Operation {
+        Operation::Requeue { queue: self.queue.clone(), lease: self.lease }
     }
 }
 

@@ -84,11 +84,13 @@ impl Demand {
             | Operation::Manage(_)
             | Operation::NodeBooted
             | Operation::RaiseFormat { .. }
+            | Operation::Requeue { .. }
             | Operation::Release { .. }
             | Operation::RestoreKeys { .. }
             | Operation::RevokeIdle { .. }
             | Operation::RevokeLeases { .. }
             | Operation::RevokeWithCause { .. }
+            | Operation::Rise { .. }
             | Operation::StartEpoch { .. }
             | Operation::Withdraw { .. } => {}
         }

@@ -111,7 +111,9 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::Manage(_)
         | Operation::NodeBooted
         | Operation::RaiseFormat { .. }
+        | Operation::Requeue { .. }
         | Operation::RestoreKeys { .. }
+        | Operation::Rise { .. }
         | Operation::StartEpoch { .. } => {}
     }
 }

@@ -201,10 +201,12 @@ fn needed_permissions(
             vec![queue(&acquire.queue)]
         }
         Operation::Claim(claim) => vec![queue(&claim.queue)],
+        Operation::Requeue { queue: name, .. } => vec![queue(name)],
         // A leader does this on its own.
         Operation::Compact { .. }
         | Operation::Jump { .. }
         | Operation::RaiseFormat { .. }
+        | Operation::Rise { .. }
         | Operation::StartEpoch { .. }
             if origin.leads =>
         {
@@ -219,6 +221,7 @@ fn needed_permissions(
         | Operation::Forget { .. }
         | Operation::Jump { .. }
         | Operation::RestoreKeys { .. }
+        | Operation::Rise { .. }
         | Operation::StartEpoch { .. } => vec![Permission::Admin],
         // The request of an earlier leader is outdated, because other nodes may have joined since.
         Operation::RaiseFormat { .. } => vec![Permission::Never],

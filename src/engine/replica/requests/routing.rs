@@ -271,7 +271,7 @@ impl Replica {
         let is_held_back = match self.new_epoch {
             NewEpoch::Undecided | NewEpoch::Appended(_) => true,
             NewEpoch::Submitted => !self.admission.put_new_epoch_first(),
-            NewEpoch::Settled => false,
+            NewEpoch::Settled | NewEpoch::AwaitsFormat(_) => false,
         };
         if is_held_back {
             return;

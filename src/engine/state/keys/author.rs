@@ -74,6 +74,8 @@ impl Author {
             | Operation::Proclaim { .. }
             | Operation::Put { .. }
             | Operation::RaiseFormat { .. }
+            | Operation::Requeue { .. }
+            | Operation::Rise { .. }
             | Operation::StartEpoch { .. }
             | Operation::Txn(_) => (Cause::Request, command.uid),
         };

@@ -24,6 +24,8 @@ use crate::state::{
 impl StateMachine {
     /// Applies `Operation::Compact`.
     pub(crate) fn compact(&mut self, revision: Revision, effects: &mut Effects) -> Outcome {
+        // A caller that subtracts from the current revision must not fail because of a restart.
+        let revision = self.before_rise_over(revision);
         if revision <= self.compact_revision {
             return Refusal::Compacted { compact_revision: self.compact_revision }.into();
         }

@@ -67,7 +67,7 @@ pub enum QueryError {
         /// The newest revision.
         revision: Revision,
     },
-    /// A jump has skipped the revision.
+    /// A jump or a rise has skipped the revision.
     Skipped {
         /// The last revision before the gap.
         from: Revision,
@@ -254,7 +254,10 @@ impl StateMachine {
     /// Returns the events of every retained revision from `from` on. The watch history is filled
     /// with them after a restart. Revisions above `compact_revision` are retained; every event
     /// there has its previous record.
-    pub fn events_from(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionEvents>> {
+    pub fn events_from(
+        &self,
+        from: Revision,
+    ) -> impl ExactSizeIterator<Item = &Arc<RevisionEvents>> {
         let skipped = self.changed.partition_point(|events| events.revision < from);
         self.changed.range(skipped..)
     }

@@ -10,7 +10,7 @@ use quorumd_base::{
 };
 
 use crate::state::invariants::check_same;
-use crate::state::jump::GAPS_MAX;
+use crate::state::jump::JUMPS_MAX;
 use crate::state::{
     Author, BackupRecord, Bind, Cause, Command, Condition, DiffReader, EpochStart, FormerState,
     LogReader, NewLease, Operation, Outcome, QueryError, Row, RowKey, Selection, Stamp,
@@ -399,15 +399,15 @@ fn a_store_that_jumps_reads_and_compacts_like_one_that_does_not() {
 #[test]
 fn gaps_are_bounded_and_end_with_a_recovery() {
     let mut store = Store::new(Some(Epoch(1)));
-    for _ in 0..GAPS_MAX + 2 {
+    for _ in 0..JUMPS_MAX + 2 {
         store.put("a", "1", None);
         store.jump();
     }
     store.restart();
-    assert_eq!(store.machine.gaps().len(), GAPS_MAX);
-    assert_eq!(store.machine.kept_revisions(), GAPS_MAX as u64);
+    assert_eq!(store.machine.jumps().count(), JUMPS_MAX);
+    assert_eq!(store.machine.kept_revisions(), JUMPS_MAX as u64);
 
     store.apply(Operation::StartEpoch { start: Some(EpochStart::draw(WallMillis(0), 1)) });
     store.restart();
-    assert_eq!((store.machine.gaps().len(), store.machine.kept_revisions()), (0, 0));
+    assert_eq!((store.machine.jumps().count(), store.machine.kept_revisions()), (0, 0));
 }

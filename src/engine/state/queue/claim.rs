@@ -49,6 +49,7 @@ impl StateMachine {
             lease.generation == generation
                 && lease.kind().is_claimed()
                 && !self.has_given_up(lease.uid, host, owner)
+                && !self.needs_token_for_claim(lease, token)
         };
         let Some(lease) = self.entry_lease(queue, token).filter(is_claimable).map(|it| it.id)
         else {

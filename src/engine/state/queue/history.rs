@@ -241,10 +241,17 @@ impl StateMachine {
 
     /// Lets the record of a holder continue under its new token.
     pub(super) fn renumber_hold(&mut self, old: Token, token: Token) {
-        let Some(hold) = self.holds.all.remove(&old) else { return };
+        if let Some(hold) = self.take_hold(old) {
+            self.store_hold(Hold { token, ..hold });
+        }
+    }
+
+    /// Removes the record of a current holder, without leaving that of a past one.
+    pub(super) fn take_hold(&mut self, token: Token) -> Option<Hold> {
+        let hold = self.holds.all.remove(&token)?;
         self.digest.subtract(hold_hash(&hold));
-        self.unsaved.remove(RowKey::Hold(old));
-        self.store_hold(Hold { token, ..hold });
+        self.unsaved.remove(RowKey::Hold(token));
+        Some(hold)
     }
 
     /// Notes that an entry has left its queue, if it was a holder.

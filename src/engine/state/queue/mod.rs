@@ -21,6 +21,7 @@ pub(super) mod history;
 pub(super) mod maintenance;
 pub(super) mod owner;
 mod renewal;
+mod requeue;
 pub(super) mod timed;
 pub(super) mod withdraw;
 
@@ -116,8 +117,8 @@ impl Queue {
         self.entries.binary_search(entry).expect("callers pass a place of this queue")
     }
 
-    /// Removes a queue entry. Returns the leases of the waiters that become holders as a result.
-    fn leave(&mut self, entry: &EntryRecord) -> impl Iterator<Item = LeaseId> {
+    /// Removes a queue entry. Returns the waiters that become holders as a result.
+    fn leave(&mut self, entry: &EntryRecord) -> Vec<(Token, LeaseId)> {
         let rank = self.rank_of(entry);
         let holders_before = self.holder_count();
 
@@ -127,7 +128,8 @@ impl Queue {
 
         // The holders that stay are still at the head, so the new holders follow them.
         let stayed = holders_before - usize::from(rank < holders_before);
-        self.entries.iter().take(self.holder_count()).skip(stayed).map(|entry| entry.lease)
+        let new_holders = self.entries.iter().take(self.holder_count()).skip(stayed);
+        new_holders.map(|entry| (entry.token, entry.lease)).collect()
     }
 
     /// Returns the number of queue entries that hold a lock or lead an election.
@@ -490,14 +492,23 @@ impl StateMachine {
         self.open_queue(&name, 1);
         let queue = self.queues.get_mut(&name).expect("the queue was opened above");
         let mut left = None;
+        let mut new_holders = Vec::new();
         match (before, after) {
-            (Some((_, before)), Some((_, after))) => queue.update(&before, after),
-            (Some((_, entry)), None) => {
-                effects.affected.extend(queue.leave(&entry).chain([entry.lease]));
-                left = Some((entry.token, entry.lease));
+            (Some((_, before)), Some((_, after))) if before.token == after.token => {
+                queue.update(&before, after);
             }
-            (None, Some((_, entry))) => queue.enter(entry),
-            (None, None) => {}
+            // An entry that gets a new token leaves, and enters at the end.
+            (before, after) => {
+                if let Some((_, entry)) = before {
+                    new_holders = queue.leave(&entry);
+                    effects.affected.extend(new_holders.iter().map(|&(_, lease)| lease));
+                    effects.affected.push(entry.lease);
+                    left = Some((entry.token, entry.lease));
+                }
+                if let Some((_, entry)) = after {
+                    queue.enter(entry);
+                }
+            }
         }
         self.queue_usage.count(&name, queue, uid, removed, added);
 
@@ -507,6 +518,10 @@ impl StateMachine {
         if let Some((token, lease)) = left {
             self.hold_ended(token, lease, effects);
             self.forget_repeated_acquire(token);
+            self.forget_late_holder(token);
+        }
+        for (token, _) in new_holders {
+            self.note_turn(token);
         }
         if let Some((token, lease)) = holder {
             self.hold_began(&name, token, lease, effects);

@@ -50,10 +50,7 @@ impl StateMachine {
         let entry = self.entry_record(name, token).expect("only waiters have left").clone();
         let renewed = Token(self.revision.next().get());
         self.renumber_hold(token, renewed);
-        self.forget_repeated_acquire(token);
         self.recreate_key(&entry.key, effects);
-        // A node that lacks this entry must confirm no step with the old token.
-        effects.affected.push(entry.lease);
         renewed
     }
 

@@ -23,11 +23,15 @@ impl StateMachine {
         // The revision of this command has not been counted yet, so a new entry's token is larger.
         let existed_before = token.get() <= self.revision.get();
         if existed_before && self.place(&acquire.queue, token).is_some() {
-            self.forget_repeated_acquire(token);
-            self.repeated_acquires.insert(token, command.request);
-            self.digest.add(repeated_acquire_hash(token, command.request));
-            self.unsaved.set(RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(command.request));
+            self.set_repeated_acquire(token, command.request);
         }
+    }
+
+    pub(super) fn set_repeated_acquire(&mut self, token: Token, request: RequestId) {
+        self.forget_repeated_acquire(token);
+        self.repeated_acquires.insert(token, request);
+        self.digest.add(repeated_acquire_hash(token, request));
+        self.unsaved.set(RowKey::RepeatedAcquire(token), Row::RepeatedAcquire(request));
     }
 
     /// Forgets the repeated request for a queue entry, if there is one.

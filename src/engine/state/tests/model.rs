@@ -224,6 +224,8 @@ impl Model {
             | Operation::End { .. }
             | Operation::Forgo { .. }
             | Operation::Jump { .. }
+            | Operation::Requeue { .. }
+            | Operation::Rise { .. }
             | Operation::Lapse { .. }
             | Operation::Lead(_)
             | Operation::Manage(_)

@@ -136,6 +136,7 @@ impl Runner {
         let after = match applied.compacted {
             Some(restored) if restored > before => restored,
             _ if matches!(name, "jump" | "recover") => self.machine.epoch_revision(),
+            _ if name == "rise" => before.max(self.machine.revision()),
             _ if made => before.next(),
             _ => before,
         };
@@ -200,6 +201,11 @@ impl Runner {
             "jump" => Operation::Jump {
                 start: EpochStart { epoch: Epoch(9), revision: Revision(next(args)?) },
                 has_lost_writes: false,
+            },
+            "rise" => Operation::Rise { revision: Revision(next(args)?) },
+            "requeue" => Operation::Requeue {
+                queue: queue_name(args)?,
+                lease: lease_id(&next::<String>(args)?)?,
             },
             "release" => Operation::Release {
                 by: take(args, "by")?,

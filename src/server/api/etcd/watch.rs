@@ -223,7 +223,7 @@ impl Watchers {
         }
 
         let request = WatchCreateRequest { watch_id, ..request };
-        match Watch::open(self.call.clone(), self.responses.clone(), request, revision) {
+        match Watch::open(self.call.clone(), self.responses.clone(), request.clone(), revision) {
             Ok(watch) => {
                 self.send(created(watch_id)).await;
                 let (halts, halt_requests) = mpsc::channel(1);
@@ -232,7 +232,7 @@ impl Watchers {
             }
             Err(fault) if fault == COMPACTED => {
                 self.send(created(watch_id)).await;
-                self.send(compacted(&self.call, watch_id)).await;
+                self.send(compacted(&self.call, &request)).await;
             }
             Err(fault) => {
                 let reason = format!("rpc error: code = {:?} desc = {}", fault.code, fault.text);

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 use quorumd_base::{KeyRange, Revision};
-use quorumd_engine::state::{Event as StoreEvent, EventKind, RevisionEvents, Selection};
+use quorumd_engine::state::{
+    Event as StoreEvent, EventKind, QueryError, RevisionEvents, Selection,
+};
 use quorumd_engine::watch::{Cursor, Delivery, Filter, Selected, WatchRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -74,7 +76,7 @@ impl Watch {
             start => Revision(unsigned(start)),
         };
         // The cursor would take revision 1, which has no events, for revision 2.
-        if from < call.context.node.view().machine.compact_revision() {
+        if from <= Revision(1) && from < call.context.node.view().machine.compact_revision() {
             return Err(COMPACTED);
         }
 
@@ -111,7 +113,7 @@ impl Watch {
                 }
                 canceled(&call, self.request.watch_id, fault)
             }
-            () = self.follow(&mut halts, &mut halt) => compacted(&call, self.request.watch_id),
+            () = self.follow(&mut halts, &mut halt) => compacted(&call, &self.request),
         };
         self.send(last).await;
     }
@@ -276,10 +278,15 @@ fn canceled(call: &Call, watch_id: i64, fault: Fault) -> WatchResponse {
 
 /// Returns the last message of a watcher whose next event is gone. It names the oldest revision
 /// with which the client can begin again.
-pub(super) fn compacted(call: &Call, watch_id: i64) -> WatchResponse {
+pub(super) fn compacted(call: &Call, request: &WatchCreateRequest) -> WatchResponse {
     let oldest = {
         let view = call.context.node.view();
-        view.history.oldest_start(&view.machine)
+        let oldest = view.history.oldest_start(&view.machine);
+        match view.machine.check_not_skipped(Revision(unsigned(request.start_revision))) {
+            Err(QueryError::Skipped { to, .. }) => oldest.max(to),
+            _ => oldest,
+        }
     };
-    WatchResponse { compact_revision: signed(oldest.get()), ..canceled(call, watch_id, COMPACTED) }
+    let canceled = canceled(call, request.watch_id, COMPACTED);
+    WatchResponse { compact_revision: signed(oldest.get()), ..canceled }
 }

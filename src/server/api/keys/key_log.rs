@@ -157,7 +157,7 @@ pub(crate) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
     Ok(context.render(|view, _| {
         let mut response = JumpsAnswer::default();
         response.epoch = view.machine.epoch().get();
-        for gap in view.machine.gaps() {
+        for gap in view.machine.jumps() {
             let mut jump = Jump::default();
             jump.epoch = gap.epoch.get();
             jump.from = gap.from.get();

@@ -116,11 +116,14 @@ async fn wait(
 
     // If the key exists and is unchanged, no event up to `fresh` matters.
     // If it does not exist, it may have been deleted at any revision after `after`.
-    let is_of_earlier_epoch = after < context.node.view().machine.epoch_revision();
+    let may_be_lost = {
+        let machine = &context.node.view().machine;
+        after < machine.epoch_revision() || machine.check_not_skipped(after).is_err()
+    };
     let from = match record {
         Some(record) if record.mod_revision > after => return changed,
-        // The caller may have seen a later value, which a recovery has lost.
-        Some(record) if record.mod_revision < after && is_of_earlier_epoch => return changed,
+        // The caller may have seen a later value, which a recovery or a rollback has lost.
+        Some(record) if record.mod_revision < after && may_be_lost => return changed,
         Some(_) => after.max(fresh.revision),
         None => after,
     };

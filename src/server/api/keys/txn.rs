@@ -310,8 +310,12 @@ pub(crate) async fn compact(context: &Context, request: ApiRequest) -> ApiResult
     let idempotency = request.idempotency()?;
     let payload: CompactRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
-    context.node.view().machine.check_not_skipped(Revision(payload.revision))?;
-    let operation = Operation::Compact { revision: Revision(payload.revision) };
+    let revision = Revision(payload.revision);
+    {
+        let machine = &context.node.view().machine;
+        machine.check_not_skipped(machine.before_rise_over(revision))?;
+    }
+    let operation = Operation::Compact { revision };
     let outcome =
         context.node.submit_as(Some(request.caller.uid), operation, idempotency, timeout).await?;
     match context.accepted_outcome(outcome)? {

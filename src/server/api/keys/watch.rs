@@ -306,7 +306,12 @@ impl Stream {
                 StreamEvent::Delivery(delivery) => self.on_delivery(delivery).await,
                 StreamEvent::Status => self.report_leader(),
                 StreamEvent::Silence => self.progress().map_or(Output::Nothing, Output::Message),
-                StreamEvent::Stop => self.end_with(self.context.ending(permit).0),
+                StreamEvent::Stop => {
+                    if let Some(progress) = self.last_progress(permit) {
+                        sender.send(progress).await;
+                    }
+                    self.end_with(self.context.ending(permit).0)
+                }
             };
 
             // The leader is checked after every event, because constant deliveries would starve the
@@ -441,6 +446,13 @@ impl Stream {
     fn progress(&mut self) -> Option<Bytes> {
         let revision = self.watcher.cursor().progress()?.get();
         Some(self.framing.encode(Some(revision), &WatchMessage::Progress { revision }))
+    }
+
+    /// Tells a reader that has all its changes where to resume after the daemon has stopped. The
+    /// revision of its last message may be compacted by now.
+    fn last_progress(&mut self, permit: &AccessPermit) -> Option<Bytes> {
+        let is_idle = self.context.check(permit).is_ok() && self.watcher.try_next(1).is_none();
+        if is_idle { self.progress() } else { None }
     }
 
     fn end_with(&self, failure: ApiError) -> Output {

@@ -192,7 +192,7 @@ pub async fn hold(
     };
 
     let _slot = context.stream_slot(head.caller.uid)?;
-    let (waiting, guard, _) = enter(context, head, request, permit).await?;
+    let (mut waiting, guard, _) = enter(context, head, request, permit).await?;
     waiting.until_held(guard).await?;
     waiting.lease_deadline().await?;
     Ok(waiting.waiter.token)
@@ -365,11 +365,12 @@ pub(super) struct Waiting {
 
 impl Waiting {
     /// Sends one response when the request is granted.
-    async fn respond_once(self, guard: ReleaseGuard) -> ApiResult {
+    async fn respond_once(mut self, guard: ReleaseGuard) -> ApiResult {
+        let released = self.until_held(guard).await?;
         let node = &self.context.node;
 
         // A barrier has no holder, so its response needs no lease deadline.
-        if let Some(released) = self.until_held(guard).await? {
+        if let Some(released) = released {
             let seen = StoreVersion::of(&node.view());
             let response = BarrierReadyAnswer {
                 name: self.waiter.queue.name.clone(),
@@ -396,7 +397,7 @@ impl Waiting {
 
     /// Waits until the queue entry is granted, and then keeps it. At a barrier, returns the
     /// revision that has released the queue entry.
-    async fn until_held(&self, guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
+    async fn until_held(&mut self, mut guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
         let mut changes: Option<Changes> = None;
         let released = loop {
             let seen = self.observe();
@@ -405,6 +406,11 @@ impl Waiting {
                 Standing::Held(_) | Standing::NeedsRenewal => break None,
                 Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),
                 Standing::Lost(_) => return Err(ApiError::lease_not_found()),
+                Standing::NeedsNewToken => {
+                    self.requeue(&mut guard).await?;
+                    changes = None;
+                    continue;
+                }
                 Standing::Ready(revision) => break Some(revision),
                 Standing::TimedOut => {
                     self.check_not_behind()?;
@@ -444,9 +450,31 @@ impl Waiting {
 
         match standing {
             Standing::Held(deadline) => Ok(deadline),
-            Standing::Lost(Loss::Released) => Err(ApiError::not_held(RELEASED)),
+            Standing::Lost(Loss::Released) | Standing::NeedsNewToken => {
+                Err(ApiError::not_held(RELEASED))
+            }
             _ => Err(ApiError::lease_not_found()),
         }
+    }
+
+    /// Continues with a new token, because the old one is too low for a new holder.
+    pub(super) async fn requeue(&mut self, guard: &mut ReleaseGuard) -> Result<(), ApiError> {
+        let (requester, operation) = (self.permit.requester(self.timeout), self.waiter.requeue());
+
+        // Under the caller's own lease, the guard names the token instead of the lease.
+        let outcome = if self.outlives_request && self.process.is_none() {
+            let (outcome, renewed) = self.context.submit_guarded(&requester, operation).await?;
+            std::mem::replace(guard, renewed).end(RequestEnd::HandedOver);
+            outcome
+        } else {
+            self.context.submit(&requester, None, operation).await?
+        };
+
+        // Otherwise the queue entry is gone, which the caller sees next.
+        if let Outcome::Acquired { token, .. } = outcome {
+            self.waiter.token = token;
+        }
+        Ok(())
     }
 
     /// Ends a wait on a node that receives no changes. The queue entry would be granted without its

@@ -29,7 +29,7 @@ const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
 impl Waiting {
     /// Sends a message for every change, until the lock is lost or the barrier opens.
     pub(super) async fn stream(
-        self,
+        mut self,
         sender: &MessageSender,
         framing: Framing,
         connection: &Arc<Activity>,
@@ -37,7 +37,7 @@ impl Waiting {
     ) {
         // A waiter reports its position, so it follows the whole queue and not only its own turn.
         let mut changes = self.subscribe(Topic::Queue(self.waiter.queue.clone()));
-        let mut seen = match self.stream_wait(sender, framing, &mut changes).await {
+        let mut seen = match self.stream_wait(sender, framing, &mut changes, guard).await {
             Ok(seen) => seen,
             // For example, the daemon stops. The guard then removes the queue entry.
             Err(failure) => return sender.send(error(failure, framing)).await,
@@ -83,10 +83,11 @@ impl Waiting {
 
     /// Sends `waiting` messages, and returns the state in which the wait has ended.
     async fn stream_wait(
-        &self,
+        &mut self,
         sender: &MessageSender,
         framing: Framing,
         changes: &mut Changes,
+        guard: &mut ReleaseGuard,
     ) -> Result<Observed, ApiError> {
         let mut sent_at = None;
         let mut sent_position = None;
@@ -96,6 +97,10 @@ impl Waiting {
             self.context.node.view().check_not_blocked()?;
             let ahead = match seen.standing {
                 Standing::Waiting(ahead) => ahead,
+                Standing::NeedsNewToken => {
+                    self.requeue(guard).await?;
+                    continue;
+                }
                 Standing::TimedOut => {
                     self.cancel().await?;
                     continue;
@@ -133,7 +138,7 @@ impl Waiting {
                 framing.encode(None, &BarrierMessage::Ready { token, count: self.slots, place })
             }
             Standing::Lost(Loss::LeaseEnded) => lost(ENDED, framing),
-            Standing::Lost(Loss::Released) => lost(RELEASED, framing),
+            Standing::Lost(Loss::Released) | Standing::NeedsNewToken => lost(RELEASED, framing),
             _ => lost(UNCONFIRMED, framing),
         }
     }

@@ -164,6 +164,14 @@ pub(crate) fn prepare(
     Ok(DevCluster { directory, nodes: prepared, learners: found.1, _lock: lock })
 }
 
+/// Returns true if the node belongs to a developer's cluster, whose revisions stay small. Anybody
+/// may call a cluster `dev`, so its data must also be where [`prepare`] has put it.
+pub(crate) fn has_made(config: &Config) -> bool {
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_default();
+    let directory = data_dir.ancestors().nth(2);
+    config.cluster == CLUSTER && directory.is_some_and(|it| matches!(read_plan(it), Ok(Some(_))))
+}
+
 fn prepare_node(
     directory: &Path,
     plan: &Plan,

@@ -78,6 +78,7 @@ impl Wakeups {
     pub(crate) fn publish(&self, published: &Published, machine: &StateMachine) {
         let mut waiting = lock(&self.waiting);
         let mut woken = std::mem::take(&mut waiting.woken);
+        waiting.registry.expect_rises(&published.rises);
         for events in &published.events {
             waiting.registry.find_watchers(events, &mut woken);
             for id in &woken {
@@ -88,7 +89,7 @@ impl Wakeups {
         }
 
         // An installed snapshot may have changed anything, so all tasks are woken.
-        if let Some(revision) = published.installed {
+        if let Some(revision) = published.skipped_to() {
             waiting.registry.find_all_watchers(revision, &mut woken);
             for id in &woken {
                 if let Some(notify) = waiting.watchers.get(id) {

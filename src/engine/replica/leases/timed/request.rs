@@ -218,7 +218,7 @@ impl TimedRequest {
 
         let queue = self.queue.clone();
         let is_first_grant = lease.generation == Claim::NONE_YET && !self.is_extension();
-        if machine.is_outdated(token) {
+        if machine.is_outdated(token) || machine.needs_token_for_claim(lease, token) {
             if !is_first_grant {
                 return TimedAction::Outdated;
             }

@@ -1,0 +1,99 @@
+//! Gives new tokens to those who were waiting when the numbers rose or jumped. Format 9.
+//!
+//! A lost history may have granted the lock with greater tokens than theirs. So such a waiter is
+//! never told that it holds. When its turn comes, its daemon moves it to the end of the queue,
+//! under the same lease. The earlier waiters do that one after the other, and so keep their order.
+//!
+//! Only the waiter's own request moves it. A holder, which may be working, is never moved:
+//!
+//! - A candidate or a timed lock has been granted nothing until its first claim.
+//! - For all others, the state remembers the *late holders*, whose turn came with a low token.
+
+use quorumd_base::{Feature, LeaseId, RequestId, Token, mutant};
+
+use super::EntryRecord;
+use crate::state::digest::late_holder_hash;
+use crate::state::machine::Effects;
+use crate::state::{
+    Claim, Lease, Mode, Outcome, QueueName, Refusal, Row, RowKey, StateMachine, queue_key,
+};
+
+impl StateMachine {
+    /// Returns true if the token is from before the last rise, or from an earlier epoch.
+    pub(crate) fn is_too_low_for_new_holder(&self, token: Token) -> bool {
+        mutant!(WaiterKeepsLowToken, return false);
+        let floor = self.gaps.last().map_or(self.epoch_revision, |gap| gap.to);
+        Feature::RequeuedWaiters.is_in(self.format) && token.get() <= floor.get()
+    }
+
+    /// Returns true if the first claim of this candidate or timed lock needs a new token.
+    pub(crate) fn needs_token_for_claim(&self, lease: &Lease, token: Token) -> bool {
+        lease.generation == Claim::NONE_YET && self.is_too_low_for_new_holder(token)
+    }
+
+    /// Returns true if the turn of this queue entry has come, but its token is too low.
+    pub fn is_late_holder(&self, token: Token) -> bool {
+        self.late_holders.contains(&token)
+    }
+
+    /// Notes that a waiter has become a holder.
+    pub(super) fn note_turn(&mut self, token: Token) {
+        if self.is_too_low_for_new_holder(token) && self.late_holders.insert(token) {
+            self.digest.add(late_holder_hash(token));
+            self.unsaved.create(RowKey::LateHolder(token), Row::LateHolder);
+        }
+    }
+
+    pub(super) fn forget_late_holder(&mut self, token: Token) {
+        if self.late_holders.remove(&token) {
+            self.digest.subtract(late_holder_hash(token));
+            self.unsaved.remove(RowKey::LateHolder(token));
+        }
+    }
+
+    /// Applies `Operation::Requeue`.
+    pub(crate) fn requeue(
+        &mut self,
+        request: RequestId,
+        name: &QueueName,
+        lease: LeaseId,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let Some(entry) = self.entry_of_lease(name, lease).cloned() else {
+            return Refusal::NotHeld.into();
+        };
+
+        // The oldest queue entry of a lease is that of its candidate, so there must be no other.
+        let is_waiting_candidate = self.lease(lease).is_some_and(|it| {
+            it.candidate().is_some()
+                && self.needs_token_for_claim(it, entry.token)
+                && !it.has_other_locks()
+        });
+        if !is_waiting_candidate && !self.is_late_holder(entry.token) {
+            // Another request was faster, and relies on the entry too (`withdraw.rs`).
+            self.set_repeated_acquire(entry.token, request);
+            return self.acquired(name, lease, entry.token, effects);
+        }
+
+        let renewed = Token(self.revision.next().get());
+        if let Some(&repeated) = self.repeated_acquires.get(&entry.token) {
+            self.set_repeated_acquire(renewed, repeated);
+        }
+        self.take_hold(entry.token);
+        self.recreate_key(&entry.key, effects);
+        self.acquired(name, lease, renewed, effects)
+    }
+
+    /// Returns true if this lease has a queue entry, whatever its token.
+    pub(crate) fn is_queued(&self, name: &QueueName, lease: LeaseId) -> bool {
+        self.entry_of_lease(name, lease).is_some()
+    }
+
+    fn entry_of_lease(&self, name: &QueueName, lease: LeaseId) -> Option<&EntryRecord> {
+        [Mode::Exclusive, Mode::Shared].into_iter().find_map(|mode| {
+            let (_, content) = self.keys.content(&queue_key(name, lease, mode))?;
+            let entry = self.entry_record(name, Token(content.create_revision.get()))?;
+            (entry.lease == lease).then_some(entry)
+        })
+    }
+}

@@ -1,0 +1,234 @@
+//! Tests that restarts of all voters disturb nobody, and that tokens rise after a rollback.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::join::hosts::Hosts;
+use crate::support::harness::{Node, wait_until};
+use crate::support::http::{Stream, ask, post, try_ask};
+
+fn token(node: &Node, target: &str) -> u64 {
+    post(&node.socket, target, "").expect(200).json()["token"].as_u64().unwrap()
+}
+
+fn release(node: &Node, lock: &str, token: u64) {
+    ask(&node.socket, &format!("DELETE /v1/locks/{lock}?token={token}"), &[], b"").expect(200);
+}
+
+/// Returns the revision and the epoch.
+fn version(node: &Node) -> (u64, u64) {
+    let list = node.get("/v1/kv?prefix=-").expect(200);
+    (list.number("quorumd-revision"), list.number("quorumd-epoch"))
+}
+
+fn watch(node: &Node, (last, epoch): (u64, u64)) -> Stream {
+    let line = format!("GET /v1/watch?key=k&from={}&epoch={epoch}", last + 1);
+    Stream::open(&node.socket, &line, &[], b"")
+}
+
+fn next_value(watch: &Stream) -> Value {
+    watch.until("type", "changes").1["events"][0]["value"].take()
+}
+
+/// Returns the body of a request for a lock under a new lease.
+fn own_lease(node: &Node) -> String {
+    let granted = post(&node.socket, "/v1/leases", r#"{"ttl":"1h"}"#).json();
+    format!(r#"{{"lease":{}}}"#, granted["lease"])
+}
+
+fn start(nodes: &mut [Node]) {
+    for node in &mut *nodes {
+        node.run();
+    }
+    nodes.iter_mut().for_each(Node::until_ready);
+}
+
+fn take_snapshots(nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(Node::kill);
+    for node in &*nodes {
+        let mut copy = Command::new("cp");
+        copy.arg("-a").arg(&node.data).arg(node.home.join("snapshot"));
+        assert!(copy.status().unwrap().success());
+    }
+    start(nodes);
+}
+
+fn roll_back(nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(Node::kill);
+    for node in &*nodes {
+        fs::remove_dir_all(&node.data).unwrap();
+        fs::rename(node.home.join("snapshot"), &node.data).unwrap();
+    }
+    start(nodes);
+}
+
+/// The programs of one host that hold something, and their tokens.
+struct Holders {
+    node: usize,
+    leader: u64,
+    timed: u64,
+}
+
+impl Holders {
+    fn begin(nodes: &[Node], node: usize) -> Self {
+        let leader = token(&nodes[node], &format!("/v1/lead/e{node}?for=1h&id=a"));
+        let timed = token(&nodes[node], &format!("/v1/locks/t{node}?for=1h"));
+        Self { node, leader, timed }
+    }
+
+    #[track_caller]
+    fn assert_undisturbed(&self, nodes: &[Node]) {
+        let Self { node, leader, timed } = *self;
+        assert_eq!(token(&nodes[node], &format!("/v1/lead/e{node}?for=1h&id=a")), leader);
+        assert_eq!(token(&nodes[node], &format!("/v1/locks/t{node}?for=1h&token={timed}")), timed);
+    }
+}
+
+/// Restarts all voters of a cluster made with `init`, beside a learner that keeps running.
+fn restart_and_roll_back(voters: usize, restarts: usize) {
+    let mut hosts = Hosts::init(&[]);
+    for number in 2..=voters {
+        hosts.join_new_host(&format!("web{number}"), true);
+    }
+    let learner = hosts.join_new_host("app", false);
+    let nodes = &mut hosts.nodes;
+
+    let holders = [Holders::begin(nodes, 0), Holders::begin(nodes, learner)];
+    let (holder, waiter) = (own_lease(&nodes[0]), own_lease(&nodes[0]));
+    let held = post(&nodes[0].socket, "/v1/locks/old", &holder).expect(200).json()["token"].take();
+    post(&nodes[0].socket, "/v1/locks/old?detach=true", &waiter).expect(200);
+    nodes[0].put("k", "old").expect(201);
+    take_snapshots(nodes);
+
+    let first = version(&nodes[0]);
+    let open_watch = watch(&nodes[learner], first);
+    let [open_holder, open_waiter] = ["held", "waiting"].map(|state| {
+        let line = "POST /v1/locks/open";
+        let stream = Stream::open(&nodes[learner].socket, line, &[], br#"{"ttl":"1h"}"#);
+        stream.until("state", state);
+        stream
+    });
+
+    let mut last = first;
+    for round in 0..restarts {
+        nodes[..voters].iter_mut().for_each(Node::kill);
+        start(&mut nodes[..voters]);
+        let (revision, epoch) = version(&nodes[0]);
+        assert!(revision > last.0 + 1_000 && epoch == first.1, "round {round}: no rise");
+
+        let resumed = watch(&nodes[0], last);
+        nodes[0].put("k", &round.to_string()).expect(200);
+        for watch in [&resumed, &open_watch] {
+            assert_eq!(next_value(watch), round.to_string());
+        }
+        holders.iter().for_each(|it| it.assert_undisturbed(nodes));
+        last = version(&nodes[0]);
+    }
+
+    assert!(open_holder.drain().iter().all(|message| message["token"].is_u64()));
+    drop(open_holder);
+    assert!(open_waiter.until("state", "held").1["token"].as_u64() > Some(last.0));
+    drop(open_waiter);
+
+    let issued = token(&nodes[0], "/v1/locks/new?for=1h");
+    roll_back(nodes);
+    assert!(token(&nodes[0], "/v1/locks/new?for=1h") > issued);
+    holders.iter().for_each(|it| it.assert_undisturbed(nodes));
+
+    release(&nodes[0], "old", held.as_u64().unwrap());
+    let next = post(&nodes[0].socket, "/v1/locks/old", &waiter).expect(200).json();
+    assert!(next["token"].as_u64() > Some(issued), "{next}");
+
+    assert_eq!(watch(&nodes[0], last).status, 410);
+    let poll = nodes[0].get(&format!("/v1/kv/k?wait_after={}&timeout=1m", last.0));
+    assert_eq!(poll.expect(200).text(), "old");
+}
+
+#[test]
+fn restarts_disturb_nobody_and_a_rollback_repeats_no_token() {
+    restart_and_roll_back(1, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_hundred_restarts_of_one_voter_disturb_nobody() {
+    restart_and_roll_back(1, 100);
+}
+
+#[test]
+#[ignore = "long: a hundred elections"]
+fn long_a_hundred_restarts_of_three_voters_disturb_nobody() {
+    restart_and_roll_back(3, 100);
+}
+
+#[test]
+fn waiting_candidates_and_timed_locks_get_tokens_above_the_lost_ones() {
+    let mut hosts = Hosts::init(&[]);
+    let nodes = &mut hosts.nodes;
+    let step = |id: &str| format!("/v1/lead/e?for=1h&id={id}");
+    let timed = |node: &Node| {
+        let line = "POST /v1/locks/t?for=1h&wait=1m";
+        let key = [("Idempotency-Key", "waiter")];
+        let socket = node.socket.clone();
+        std::thread::spawn(move || try_ask(&socket, line, &key, b""))
+    };
+
+    token(&nodes[0], &step("leader"));
+    let held = token(&nodes[0], "/v1/locks/t?for=1h");
+    let interrupted = timed(&nodes[0]);
+    wait_until("it waits", || nodes[0].get("/v1/locks/t").json()["waiters"][0]["token"].as_u64());
+    post(&nodes[0].socket, &step("standby"), "").expect(409);
+    take_snapshots(nodes);
+    assert!(interrupted.join().unwrap().is_err());
+
+    let issued = token(&nodes[0], "/v1/locks/new?for=1h");
+    roll_back(nodes);
+    ask(&nodes[0].socket, "DELETE /v1/lead/e?id=leader", &[], b"").expect(200);
+    assert!(token(&nodes[0], &step("standby")) > issued);
+    release(&nodes[0], "t", held);
+    let granted = timed(&nodes[0]).join().unwrap().unwrap().expect(200).json();
+    assert!(granted["token"].as_u64() > Some(issued), "{granted}");
+}
+
+#[test]
+fn a_cluster_that_is_set_up_again_issues_greater_tokens() {
+    let [first, second] = [(); 2].map(|()| token(&Hosts::init(&[]).nodes[0], "/v1/locks/x?for=1s"));
+    assert!(second > first + 1_000, "{first} and {second}");
+}
+
+#[test]
+fn a_compaction_at_a_skipped_revision_stops_before_the_rise() {
+    let mut hosts = Hosts::init(&[]);
+    hosts.nodes[0].put("k", "v").expect(201);
+    let (before, _) = version(&hosts.nodes[0]);
+    hosts.nodes[0].kill();
+    start(&mut hosts.nodes);
+
+    let node = &hosts.nodes[0];
+    let skipped = version(node).0 - 500;
+    let done = post(&node.socket, "/v1/compact", &format!(r#"{{"revision":{skipped}}}"#));
+    let reached = done.expect(200).json()["compact_revision"].as_u64().unwrap();
+    assert!((before..skipped).contains(&reached), "{before}, {reached}, {skipped}");
+}
+
+#[test]
+fn a_stopping_daemon_tells_an_idle_watch_where_to_resume() {
+    let mut hosts = Hosts::init(&[]);
+    let node = &mut hosts.nodes[0];
+    let idle = watch(node, version(node));
+    idle.until("type", "synced");
+    node.put("busy", "v").expect(201);
+    let (revision, epoch) = version(node);
+    post(&node.socket, "/v1/compact", &format!(r#"{{"revision":{revision}}}"#)).expect(200);
+
+    node.stop();
+    let messages = Vec::from_iter(std::iter::from_fn(|| idle.line()).map(|line| line.json()));
+    let last = messages.iter().rev().find_map(|message| message["revision"].as_u64());
+    start(&mut hosts.nodes);
+
+    let resumed = watch(&hosts.nodes[0], (last.unwrap(), epoch));
+    hosts.nodes[0].put("k", "next").expect(201);
+    assert_eq!(next_value(&resumed), "next");
+}
