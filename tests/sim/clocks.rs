@@ -23,8 +23,10 @@ pub struct Clock {
     rate_ppm: i128,
     slew_ppm: i128,
     wall_skew_ms: i64,
+    /// True if the wall clock ignores its skew.
+    is_correct: bool,
     /// The time during which all hosts were off. It does not count as true time.
-    nights_ms: u64,
+    off_ms: u64,
 }
 
 impl Clock {
@@ -32,7 +34,8 @@ impl Clock {
     pub fn new(drift_ppm_max: u64, rng: &mut Rng) -> Self {
         let rate = i128::from(rng.between(0, 2 * drift_ppm_max)) - i128::from(drift_ppm_max);
         let (rate_ppm, slew_ppm) = (MILLION + rate, (rate.rem_euclid(3) - 1) * SLEW_PPM_MAX);
-        let mut clock = Self { offset: 0, rate_ppm, slew_ppm, wall_skew_ms: 0, nights_ms: 0 };
+        let mut clock =
+            Self { offset: 0, rate_ppm, slew_ppm, wall_skew_ms: 0, is_correct: false, off_ms: 0 };
         clock.reboot(rng);
         clock
     }
@@ -62,12 +65,23 @@ impl Clock {
 
     /// Lets ten hours pass while the host is off.
     pub fn pass_night(&mut self) {
-        self.nights_ms += 10 * 3_600 * 1_000;
+        self.pass(10 * 3_600 * 1_000);
+    }
+
+    /// Lets this many milliseconds pass while the host is off.
+    pub fn pass(&mut self, millis: u64) {
+        self.off_ms += millis;
+    }
+
+    /// Lets the wall clock always show the true time.
+    pub fn keep_wall_correct(&mut self) {
+        self.is_correct = true;
     }
 
     /// Returns what the host's clocks show at a true time.
     pub fn now(&self, truth: u64) -> Now {
-        let wall = 1_800_000_000_000 + (truth / 1_000 + self.nights_ms) as i64 + self.wall_skew_ms;
+        let skew_ms = if self.is_correct { 0 } else { self.wall_skew_ms };
+        let wall = 1_800_000_000_000 + (truth / 1_000 + self.off_ms) as i64 + skew_ms;
         Now { instant: self.instant(truth), wall: WallMillis(wall as u64) }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use quorumd_base::{NodeId, Rng, Span};
+use quorumd_base::{NodeId, Rng, Span, WallMillis};
 use quorumd_engine::replica::{Action, Event, Options, Ticket};
 use quorumd_engine::storage::LogBatch;
 use quorumd_engine::wire::{FrameDecoder, Hello, HelloAnswer, PeerMessage, encode_frame};
@@ -131,6 +131,8 @@ pub struct Cluster {
     pub steps: u64,
     pub(crate) options: Options,
     pub(crate) plan: Plan,
+    /// When the voters last had a leader, as their volumes say at each start.
+    pub(crate) last_contact: Option<WallMillis>,
     /// The number of voters among the founders, and of all founders. They are the first hosts.
     pub(crate) listed: (usize, usize),
     inflight: BTreeMap<usize, LogBatch>,
@@ -171,7 +173,7 @@ impl Cluster {
             | Lean::Snapshots
             | Lean::Supervisors => voters.max(3),
             Lean::Damage | Lean::Failover | Lean::Services | Lean::Slow => voters.max(3) | 1,
-            Lean::Nothing | Lean::Sizes | Lean::Steps => voters,
+            Lean::Nothing | Lean::Rollbacks | Lean::Sizes | Lean::Steps => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
         };
@@ -188,11 +190,15 @@ impl Cluster {
         let is_plain = plan.is_quiet() || plan.lean == Lean::Damage;
         let spare = if is_plain { 0 } else { rng.below(3) };
         let all = voters + learners + spare;
-        let nodes: Vec<Node> = (1..=all)
+        let mut nodes: Vec<Node> = (1..=all)
             .map(|id| {
                 Node::new(NodeId(id), format!("n{}", NodeId(id)), Clock::new(drift, &mut rng))
             })
             .collect();
+        if plan.rolls_back {
+            nodes.iter_mut().for_each(|host| host.clock.keep_wall_correct());
+        }
+        let is_upgraded = is_plain || plan.rolls_back;
         let network = Network::new(Behaviour::draw(plan.lean, &mut rng));
         let faults = Faults::draw(plan.lean, &mut rng);
         let workload = Workload::draw(plan.lean, &mut rng, nodes.len());
@@ -202,7 +208,7 @@ impl Cluster {
             network,
             oracle: Oracle::default(),
             faults,
-            upgrade: if is_plain { Upgrade::DONE } else { Upgrade::draw(&rng) },
+            upgrade: if is_upgraded { Upgrade::DONE } else { Upgrade::draw(&rng) },
             operator: Operator::draw(plan.lean, &mut rng, all),
             workload,
             candidates: Candidates::default(),
@@ -210,6 +216,8 @@ impl Cluster {
             trace,
             steps: 0,
             options,
+            // Some clusters take each start for the end of a long outage.
+            last_contact: (plan.seed % 8 == 3 && !plan.rolls_back).then_some(WallMillis(0)),
             plan,
             listed: (voters as usize, (voters + learners) as usize),
             inflight: BTreeMap::new(),
@@ -412,9 +420,9 @@ impl Cluster {
         let inflight = self.inflight.remove(&node);
         let mut options = Options { format: self.readable_format(), ..self.options.clone() };
         options.raft.is_witness = self.is_witness(node);
-        // Half of the clusters with dated revisions take each start for the end of a long outage.
         options.has_voter_list = self.plan.seed % 8 == 3;
-        options.last_contact = Some(quorumd_base::WallMillis(0));
+        options.follows_clock = self.plan.seed % 4 == 3 || self.plan.rolls_back;
+        options.last_contact = self.last_contact;
         let now = self.now;
         let host = &mut self.nodes[node];
         if let Err(error) = host.start(now, &options, inflight.as_ref(), &mut self.rng) {
@@ -680,6 +688,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Failover
         | Lean::Nothing
         | Lean::Restarts
+        | Lean::Rollbacks
         | Lean::Services
         | Lean::Sizes
         | Lean::Slow

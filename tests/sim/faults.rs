@@ -150,6 +150,7 @@ impl Faults {
             }
             Lean::Failover
             | Lean::Nothing
+            | Lean::Rollbacks
             | Lean::Services
             | Lean::Sizes
             | Lean::Slow

@@ -113,6 +113,7 @@ impl Cluster {
                 let lease = read(&process.view).machine.entry_lease(&queue, token).cloned();
                 let lease = lease.expect("a leader has an entry");
                 self.oracle.numbers.granted(read(&process.view).machine.epoch(), token);
+                self.oracle.granted(token);
                 match request.agent {
                     Some(_) => self.agent_granted(host, &request, &lease, token),
                     None => self.step_granted(&request, lease.id, token),

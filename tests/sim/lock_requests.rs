@@ -30,7 +30,13 @@ impl Cluster {
         let host = &self.nodes[node];
         let view = read(&host.process.as_ref().expect("it has just responded").view);
         let queue = session.lock.queue.clone();
-        let creates = if session.is_own { Creates::Lease } else { Creates::Waiter(queue.clone()) };
+        // A request that is open already has asked for a new token.
+        let requeued = session.request.take();
+        let creates = match &requeued {
+            _ if session.is_own => Creates::Lease,
+            Some(request) => Creates::of(&request.waiter.requeue()),
+            None => Creates::Waiter(queue.clone()),
+        };
         let guarded = creates.guarded(outcome, &view);
         if let Some(guarded) = &guarded {
             self.workload.guards.entry(node).or_default().begin(guarded.clone());
@@ -41,6 +47,11 @@ impl Cluster {
         let reporting = if is_stream { Reporting::Stream } else { Reporting::Once };
         let waiter = Waiter { queue, lease: session.lease, token, deadline, reporting };
         session.request = Some(LockRequest { node, waiter, guarded });
+
+        drop(view);
+        // The new guard replaces the old one, which ends nothing.
+        let end = if session.is_own { RequestEnd::ByDaemon } else { RequestEnd::HandedOver };
+        self.end_lock_request(requeued, end);
     }
 
     /// Ends a client's request, if it has one. A stopped daemon notices that when it continues.
@@ -83,8 +94,10 @@ impl Cluster {
         if session.token.replace(request.waiter.token).is_some() {
             return;
         }
-        if session.bind != Bind::Connection {
-            session.request = None;
+        let is_stream = session.bind == Bind::Connection;
+        self.oracle.granted(request.waiter.token);
+        if !is_stream {
+            self.session_mut(client).request = None;
             self.end_lock_request(Some(request.clone()), RequestEnd::HandedOver);
         } else if let Some(guarded) = &request.guarded {
             self.workload.guards.entry(request.node).or_default().report(guarded);

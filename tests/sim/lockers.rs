@@ -164,6 +164,12 @@ impl Cluster {
                 let operation = Operation::CancelWait { queue: waiter.queue, token: waiter.token };
                 return self.numbered_submit(client, node, Purpose::Cancel, operation);
             }
+            Some(LockRequest { node, waiter, .. })
+                if standing == Some(Standing::NeedsNewToken) && session.token.is_none() =>
+            {
+                self.workload.requeued += 1;
+                return self.numbered_submit(client, node, Purpose::Acquire, waiter.requeue());
+            }
             // The client loses patience, most of all with a daemon that does not respond.
             Some(_)
                 if !session.is_own

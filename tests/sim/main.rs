@@ -43,6 +43,7 @@ mod oracle;
 mod placement;
 mod restart;
 mod restorer;
+mod rollbacks;
 mod run;
 mod shrink;
 mod slow;
@@ -125,6 +126,7 @@ fn fixed_seeds() {
         ("watched", 20 * SEEDS),
         ("adopted", 1),
         ("lives ended", 1),
+        ("holders after rollbacks", 1),
         ("formats raised", 1),
         ("backups restored", SEEDS / 4),
         ("member changes", SEEDS / 2),

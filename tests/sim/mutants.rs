@@ -123,6 +123,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::RestartForgetsStep, Lean::Steps),
     (Mutation::RestartIgnoresHolders, Lean::Failover),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
+    (Mutation::RiseOmitted, Lean::Rollbacks),
     (Mutation::ShortStepEndsLongStep, Lean::Steps),
     (Mutation::SilentWaiterKeepsTurn, Lean::Steps),
     (Mutation::StartAfterPause, Lean::Supervisors),
@@ -133,6 +134,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::SupervisorKillsLate, Lean::Supervisors),
     (Mutation::SupervisorNeverFences, Lean::Supervisors),
     (Mutation::SupervisorNeverKills, Lean::Supervisors),
+    (Mutation::WaiterKeepsLowToken, Lean::Rollbacks),
+    (Mutation::WatchCrossesLostRevisions, Lean::Rollbacks),
 ];
 
 /// Largest number of seeds that are tried for one error by default.

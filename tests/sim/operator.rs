@@ -73,6 +73,7 @@ impl Operator {
                 | Lean::Failover
                 | Lean::Leases
                 | Lean::Restarts
+                | Lean::Rollbacks
                 | Lean::Services
                 | Lean::Sizes
                 | Lean::Slow

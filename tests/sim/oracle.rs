@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Index, LeaseId, NodeId, Term};
+use quorumd_base::{Index, LeaseId, NodeId, Term, Token};
 use quorumd_engine::raft::{Body, Entry, Membership, Payload, Raft, Role};
 use quorumd_engine::replica::Published;
 use quorumd_engine::state::StateMachine;
@@ -30,6 +30,7 @@ use crate::invariants::numbers_fresh::NumbersFresh;
 use crate::invariants::order::Order;
 use crate::invariants::progress_true;
 use crate::invariants::read_confirmed::ReadConfirmed;
+use crate::invariants::rollback_safe::RollbackSafe;
 use crate::invariants::state_agrees::StateAgrees;
 use crate::invariants::steps_exclusive::StepsExclusive;
 use crate::invariants::store_model::StoreModel;
@@ -69,6 +70,8 @@ pub struct Oracle {
     pub lease_ends: LeaseEnds,
     /// The numbers that this cluster and those before it have given out.
     pub numbers: NumbersFresh,
+    /// What a lost history has issued, once all volumes have gone back.
+    pub rollback: Option<RollbackSafe>,
     /// The members that catch up from a snapshot.
     pub catching_up: CatchesUp,
     /// The times at which leaders appended their entries.
@@ -106,6 +109,13 @@ impl Oracle {
         self.store.applied(entry, &command, &applied, self.truth.machine());
         self.locks.applied(entry, &command, &applied, self.truth.machine());
         Some(applied)
+    }
+
+    /// Checks a token with which a caller is told that it holds.
+    pub fn granted(&mut self, token: Token) {
+        if let Some(rollback) = &mut self.rollback {
+            rollback.granted(token);
+        }
     }
 
     /// Checks a batch that a node hands to its disk, and adds it to `issued`.
@@ -219,6 +229,9 @@ impl Oracle {
                 self.configs.committed(entry);
                 if let Some(applied) = self.apply(entry) {
                     self.numbers.applied(&applied, self.truth.machine());
+                    if let Some(rollback) = &mut self.rollback {
+                        rollback.applied(&applied, self.truth.machine());
+                    }
                     self.times.applied(entry, &applied, self.truth.machine());
                 }
             }

@@ -37,6 +37,8 @@ pub enum Lean {
     Nothing,
     /// Processes crash and start again, on slow disks.
     Restarts,
+    /// All volumes go back to snapshots, in a run of another lean. The clocks are correct.
+    Rollbacks,
     /// A service in a cluster with the default settings must outlast one fault.
     Services,
     /// The store has tens of thousands of keys. Such a run takes as long as twenty others.
@@ -54,7 +56,7 @@ pub enum Lean {
 
 impl Lean {
     /// A new lean goes last, so that few seeds change their default lean.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -69,6 +71,7 @@ impl Lean {
         Self::Steps,
         Self::Services,
         Self::Slow,
+        Self::Rollbacks,
     ];
 
     /// The runs that candidates join. `Failover` stands for a cluster without faults.
@@ -83,7 +86,7 @@ impl Lean {
         Self::Lives,
     ];
 
-    /// Returns the default lean of a seed. A third of the seeds lean towards nothing, one in
+    /// Returns the default lean of a seed. A quarter of the seeds lean towards nothing, one in
     /// ten towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
@@ -105,6 +108,7 @@ impl Lean {
             Self::Members => "members",
             Self::Nothing => "nothing",
             Self::Restarts => "restarts",
+            Self::Rollbacks => "rollbacks",
             Self::Services => "services",
             Self::Sizes => "sizes",
             Self::Slow => "slow",
@@ -124,6 +128,8 @@ pub struct Plan {
     pub lean: Lean,
     /// True if programs lead an election in steps, and others take timed locks.
     pub has_candidates: bool,
+    /// True if all volumes go back to snapshots.
+    pub rolls_back: bool,
     /// If set, the run measures three voters and this number of learners, without clients and
     /// faults.
     pub learners: Option<u64>,
@@ -139,8 +145,11 @@ impl Plan {
         self.learners.is_some() || matches!(self.lean, Lean::Failover | Lean::Services | Lean::Slow)
     }
 
-    /// Replaces the lean `Steps` by another lean with candidates.
+    /// Replaces the leans `Rollbacks` and `Steps` by the leans that they add to.
     fn resolved(&self) -> Self {
+        if self.lean == Lean::Rollbacks {
+            return crate::rollbacks::plan(self);
+        }
         if self.lean != Lean::Steps {
             return self.clone();
         }
@@ -197,7 +206,10 @@ const SECOND: u64 = 1_000_000;
 /// Runs one plan and returns its counts. Panics if a check fails.
 pub fn run(plan: &Plan, trace: Trace) -> Report {
     let plan = plan.resolved();
-    let mut cluster = Cluster::new(plan.clone(), trace);
+    let mut cluster = match plan.rolls_back {
+        true => Cluster::rolled_back(&plan, &trace),
+        false => Cluster::new(plan.clone(), trace),
+    };
     let mut report = Report::default();
     for _ in 0..if plan.lean == Lean::Lives { cluster.rng.between(1, 3) } else { 0 } {
         let end = cluster.now + cluster.rng.between(SECOND, 3 * SECOND);
@@ -290,6 +302,10 @@ impl Cluster {
         report
             .count("formats raised", u64::from(format == FORMAT && self.upgrade != Upgrade::DONE));
         report.count("backups restored", self.oracle.store.restored);
+        if let Some(rollback) = &self.oracle.rollback {
+            report.count("holders after rollbacks", rollback.new_holders);
+        }
+        report.count("waiters requeued", self.workload.requeued);
         report.count("majority wrong", u64::from(self.is_majority_wrong));
         let watchers = &self.workload.watchers;
         report.count("watched", watchers.iter().map(|(w, _)| w.delivered).sum());

@@ -258,6 +258,7 @@ impl Cluster {
         self.candidates.grants.granted(lease, grant);
         self.log(|| format!("t{caller} holds with {token} until {until} us"));
         self.oracle.numbers.granted(epoch, token);
+        self.oracle.granted(token);
         self.oracle.holders.promised(self.now, lease, until);
         self.oracle.holders.held(self.now, (&queue, slots, mode), lease, token);
 

@@ -55,6 +55,8 @@ pub struct Workload {
     pub txns: u64,
     /// Number of process leases that a later boot of their daemon has adopted.
     pub adopted: u64,
+    /// Number of requests of waiters for a new token.
+    pub requeued: u64,
 }
 
 /// A client of the cluster.
@@ -171,6 +173,7 @@ impl Workload {
             local_reads: 0,
             txns: 0,
             adopted: 0,
+            requeued: 0,
         }
     }
 }

@@ -24,6 +24,11 @@ impl ElectionSafety {
         known.is_none()
     }
 
+    /// Returns the last term that had a leader.
+    pub fn last_term(&self) -> Term {
+        self.leaders.keys().next_back().copied().unwrap_or_default()
+    }
+
     /// Returns the number of terms that had a leader.
     pub fn count(&self) -> u64 {
         self.leaders.len() as u64

@@ -26,6 +26,14 @@ impl HoldTime {
 
     /// Checks a committed entry. `machine` is the state after it.
     pub fn applied(&mut self, entry: &Entry, applied: &Applied, machine: &StateMachine) {
+        // A candidate that gets a new token before its first step has not led under the old one.
+        if let Outcome::Acquired { token, lease, .. } = applied.outcome
+            && applied.events.as_ref().is_some_and(|events| events.revision.get() == token.get())
+            && machine.lease(lease).is_some_and(|lease| lease.awaits_first_step())
+        {
+            self.leads_since.remove(&lease);
+        }
+
         if let Outcome::Acquired { token, lease, .. } = applied.outcome
             && !self.leads_since.contains_key(&lease)
             && applied.events.as_ref().is_some_and(|events| events.revision.get() == token.get())

@@ -55,6 +55,8 @@
 //! | | a backup is restored as a whole, or changes nothing | `restorer.rs`, `store_model` |
 //! | | all founders learn the same cluster | `lives.rs` |
 //! | | no epoch, lease id, revision or token is given out twice | `numbers_fresh` |
+//! | | after a rollback of all volumes, new holders have greater tokens | `rollback_safe` |
+//! | | a watch that has seen lost revisions is refused | `rollbacks.rs` |
 //! | | a start shows what was known to be committed, or shown before a clean stop | `node.rs` |
 //! | | a watcher that has read everything is not too slow | `watch_complete` |
 //! | | a member catches up from one snapshot | `catches_up` |
@@ -83,6 +85,7 @@ pub mod numbers_fresh;
 pub mod order;
 pub mod progress_true;
 pub mod read_confirmed;
+pub mod rollback_safe;
 pub mod state_agrees;
 pub mod steps_exclusive;
 pub mod store_model;

@@ -52,6 +52,16 @@ impl NumbersFresh {
         );
     }
 
+    /// Returns the number of epochs that have not begun with a cluster.
+    pub fn jumps(&self) -> u64 {
+        self.before.len() as u64
+    }
+
+    /// Returns the ids of all leases that were granted.
+    pub fn leases(&self) -> &BTreeSet<LeaseId> {
+        &self.leases
+    }
+
     fn epoch_began(&mut self, machine: &StateMachine) {
         let (epoch, revision) = (machine.epoch(), machine.revision());
         let is_new_cluster = machine.applied_index() == Index(0);

@@ -91,6 +91,11 @@ impl StateAgrees {
         known.is_some_and(|(known, _)| *known == digest)
     }
 
+    /// Returns true if the store has passed this revision, but never had it.
+    pub fn has_skipped(&self, revision: Revision) -> bool {
+        revision < self.machine.revision() && self.digests.iter().all(|(_, it)| *it != revision)
+    }
+
     /// Checks the state of a node.
     pub fn applied(&self, node: NodeId, machine: &StateMachine) {
         let index = machine.applied_index();

@@ -104,6 +104,11 @@ impl StoreModel {
             ) {
                 self.revision = machine.revision();
                 self.staged = StagedKeys::default();
+            } else if let Operation::Rise { revision } = command.operation
+                && revision > self.revision
+            {
+                self.revision = revision;
+                self.staged = StagedKeys::default();
             }
         }
         if let Some(after) = &applied.events {

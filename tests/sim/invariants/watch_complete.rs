@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quorumd_base::Revision;
 use quorumd_engine::replica::{Published, View};
-use quorumd_engine::state::{Event, StateMachine};
+use quorumd_engine::state::Event;
 use quorumd_engine::watch::{
     Cursor, Delivery, Filter, Registry, WatchEnd, WatchRequest, WatcherId,
 };
@@ -77,7 +77,7 @@ impl Watcher {
     }
 
     /// Opens a stream that begins where the last one ended.
-    fn open(&mut self, view: &View) {
+    fn open(&mut self, view: &View, truth: &StateAgrees) {
         let request = WatchRequest {
             filter: Filter::Prefix(self.prefix.clone()),
             from: match self.position {
@@ -95,16 +95,16 @@ impl Watcher {
                 self.registry.add(ID, &cursor, &view.history);
                 (self.cursor, self.sleeps, self.had_read_all) = (Some(cursor), false, false);
             }
-            Err(_) => self.compacted(&view.machine, view.history.floor()),
+            Err(_) => self.compacted(view, truth),
         }
     }
 
-    fn compacted(&mut self, machine: &StateMachine, floor: Revision) {
-        let gone = machine.compact_revision().max(floor);
+    fn compacted(&mut self, view: &View, truth: &StateAgrees) {
+        let gone = view.machine.compact_revision().max(view.history.floor());
         let position = self.position.unwrap_or_default();
         let position = position.max(self.begin.previous());
         crate::ensure!(
-            position < gone,
+            position < gone || (self.position.is_none() && truth.has_skipped(position)),
             "watch_complete",
             "refused because of the compaction at {gone}, but needs only events after {position}"
         );
@@ -120,14 +120,16 @@ impl Watcher {
     /// Passes the changes of the watcher's node to the registry, which may wake the watcher.
     pub fn published(&mut self, published: &Published) {
         let mut woken = Vec::new();
+        self.registry.expect_rises(&published.rises);
         for events in &published.events {
             self.registry.find_watchers(events, &mut woken);
             self.sleeps &= woken.is_empty();
         }
-        if let Some(revision) = published.installed {
+        if let Some(revision) = published.skipped_to() {
             self.registry.find_all_watchers(revision, &mut woken);
-            (self.sleeps, self.had_read_all) = (false, false);
+            self.sleeps = false;
         }
+        self.had_read_all &= published.installed.is_none();
     }
 
     /// Returns true if the watcher waits to be woken.
@@ -138,7 +140,7 @@ impl Watcher {
     /// Reads up to `most` deliveries from a node.
     pub fn read(&mut self, view: &View, truth: &StateAgrees, most: usize) {
         if self.cursor.is_none() {
-            self.open(view);
+            self.open(view, truth);
         }
         for _ in 0..most {
             let Some(cursor) = &mut self.cursor else { return };
@@ -156,7 +158,7 @@ impl Watcher {
                 // have seen the restored store already. The node cannot know that.
                 Delivery::Ended(_) if cursor.epoch() != view.machine.epoch() => self.start_over(),
                 Delivery::Ended(WatchEnd::Compacted { .. } | WatchEnd::Lagged { .. }) => {
-                    self.compacted(&view.machine, view.history.floor());
+                    self.compacted(view, truth);
                 }
                 Delivery::Idle => {
                     if let Some(position) = cursor.progress() {
