@@ -90,6 +90,11 @@ features! {
     /// A node that is too busy to read still gives signs of life, so its peers may judge its
     /// silence. This depends on the format that the node can read, and not on the cluster's.
     SilentLinks = 9,
+    /// The operation `Rise` raises the numbers to the clock after the voters have restarted.
+    Rises = 9,
+    /// A waiter from before a rise or a new epoch holds only with a new token, which the operation
+    /// `Requeue` gives it.
+    RequeuedWaiters = 9,
 }
 
 impl Feature {

@@ -95,6 +95,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::CandidateDropsLateVote, Lean::Slow),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
+    (Mutation::CompactionDropsLiveValue, Lean::Restarts),
     (Mutation::CrossingPreVotesTie, Lean::Slow),
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),
@@ -123,6 +124,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::RestartForgetsStep, Lean::Steps),
     (Mutation::RestartIgnoresHolders, Lean::Failover),
     (Mutation::RestoreIgnoresBackup, Lean::Lives),
+    (Mutation::RiseOmitted, Lean::Rollbacks),
     (Mutation::ShortStepEndsLongStep, Lean::Steps),
     (Mutation::SilentWaiterKeepsTurn, Lean::Steps),
     (Mutation::StartAfterPause, Lean::Supervisors),
@@ -133,6 +135,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::SupervisorKillsLate, Lean::Supervisors),
     (Mutation::SupervisorNeverFences, Lean::Supervisors),
     (Mutation::SupervisorNeverKills, Lean::Supervisors),
+    (Mutation::WaiterKeepsLowToken, Lean::Rollbacks),
+    (Mutation::WatchCrossesLostRevisions, Lean::Rollbacks),
 ];
 
 /// Largest number of seeds that are tried for one error by default.
