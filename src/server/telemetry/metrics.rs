@@ -77,7 +77,9 @@ fn add_node(registry: &mut Registry, status: &NodeStatus) {
         let peer = [("peer", link.name.clone())];
         links.get_or_create(&peer).set(i64::from(link.is_working()));
     }
-    registry.register("peer_connected", "1 if this node has a connection to the member", links);
+    let help = "1 if this node has a connection to the member, unless it has been silent for five \
+                seconds";
+    registry.register("peer_connected", help, links);
 
     let expiries = Family::<[(&str, String); 2], Gauge>::default();
     for certificate in &status.certificates {

@@ -29,9 +29,12 @@ impl Job {
         let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
         let volume = cluster.directory.path().join("backups");
         fs::create_dir(&volume).unwrap();
-        for year in 1901..=1980 {
+        for year in 1901..1980 {
             File::create(volume.join(format!("quorumd-{year}.backup"))).unwrap();
         }
+        // The job deletes files only for a backup that it has verified.
+        let save = format!("backup save {}/quorumd-1980.backup", volume.display());
+        expect_ctl(cluster.socket(0), 0, &save);
         symlink("quorumd-1980.backup", volume.join("latest")).unwrap();
 
         let mut command = job_command(&volume, cluster.socket(0));
