@@ -620,6 +620,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         generation: 1,
         owned_by_place: false,
         is_timed: false,
+        requeued_as: None,
         idempotency: None,
         last_claim: None,
         owner: None,

@@ -62,10 +62,9 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// Returns `revision`, or the last one before it if a rise has skipped it.
-    pub fn before_rise_over(&self, revision: Revision) -> Revision {
-        let next_rise = self.gaps_after(revision).first().filter(|gap| gap.is_rise);
-        next_rise.map_or(revision, |gap| gap.from.min(revision))
+    /// Returns true if the revision is within the gap of a rise.
+    pub fn is_skipped_by_rise(&self, revision: Revision) -> bool {
+        self.gaps_after(revision).first().is_some_and(|gap| gap.is_rise && gap.from < revision)
     }
 }
 

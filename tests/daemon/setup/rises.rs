@@ -199,7 +199,7 @@ fn a_cluster_that_is_set_up_again_issues_greater_tokens() {
 }
 
 #[test]
-fn a_compaction_at_a_skipped_revision_stops_before_the_rise() {
+fn a_compaction_at_a_skipped_revision_keeps_the_history() {
     let mut hosts = Hosts::init(&[]);
     hosts.nodes[0].put("k", "v").expect(201);
     let (before, _) = version(&hosts.nodes[0]);
@@ -210,7 +210,7 @@ fn a_compaction_at_a_skipped_revision_stops_before_the_rise() {
     let skipped = version(node).0 - 500;
     let done = post(&node.socket, "/v1/compact", &format!(r#"{{"revision":{skipped}}}"#));
     let reached = done.expect(200).json()["compact_revision"].as_u64().unwrap();
-    assert!((before..skipped).contains(&reached), "{before}, {reached}, {skipped}");
+    assert!(reached < before, "{before}, {reached}, {skipped}");
 }
 
 #[test]

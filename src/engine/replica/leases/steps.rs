@@ -94,10 +94,6 @@ impl StepRequest {
         if machine.needs_token_for_claim(lease, token)
             && (!machine.is_waiting(queue, token) || machine.may_skip_waiters(queue, token))
         {
-            // A new token would make another entry of the lease pass for the candidate's.
-            if lease.has_other_locks() {
-                return StepAction::Outdated(now);
-            }
             let (queue, lease) = (queue.clone(), lease.id);
             return StepAction::Submit(Operation::Requeue { queue, lease });
         }

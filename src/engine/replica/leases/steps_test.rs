@@ -1,13 +1,13 @@
 //! Tests the steps of candidates on three replicas, with a clock that the test advances.
 
 use bytes::Bytes;
-use quorumd_base::{NodeId, Span, Token, WallMillis};
+use quorumd_base::{NodeId, Revision, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
 use super::step_terms::Step;
 use super::steps::{Handover, StepAction, StepRequest, Steps, Worker};
 use crate::replica::tests::cluster::{Cluster, lock, put};
-use crate::state::{Candidacy, EpochStart, Operation, check};
+use crate::state::{Candidacy, EpochStart, Fence, Holder, Operation, QueueKind, check};
 
 const TIMEOUT: Span = Span::from_secs(5);
 const PAUSED: Option<&str> = Some("it is paused");
@@ -520,4 +520,36 @@ fn the_steps_of_a_dead_process_do_not_outlast_its_successor() {
     assert_eq!(host.hand_over("a", PAUSED), Handover::At(host.cluster.now + Span::from_secs(9)));
     host.pass(13);
     assert_eq!(host.queue_length(), 0);
+}
+
+#[test]
+fn a_candidate_keeps_its_other_locks_when_a_rise_gives_it_a_new_token() {
+    for kind in [QueueKind::Lock, QueueKind::Election] {
+        let mut host = Host::new();
+        host.request("old", 1).unwrap();
+        assert_eq!(host.request("next", 60), None);
+        let StepAction::Refuse(lease, _) = host.decide("next", 60) else { panic!("no waiter") };
+        let Operation::Acquire(mut acquire) = lock("x", TIMEOUT) else { unreachable!() };
+        (acquire.holder, acquire.queue.kind) = (Holder::Existing(lease), kind);
+        let queue = acquire.queue.clone();
+        host.submit(Operation::Acquire(acquire));
+        let token = host.cluster.replicas[&host.node].view().machine.holders(&queue)[0].token;
+        let other = Fence { queue, token };
+
+        for rise in [1_000, 2_000] {
+            host.submit(Operation::Rise { revision: Revision(rise) });
+            host.submit(Operation::Requeue { queue: other.queue.clone(), lease });
+        }
+        host.pass(5);
+        let token = host.request("next", 60).unwrap();
+        assert!(token > Token(2_000));
+        assert_eq!(host.hand_over("next", None), Handover::Stay);
+
+        host.restart();
+        host.pass(2);
+        assert_eq!(host.request("next", 60), Some(token));
+        let view = host.cluster.replicas[&host.node].view();
+        assert!(view.machine.holds(&other), "{kind:?}");
+        check(&view.machine);
+    }
 }

@@ -24,13 +24,17 @@ use crate::state::{
 impl StateMachine {
     /// Applies `Operation::Compact`.
     pub(crate) fn compact(&mut self, revision: Revision, effects: &mut Effects) -> Outcome {
-        // A caller that subtracts from the current revision must not fail because of a restart.
-        let revision = self.before_rise_over(revision);
         if revision <= self.compact_revision {
             return Refusal::Compacted { compact_revision: self.compact_revision }.into();
         }
         if revision > self.revision {
             return Refusal::FutureRevision { revision: self.revision }.into();
+        }
+        // A caller that subtracts from the current revision must neither fail because of a restart,
+        // nor lose the history that it wants to keep.
+        if self.is_skipped_by_rise(revision) {
+            let (compact_revision, revision) = (self.compact_revision, self.revision);
+            return Outcome::Compacted { compact_revision, revision };
         }
         if let Err(QueryError::Skipped { to, .. }) = self.check_not_skipped(revision) {
             return Refusal::Compacted { compact_revision: to }.into();

@@ -154,7 +154,7 @@ impl StateMachine {
         self.leases.candidates_from(node, "").filter_map(|lease| self.candidate_of(lease))
     }
 
-    /// Returns the oldest queue entry of a candidate's lease.
+    /// Returns the candidate's own queue entry: the oldest of its lease, unless it was requeued.
     pub fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
         let entries = lease.keys.iter().filter_map(|key| {
             let (queue, ..) = parse_queue_key(key)?;
@@ -164,6 +164,6 @@ impl StateMachine {
         });
 
         // Its user may have acquired something else under the same lease since.
-        entries.min_by_key(|candidate| candidate.token)
+        entries.min_by_key(|entry| (lease.requeued_as != Some(entry.token), entry.token))
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! A token from before a restore, a recovery or a jump passes as long as it holds. It may be too
 //! small for a resource that compares tokens, but its queue entry still excludes all others.
+//! A waiter from that time passes only with its new token (`requeue.rs`).
 
 use quorumd_base::{Token, mutant};
 
@@ -34,6 +35,6 @@ impl StateMachine {
         let is_unclaimed = lease.kind().is_claimed() && lease.generation == Claim::NONE_YET;
         mutant!(FenceAcceptsUnclaimed, let is_unclaimed = false);
 
-        !is_waiting && !is_unclaimed
+        !is_waiting && !is_unclaimed && !self.is_late_holder(fence.token)
     }
 }

@@ -63,12 +63,13 @@ impl StateMachine {
             return Refusal::NotHeld.into();
         };
 
-        // The oldest queue entry of a lease is that of its candidate, so there must be no other.
-        let is_waiting_candidate = self.lease(lease).is_some_and(|it| {
+        let candidate = self.lease(lease).filter(|it| {
             it.candidate().is_some()
-                && self.needs_token_for_claim(it, entry.token)
-                && !it.has_other_locks()
+                && self.candidate_of(it).is_some_and(|own| own.token == entry.token)
         });
+        let is_waiting_candidate =
+            candidate.is_some_and(|it| self.needs_token_for_claim(it, entry.token));
+        let passes_other_locks = candidate.is_some_and(Lease::has_other_locks);
         if !is_waiting_candidate && !self.is_late_holder(entry.token) {
             // Another request was faster, and relies on the entry too (`withdraw.rs`).
             self.set_repeated_acquire(entry.token, request);
@@ -78,6 +79,10 @@ impl StateMachine {
         let renewed = Token(self.revision.next().get());
         if let Some(&repeated) = self.repeated_acquires.get(&entry.token) {
             self.set_repeated_acquire(renewed, repeated);
+        }
+        if passes_other_locks {
+            // Otherwise the oldest of them would pass for the candidate's entry.
+            self.change_lease(lease, |lease| lease.requeued_as = Some(renewed));
         }
         self.take_hold(entry.token);
         self.recreate_key(&entry.key, effects);

@@ -79,7 +79,8 @@ fn local_leader(context: &Context, queue: &QueueName) -> Leader {
         let Some(entry) = view.machine.holders(queue).pop() else { return Leader::NotHere };
         let lease = view.machine.lease(entry.lease).expect("a queue entry ends with its lease");
         let is_here = lease.node == owner;
-        if !is_here || lease.awaits_first_step() || steps.is_leaving(lease.id) {
+        let is_granted = !lease.awaits_first_step() && !view.machine.is_late_holder(entry.token);
+        if !is_here || !is_granted || steps.is_leaving(lease.id) {
             return Leader::NotHere;
         }
 

@@ -158,6 +158,9 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<ResignR
 fn elected(call: &Call, queue: &QueueName) -> Option<Record> {
     let view = call.context.node.view();
     let holder = view.machine.holders(queue).into_iter().next()?;
+    if view.machine.is_late_holder(holder.token) {
+        return None;
+    }
     view.machine.get(&queue_key(queue, holder.lease, holder.mode), None).ok()?
 }
 

@@ -313,7 +313,9 @@ pub(crate) async fn compact(context: &Context, request: ApiRequest) -> ApiResult
     let revision = Revision(payload.revision);
     {
         let machine = &context.node.view().machine;
-        machine.check_not_skipped(machine.before_rise_over(revision))?;
+        if !machine.is_skipped_by_rise(revision) {
+            machine.check_not_skipped(revision)?;
+        }
     }
     let operation = Operation::Compact { revision };
     let outcome =
