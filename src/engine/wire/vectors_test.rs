@@ -418,7 +418,8 @@ fn jumps(line: &mut impl FnMut(&str, &[u8])) {
 }
 
 fn rises(line: &mut impl FnMut(&str, &[u8])) {
-    use crate::state::Gap;
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{Bind, Gap};
 
     let (revision, lease) = (Revision(9_000), quorumd_base::LeaseId(3));
     let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
@@ -429,7 +430,10 @@ fn rises(line: &mut impl FnMut(&str, &[u8])) {
 
     let gap = Gap { from: Revision(9), to: revision, is_rise: true, ..Gap::default() };
     let late_holder = (RowKey::LateHolder(quorumd_base::Token(7)), Row::LateHolder);
-    for (key, row) in [(RowKey::Gap(revision), Row::Gap(gap)), late_holder] {
+    let mut requeued = lease_record(3, Span::from_secs(9), Bind::None, None);
+    requeued.requeued_as = Some(quorumd_base::Token(9_001));
+    let requeued = (RowKey::Lease(requeued.id), Row::Lease(requeued));
+    for (key, row) in [(RowKey::Gap(revision), Row::Gap(gap)), late_holder, requeued] {
         let key = encode_row_key(&key);
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }

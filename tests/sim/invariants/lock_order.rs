@@ -4,7 +4,8 @@
 //! - Queue entries are granted in the order of the queue.
 //! - No queue entry belongs to a lease that has ended.
 //! - An expiry that a deposed leader decided ends no lease.
-//! - A write that names a token is applied if and only if that token holds.
+//! - A write that names a token is applied if and only if that token holds. A waiter from before
+//!   a rise or a new epoch holds only with a new token.
 //! - A barrier releases all its waiters in one revision, as soon as enough of them wait.
 //!
 //! This check uses only the events of the log. `holder_exclusive.rs` checks what lock holders were
@@ -13,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, Revision, Token};
+use quorumd_base::{Feature, LeaseId, Revision, Token};
 use quorumd_engine::raft::Entry;
 use quorumd_engine::state::{
     Applied, Command, EventKind, LeaseChange, Operation, Outcome, QueueKind, QueueName, Record,
@@ -28,6 +29,10 @@ pub struct LockOrder {
     leases: BTreeMap<LeaseId, BTreeSet<Bytes>>,
     /// The candidates and timed locks that had to wait, and have not been granted since.
     unclaimed: BTreeSet<Token>,
+    /// The waiters whose turn has come with a token from before a rise or a new epoch.
+    late: BTreeSet<Token>,
+    /// The revision of the last rise.
+    risen_to: Revision,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +40,8 @@ struct Queue {
     slots: u32,
     places: Vec<SeenPlace>,
     last: Token,
+    /// The entries that were waiting after the last change.
+    waiters: BTreeSet<Token>,
 }
 
 /// An entry in a queue.
@@ -144,7 +151,27 @@ impl LockOrder {
                 entry.index
             );
         }
+        self.follow_turns(command, applied, machine);
         self.check_queues(applied, machine);
+    }
+
+    fn follow_turns(&mut self, command: &Command, applied: &Applied, machine: &StateMachine) {
+        if let Operation::Rise { revision } = command.operation
+            && revision == machine.revision()
+        {
+            self.risen_to = revision;
+        }
+        let is_too_low = |token: &Token| {
+            Feature::RequeuedWaiters.is_in(machine.format())
+                && (token.get() <= self.risen_to.get() || machine.is_outdated(*token))
+        };
+        for name in applied.queues.iter().filter(|name| name.kind != QueueKind::Barrier) {
+            let Some(queue) = self.queues.get_mut(&queue_prefix(name)) else { continue };
+            let (holders, waiters): (BTreeSet<_>, _) = (queue.places.iter().map(|it| it.token))
+                .partition(|&token| queue.ahead(name.kind, token) == Some(0));
+            self.late.extend(holders.intersection(&queue.waiters).copied().filter(is_too_low));
+            queue.waiters = waiters;
+        }
     }
 
     fn check_fence(&self, entry: &Entry, command: &Command, applied: &Applied) {
@@ -152,6 +179,7 @@ impl LockOrder {
             let queue = self.queues.get(&queue_prefix(&fence.queue));
             queue.and_then(|queue| queue.ahead(fence.queue.kind, fence.token)) == Some(0)
                 && !self.unclaimed.contains(&fence.token)
+                && !self.late.contains(&fence.token)
         });
         let is_refused = applied.outcome == Outcome::Refused(Refusal::Fenced);
         crate::ensure!(
