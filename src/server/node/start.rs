@@ -83,12 +83,7 @@ impl Node {
                 peer_auth: &peer_auth,
                 starting,
             };
-            let genesis = find_cluster(&newcomer, &links).await;
-            if genesis.is_err() {
-                // Closes the peer port, so that another start can use it.
-                links.shutdown().await;
-            }
-            let genesis = genesis?;
+            let genesis = find_cluster(&newcomer, &links).await?;
             raft_store.set_genesis(&genesis)?;
             log::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
             log.genesis = Some(genesis);
@@ -102,8 +97,7 @@ impl Node {
         let identity = log.identity.clone();
         let saved_bytes = machine.as_ref().map_or(0, StateMachine::history_bytes);
         let seen_members = SeenMembers::in_log(&log);
-        let recovery = Recovery { log, machine };
-        let seed = Rng::new(random_u64());
+        let (recovery, seed) = (Recovery { log, machine }, Rng::new(random_u64()));
         let replica = Replica::recover(recovery, options.replica.clone(), seed, Clock.instant())?;
         peer_auth.set_known_peers(replica.shared_known_peers());
         let members = replica.raft().membership();
@@ -146,11 +140,15 @@ async fn find_cluster(node: &BlankNode<'_>, links: &Links) -> Result<Genesis, St
         }
     };
     let genesis = tokio::select! {
-        genesis = by_itself => genesis?,
-        genesis = requested::run(node, links, rng()) => genesis,
+        genesis = by_itself => genesis,
+        genesis = requested::run(node, links, rng()) => Ok(genesis),
     };
-    node.peer_auth.consent().end();
-    Ok(genesis)
+    match genesis {
+        Ok(_) => node.peer_auth.consent().end(),
+        // Closes the peer port, so that another start can use it.
+        Err(_) => links.shutdown().await,
+    }
+    genesis
 }
 
 fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> {

@@ -708,7 +708,9 @@ async fn stopping_ends_streams_with_a_message() {
     assert_eq!(watch.message().await["type"], "synced");
     let mut lock = server.stream("POST", "/v1/locks/l", json!({})).await;
     assert_eq!(lock.message().await["state"], "held");
+    let revision = server.node.view().machine.revision().get();
     drop(server.stop.take());
+    assert_eq!(watch.message().await, json!({"type": "progress", "revision": revision}));
     let last = watch.message().await;
     assert_eq!((&last["type"], &last["code"]), (&json!("error"), &json!("shutting_down")));
     assert_eq!(watch.line().await, None);
