@@ -227,9 +227,14 @@ fn hangs(facts: &Facts, member: &ClusterMemberView) -> bool {
     })
 }
 
+/// Returns true if a recovery has replaced this cluster. Its missing members and connections then
+/// need no repair.
+fn is_replaced(facts: &Facts) -> bool {
+    known_problems(facts).iter().any(|(it, _)| it.code == HealthCode::ClusterReplaced)
+}
+
 fn silent_members(facts: &Facts) -> Vec<Finding> {
-    // The members that a replaced cluster misses are in the new one, and need no repair.
-    if known_problems(facts).iter().any(|(it, _)| it.code == HealthCode::ClusterReplaced) {
+    if is_replaced(facts) {
         return Vec::new();
     }
 
@@ -322,6 +327,10 @@ fn consequences(silent: &SilentMember) -> String {
 /// Reports daemons that have just started and still lack connections. A daemon that fails again and
 /// again always looks like this.
 fn restarts(facts: &Facts) -> Vec<Finding> {
+    if is_replaced(facts) {
+        return Vec::new();
+    }
+
     let is_missed = |name: &str| {
         let mut links = answers(facts).flat_map(|(_, status)| &status.links);
         // Without an error, the first attempt is still under way.
@@ -346,6 +355,10 @@ fn is_steady(status: &StatusAnswer) -> bool {
 /// Reports members that respond to this host, but have no connection with each other. The member
 /// with the most broken connections comes first, so that the others need not be reported.
 fn links(facts: &Facts) -> Vec<Finding> {
+    if is_replaced(facts) {
+        return Vec::new();
+    }
+
     let mut members: Vec<_> = answers(facts).filter(|(_, status)| is_steady(status)).collect();
     let answered: BTreeMap<&str, &str> =
         members.iter().map(|(member, _)| (&*member.name, &*member.address)).collect();
