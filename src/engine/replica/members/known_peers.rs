@@ -18,6 +18,8 @@ use crate::wire::{
 /// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
 /// an old copy of its data directory is then still refused.
 const REMOVED_MARKS_MAX: usize = 32;
+/// The number of terms whose last applied entry is remembered.
+const APPLIED_TERMS_MAX: usize = 32;
 
 /// The knowledge about this node and its peers that is needed to respond to a hello.
 ///
@@ -41,6 +43,8 @@ pub struct KnownPeers {
     known: BTreeMap<NodeId, Member>,
     marks: BTreeMap<NodeId, PeerMark>,
     marks_changed: bool,
+    /// The last entry of each recent term that this node has applied since it started.
+    applied: BTreeMap<Term, Index>,
     /// What the marks were before hellos raised them, since this node last applied an entry. `None`
     /// while hellos raise no marks, because this node has left its peers' history.
     marks_before_claims: Option<BTreeMap<NodeId, PeerMark>>,
@@ -70,6 +74,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_changed: false,
+            applied: BTreeMap::new(),
             marks_before_claims: Some(BTreeMap::new()),
             claims: BTreeMap::new(),
             removed: VecDeque::new(),
@@ -102,6 +107,7 @@ impl KnownPeers {
             known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             marks_changed: false,
+            applied: BTreeMap::new(),
             marks_before_claims: Some(BTreeMap::new()),
             claims: BTreeMap::new(),
             removed: VecDeque::new(),
@@ -257,11 +263,7 @@ impl KnownPeers {
                 Ok(())
             }
             Some(mark) => {
-                // What a peer acknowledged in a term stays in its log during that term. Only the
-                // leader of a later term may replace it, and then the log may be shorter for a
-                // while.
-                let lost = term == mark.term
-                    && (last_term, last_index) < (mark.last_term, mark.last_index);
+                let lost = (last_term, last_index) < self.least_log(mark, term);
                 // A lower boot with a newer log is not an earlier state of the same disk. The
                 // higher boot was an outdated copy, which connected while the original was away.
                 let is_ahead = self.claimed_log(claim.node).is_some_and(|claimed| {
@@ -272,6 +274,18 @@ impl KnownPeers {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the entry that the log of a peer in `term` must at least reach.
+    ///
+    /// What it acknowledged in a term stays in its log during that term. The leader of a later term
+    /// may replace it, and then the log may be shorter for a while. But committed entries stay.
+    fn least_log(&self, mark: &PeerMark, term: Term) -> (Term, Index) {
+        if term == mark.term {
+            return (mark.last_term, mark.last_index);
+        }
+        let committed = self.applied.get(&mark.last_term);
+        committed.map_or((Term(0), Index(0)), |it| (mark.last_term, mark.last_index.min(*it)))
     }
 
     /// Returns true if the node may connect.
@@ -325,6 +339,10 @@ impl KnownPeers {
     /// Sets the last entry that this node has applied.
     pub(crate) fn set_position(&mut self, position: Position) {
         self.claim.position = Some(position);
+        self.applied.insert(position.term, position.index);
+        if self.applied.len() > APPLIED_TERMS_MAX {
+            self.applied.pop_first();
+        }
         if let Some(marks) = &mut self.marks_before_claims {
             marks.clear();
         }
@@ -463,12 +481,13 @@ impl KnownPeers {
 mod tests {
     use std::collections::BTreeSet;
 
-    use quorumd_base::{Boot, ClusterId, Index, NodeId, Term};
+    use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Term};
 
     use super::{KnownPeers, REMOVED_MARKS_MAX};
     use crate::raft::{Member, Membership};
     use crate::wire::{
         Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+        Position,
     };
 
     fn claim(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Claim {
@@ -527,6 +546,19 @@ mod tests {
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 2, (3, 60))), older, "older term");
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 59))), older, "shorter log");
         assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 60))), Ok(NodeId(2)));
+    }
+
+    #[test]
+    fn old_copy_that_lacks_committed_entries_is_still_refused_after_an_election() {
+        let mut known_peers = known_peers();
+        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        for (term, index) in [(Term(3), Index(55)), (Term(4), Index(56))] {
+            let (epoch, revision) = (Epoch::default(), Revision(1));
+            known_peers.set_position(Position { index, term, checksum: None, epoch, revision });
+        }
+        let older = Err(HelloRefusal::RolledBack);
+        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 4, (3, 54))), older);
+        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 4, (3, 55))), Ok(NodeId(2)));
     }
 
     #[test]
