@@ -45,6 +45,6 @@ fn is_never_for_applications(route: &Route) -> bool {
     match route.pattern {
         "/v1/backup" => false,
         "/v1/management/{*rest}" | "/v1/reports/{*rest}" => true,
-        _ => route.access == Access::Administrator,
+        _ => route.access.needs_admin(),
     }
 }

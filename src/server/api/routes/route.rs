@@ -34,11 +34,21 @@ use crate::sidecar::http::stream::Body;
 pub enum Access {
     /// Administrators.
     Administrator,
+    /// Administrators, even in an old format. The route uses nothing from the store, and helps to
+    /// bring a quorum together.
+    Rescue,
     /// Everybody who may connect.
     Anyone,
     /// Everybody whom the access rules allow to use the names in the request. The handler checks
     /// the rules, because only the handler knows these names.
     Rules,
+}
+
+impl Access {
+    /// Returns true if only administrators may send the request.
+    pub fn needs_admin(self) -> bool {
+        matches!(self, Self::Administrator | Self::Rescue)
+    }
 }
 
 /// What a request counts as for the limits of a sidecar, and of a member's port for agents.
@@ -177,13 +187,13 @@ pub const ROUTES: &[Route] = routes! {
     PUT    "/v1/reports/{*rest}"          Rules         Hold   Again  services::put_report;
     DELETE "/v1/reports/{*rest}"          Rules         Hold   Again  services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
-    GET    "/v1/cluster"                  Administrator Closed Again  cluster::cluster;
+    GET    "/v1/cluster"                  Rescue        Closed Again  cluster::cluster;
     GET    "/v1/agents"                   Administrator Closed Again  health::agent_list::list;
     GET    "/v1/members"                  Anyone        Closed Again  members::list;
     PUT    "/v1/members"                  Administrator Closed Once   members::put;
     POST   "/v1/members/cancel"           Administrator Closed Once   members::cancel;
     POST   "/v1/leader"                   Administrator Closed Once   members::transfer;
-    POST   "/v1/reload"                   Administrator Closed Once   status::reload;
+    POST   "/v1/reload"                   Rescue        Closed Once   status::reload;
     POST   "/v1/compact"                  Administrator Closed Once   txn::compact;
     POST   "/v1/bootstrap"                Administrator Closed Once   bootstrap::on_member;
     GET    "/v1/backup"                   Administrator Closed Again  backup::save;
@@ -318,11 +328,9 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     match route.access {
         Access::Administrator => {
             drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);
-            // These use nothing from the store, and help an operator to bring a quorum together.
-            if !matches!(route.pattern, "/v1/cluster" | "/v1/reload") {
-                old_format::check(&context.node).await?;
-            }
+            old_format::check(&context.node).await?;
         }
+        Access::Rescue => drop(context.permit(&request.subject, vec![RequiredRight::Admin])?),
         Access::Anyone => {}
         Access::Rules => {
             old_format::check(&context.node).await?;

@@ -4,7 +4,7 @@
 use quorumd_client::messages::Code;
 use tokio::runtime::Handle;
 
-use super::route::{Access, Route};
+use super::route::Route;
 use crate::node::Node;
 use crate::sidecar::http::problem::ApiResult;
 use crate::sidecar::http::request::ApiRequest;
@@ -21,7 +21,7 @@ pub(super) struct Trace {
 impl Trace {
     /// The caller has the right that the route requires.
     pub(super) fn begin(node: &Node, request: &ApiRequest, route: &Route) -> Option<Self> {
-        let is_action = route.access == Access::Administrator && !route.method.is_safe();
+        let is_action = route.access.needs_admin() && !route.method.is_safe();
         is_action.then(|| Self {
             node: node.clone(),
             uid: request.caller.uid,

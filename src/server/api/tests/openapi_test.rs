@@ -42,7 +42,7 @@ fn the_description_has_exactly_the_routes_of_the_daemon() {
     }
     let route = |route: &crate::api::routes::route::Route| {
         let access = match route.access {
-            Access::Administrator => "administrator",
+            Access::Administrator | Access::Rescue => "administrator",
             Access::Anyone => "anyone",
             Access::Rules => "rules",
         };
