@@ -36,6 +36,9 @@ pub enum Error {
         /// The reason for the rejection.
         detail: String,
     },
+    /// A timed lock was released after its deadline, so another holder may have run meanwhile.
+    #[error("the work has outlasted its timed lock")]
+    Overrun,
     /// The daemon responded with an error.
     #[error("{}", problem_text(.0))]
     Problem(Box<Problem>),
@@ -67,7 +70,7 @@ impl Error {
     /// States if a write that failed with this error was applied. Ignore it for reads.
     pub fn applied(&self) -> Applied {
         match self {
-            Self::Connect { .. } | Self::Invalid { .. } => Applied::No,
+            Self::Connect { .. } | Self::Invalid { .. } | Self::Overrun => Applied::No,
             Self::Broken { .. } | Self::TimedOut { .. } | Self::Unexpected { .. } => Applied::Maybe,
             Self::Problem(problem) => {
                 let unsaid = if problem.status == 504 { Applied::Maybe } else { Applied::No };
@@ -107,7 +110,7 @@ impl Error {
                     | Code::TooManyRequests
                     | Code::Unavailable
             ),
-            Self::Invalid { .. } | Self::Unexpected { .. } => false,
+            Self::Invalid { .. } | Self::Overrun | Self::Unexpected { .. } => false,
         }
     }
 

@@ -11,7 +11,7 @@ use super::call::{Call, Client};
 use super::clock::BootInstant;
 use super::error::Error;
 use super::fence::Fence;
-use super::messages::{AcquireRequest, DurationText, Mode, ReleaseAnswer, TimedLockAnswer};
+use super::messages::{AcquireRequest, Code, DurationText, Mode, ReleaseAnswer, TimedLockAnswer};
 
 /// The options of [`Client::lock_for`].
 #[derive(Clone, Debug, Default)]
@@ -107,14 +107,23 @@ impl TimedLock {
     /// Keeps the lock for at least `length` from now. Fails with the code `lock_not_held` if the
     /// lock has ended. After any other error, the earlier deadline still holds.
     pub async fn extend(&mut self, length: Duration) -> Result<(), Error> {
-        let grant = self.client.request_time(self.call(Method::POST), length).await?;
+        let requested = self.client.request_time(self.call(Method::POST), length).await;
+        let grant = requested.inspect_err(|error| {
+            if error.code() == Some(Code::LockNotHeld) {
+                self.grant.valid_until = self.valid_until().min(BootInstant::now());
+            }
+        })?;
         self.grant = Grant { valid_until: self.valid_until().max(grant.valid_until), ..grant };
         Ok(())
     }
 
     /// Releases the lock, so stop the work first. If this fails, the lock ends by itself.
+    ///
+    /// Fails with [`Error::Overrun`] if the deadline had passed before this call.
     pub async fn release(self) -> Result<ReleaseAnswer, Error> {
-        self.client.json(&self.call(Method::DELETE)).await
+        let is_overrun = self.remaining().is_zero();
+        let released = self.client.json(&self.call(Method::DELETE)).await;
+        if is_overrun { Err(Error::Overrun) } else { released }
     }
 
     fn call(&self, method: Method) -> Call {

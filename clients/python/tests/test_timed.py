@@ -23,9 +23,21 @@ class TimedLocks(Case):
         lock.release()
 
     def test_it_ends_by_itself(self) -> None:
-        with self.assertLogs("quorumd"), self.client.lock_for(self.name, 0.1) as first:
+        with self.assertRaises(quorumd.HoldLost), self.client.lock_for(self.name, 0.1) as first:
             second = self.other.lock_for(self.name, PATIENCE, wait=PATIENCE)
             self.assertEqual(first.remaining(), 0)
+        self.assertEqual(self.holders(), [second.token])
+
+    def test_an_error_of_the_block_comes_before_its_overrun(self) -> None:
+        with self.assertRaises(KeyError), self.client.lock_for(self.name, 0.1):
+            self.other.lock_for(self.name, PATIENCE, wait=PATIENCE)
+            raise KeyError
+
+    def test_a_late_release_reports_the_overrun_once(self) -> None:
+        first = self.client.lock_for(self.name, 0.1)
+        second = self.other.lock_for(self.name, PATIENCE, wait=PATIENCE)
+        self.assertRaises(quorumd.HoldLost, first.release)
+        first.release()
         self.assertEqual(self.holders(), [second.token])
 
     def test_an_extension_never_shortens_or_acquires(self) -> None:

@@ -191,6 +191,19 @@ async fn the_rust_client_takes_extends_and_releases_it() {
     assert!(client.lock_for("a/b", minute, &options).await.unwrap().token() > released.token);
 }
 
+#[tokio::test]
+async fn the_rust_client_reports_an_overrun() {
+    let cluster = single_node();
+    let client = Client::new(cluster.socket(0));
+    let minute = Duration::from_secs(60);
+    let options = TimedLockOptions { wait: minute, ..TimedLockOptions::default() };
+    let first = client.lock_for("a", Duration::from_millis(100), &options).await.unwrap();
+    let second = client.lock_for("a", minute, &options).await.unwrap();
+
+    assert!(matches!(first.release().await, Err(quorumd::client::Error::Overrun)));
+    second.release().await.unwrap();
+}
+
 #[test]
 fn a_lease_with_two_locks_ends_only_with_the_last_one() {
     if differs("bound leases") {

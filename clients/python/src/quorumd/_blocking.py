@@ -155,7 +155,7 @@ class Acquiring(Guarded, Stream[Waiting]):
 class TimedLock:
     """A lock that is held until its deadline, `release`, or the end of `with`.
 
-    Nothing interrupts a block that overruns the deadline.
+    Nothing interrupts a block that overruns the deadline, but its end raises `HoldLost`.
     """
 
     def __init__(self, twin: AsyncTimedLock) -> None:
@@ -185,8 +185,8 @@ class TimedLock:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        block(self._twin.__aexit__())
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        block(self._twin.__aexit__(kind, error, traceback))
 
 
 class Leadership(BaseLeadership, Guarded):

@@ -6,24 +6,22 @@ Nothing runs in the background, so a program that hangs loses the lock.
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, pauses, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, to_bytes
-from ._errors import Error, Invalid
+from ._errors import Error, HoldLost, Invalid
 from ._fence import Fence
 from ._own_lease import LEAVE_WITHIN
 from ._wait import NEVER, now, sleep_until
-from .messages import TimedLockAnswer
+from .messages import Loss, TimedLockAnswer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-_log = logging.getLogger("quorumd")
-
 _NOT_HELD = "lock_not_held"
+_OVERRUN = Loss(kind="expired", reason="the work has outlasted the timed lock")
 
 
 class _Retries:
@@ -78,7 +76,7 @@ async def acquire_timed(
 class AsyncTimedLock:
     """A lock that is held until its deadline, `release`, or the end of `async with`.
 
-    Nothing cancels a block that overruns the deadline.
+    Nothing cancels a block that overruns the deadline, but its end raises `HoldLost`.
     """
 
     def __init__(self, daemon: Daemon, name: Data, granted: TimedLockAnswer, sent: float) -> None:
@@ -128,10 +126,12 @@ class AsyncTimedLock:
     async def release(self) -> None:
         """Releases the lock, so stop the work first. If this fails, the lock ends by itself.
 
-        Does nothing if the lock has already ended, or in a forked child.
+        Raises `HoldLost` if the deadline has passed. Does nothing in a forked child.
         """
         if self._pid != os.getpid():
             return
+        if self._is_active() and not self.remaining():
+            await self.__aexit__(None, None, None)
 
         self._is_released = True
         try:
@@ -143,15 +143,16 @@ class AsyncTimedLock:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, _: object, error: object, __: object) -> None:
         if not self._is_active():
             return
-        if not self.remaining():
-            _log.warning("the work has outlasted the lock %r", os.fsdecode(self._name))
 
+        is_overrun = not self.remaining()
         self._is_released = True
         with contextlib.suppress(Error):  # The lock ends by itself.
             await self._call("DELETE").fetch(now() + LEAVE_WITHIN)
+        if is_overrun and error is None:
+            raise HoldLost(os.fsdecode(self._name), _OVERRUN)
 
     def _is_active(self) -> bool:
         return not self._is_released and self._pid == os.getpid()
