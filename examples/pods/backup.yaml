@@ -1,13 +1,4 @@
-# Hourly backups. Their volume is in a namespace of its own, so that it outlives the voters'.
-apiVersion: v1
-kind: Namespace
-metadata: {name: quorumd-backup, labels: {pod-security.kubernetes.io/enforce: restricted}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: backups, namespace: quorumd-backup}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 20Gi}}}
----
+# Hourly backups to the volume of backup-volume.yaml.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: backup, namespace: quorumd-backup}
