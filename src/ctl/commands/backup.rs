@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use self::progress::Progress;
-use self::prune::{Surplus, prune};
+use self::prune::{Surplus, check_replacement, prune};
 use super::bootstrap;
 use super::node::size;
 use crate::confirm::ask_to_continue;
@@ -143,6 +143,7 @@ impl Save {
                 None => io::stdout().lock().write_all(&bytes)?,
             }
         }
+        let header = scan.header.clone();
         let summary = scan.finish().map_err(|_| {
             Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
         })?;
@@ -154,7 +155,11 @@ impl Save {
         };
 
         progress.set("writing the file to disk");
-        let replaced = if path.is_file() { " (replaces the earlier file)" } else { "" };
+        let mut replaced = "";
+        if let Some(header) = header.filter(|_| path.is_file()) {
+            check_replacement(&session.client, &path, header).await?;
+            replaced = " (replaces the earlier file)";
+        }
         file.commit().map_err(|error| failed(&path, &error))?;
         drop(progress);
         session.output.print(&summary, format!("{}: {saved}{replaced}", path.display()))?;

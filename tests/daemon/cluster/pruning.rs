@@ -147,6 +147,21 @@ fn the_newest_backup_of_a_replaced_cluster_stays_until_it_is_deleted() {
 }
 
 #[test]
+fn a_fixed_name_is_replaced_only_by_a_backup_of_the_same_cluster() {
+    for format in [RELEASED_FORMAT, FORMAT] {
+        let (lost, empty, directory) = (single(format), single(FORMAT), test_directory());
+        let file = directory.path().join("today.backup");
+        let save = format!("backup save {}", file.display());
+        expect_ctl(lost.socket(0), 0, &save);
+        assert!(expect_ctl(lost.socket(0), 0, &save).contains("replaces the earlier file"));
+
+        let good = fs::read(&file).unwrap();
+        assert!(expect_ctl(empty.socket(0), 4, &save).contains("another cluster"));
+        assert_eq!(fs::read(&file).unwrap(), good);
+    }
+}
+
+#[test]
 fn restarts_and_restores_leave_no_backup_behind() {
     let (mut cluster, mut nights) = (single(FORMAT), Nights::new());
     let node = &mut cluster.nodes[0];

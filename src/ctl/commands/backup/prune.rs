@@ -10,7 +10,8 @@ use std::path::Path;
 use clap::Args;
 use quorumd_base::Epoch;
 use quorumd_client::Client;
-use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
+use quorumd_engine::wire::BackupHeader;
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, USAGE};
 use quorumd_support::terminal::print_note;
 
 use super::retention::{self, Files, HEAD_BYTES, Head, Plan, is_backup_name};
@@ -42,6 +43,25 @@ pub(super) async fn prune(
                 _ => {}
             }
         }
+    }
+    Ok(())
+}
+
+/// Refuses to let the backup `new` replace one at `path` that may be the last of another cluster.
+pub(super) async fn check_replacement(
+    client: &Client,
+    path: &Path,
+    new: BackupHeader,
+) -> Result<(), Failure> {
+    let Ok(old @ Head::Backup(_)) = read_head(path) else { return Ok(()) };
+    let files = Files::from([("old".to_owned(), old), ("new".to_owned(), Head::Backup(new))]);
+    if retention::has_several_clusters(&files, &jumped_epochs(client, &files).await) {
+        let why = format!(
+            "{} may be the last backup of another cluster, so it stays: move or delete it, or \
+             choose another name",
+            path.display()
+        );
+        return Err(Failure::new(CONDITION_FAILED, why));
     }
     Ok(())
 }
@@ -123,9 +143,7 @@ async fn plan<'a>(
         let why = format!("the last backup, {saved}, is missing, so no other is deleted");
         return Err(Failure::new(FAILED, why));
     }
-    let lacks_id = |head: &Head| matches!(head, Head::Backup(it) if it.cluster_id.is_none());
-    let jumped =
-        if files.values().any(lacks_id) { jumped_epochs(client).await } else { Vec::new() };
+    let jumped = jumped_epochs(client, files).await;
     let plan = retention::plan(files, saved, keep as usize, &jumped);
 
     for (name, header) in &plan.pinned {
@@ -142,9 +160,12 @@ async fn plan<'a>(
     Ok(plan)
 }
 
-/// Returns the epochs that the cluster has had since its last restore. Without a response, pruning
-/// only keeps more files.
-async fn jumped_epochs(client: &Client) -> Vec<Epoch> {
+/// Returns the epochs that the cluster has had since its last restore, if the `files` need
+/// them. Without a response, more files stay.
+async fn jumped_epochs(client: &Client, files: &Files) -> Vec<Epoch> {
+    if !files.values().any(|head| matches!(head, Head::Backup(it) if it.cluster_id.is_none())) {
+        return Vec::new();
+    }
     let Ok(response) = client.jumps().await else { return Vec::new() };
     response.jumps.iter().map(|jump| jump.epoch).chain([response.epoch]).map(Epoch).collect()
 }

@@ -115,6 +115,11 @@ pub(super) fn plan<'a>(
     plan
 }
 
+/// Returns true unless all backups are known to be of one cluster.
+pub(super) fn has_several_clusters(files: &Files, jumped: &[Epoch]) -> bool {
+    by_cluster(files, jumped).len() > 1
+}
+
 /// The cluster of a backup, as far as it is known.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cluster<'a> {
