@@ -120,7 +120,8 @@ struct ChangeArgs {
     /// Replace a pending membership change whose new voters have not caught up
     #[arg(long)]
     supersede: bool,
-    /// Do not ask for confirmation of a change that leaves fewer than three voters
+    /// Do not ask for confirmation of a change that leaves fewer than three voters, or of `set`
+    /// without --learners
     #[arg(long)]
     yes: bool,
 }
@@ -222,7 +223,13 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
     let mut now = client.members().await?;
     let mut change = loop {
         let (wanted, how) = match &command {
-            MembersCommand::Set { voters, learners, how } => (set(voters, learners)?, *how),
+            MembersCommand::Set { voters, learners, how } => {
+                let wanted = set(voters, learners)?;
+                if learners.is_empty() && !how.yes {
+                    confirm_no_learners(&now, &wanted)?;
+                }
+                (wanted, *how)
+            }
             _ => edited_members(&now, &command)?,
         };
         confirm_few_voters(&now, &wanted, how)?;
@@ -252,6 +259,24 @@ async fn change(session: &Session, command: MembersCommand) -> Result<u8, Failur
 
 fn incarnations(all: &MembersAnswer, role: MemberRole) -> impl Iterator<Item = u64> {
     all.members.iter().filter(move |it| it.role == role).map(|it| it.incarnation.0)
+}
+
+/// Asks for confirmation if learners would be removed, because `--learners` may be forgotten.
+fn confirm_no_learners(now: &MembersAnswer, wanted: &Wanted) -> Result<(), Failure> {
+    let is_removed =
+        |it: &&MemberView| it.role == MemberRole::Learner && !wanted.contains_key(&it.name);
+    let removed = Vec::from_iter(now.members.iter().filter(is_removed).map(|it| it.name.as_str()));
+    if removed.is_empty() {
+        return Ok(());
+    }
+
+    let message =
+        format!("this removes all learners: keep them with --learners {}", removed.join(","));
+    if !has_terminal() {
+        return Err(Failure::new(USAGE, format!("{message}, or confirm with --yes")));
+    }
+    print_note(&message);
+    ask_to_continue()
 }
 
 /// Warns if a change takes voters away and leaves fewer than three. On a terminal, also asks for

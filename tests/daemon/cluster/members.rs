@@ -229,6 +229,18 @@ fn next_leader_finishes_a_change_of_the_members() {
 }
 
 #[test]
+fn set_without_learners_removes_them_only_with_a_confirmation() {
+    let mut cluster = Cluster::start();
+    add(&mut cluster, &[]);
+    let (code, _, err) = ctl(&cluster, 0, &["members", "set", "--voters", "n1,n2,n3"]);
+    assert!(code == Some(2) && err.contains("keep them with --learners n4"), "{err}");
+    assert_eq!(members(&cluster, 0).len(), 4);
+
+    expect_success(&cluster, 0, &["members", "set", "--voters", "n1,n2,n3", "--yes"]);
+    assert_eq!(members(&cluster, 0).len(), 3);
+}
+
+#[test]
 fn learner_serves_all_requests_of_its_host() {
     let mut cluster = Cluster::start();
     let learner = add(&mut cluster, &[]);
