@@ -27,6 +27,7 @@ name: web1
 # reach it. Use one, three or five voters; nine is the maximum. A learner receives all data and
 # serves its host, but does not vote. After the first start the cluster itself keeps the list of
 # members, and this one only supplies further addresses to dial. Correct them if hosts move.
+# A new cluster begins when you run `quorumctl bootstrap` on one of the voters.
 members:
   web1: "10.0.0.1:7400"
   web2: "10.0.0.2:7400"

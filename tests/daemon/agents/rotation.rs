@@ -8,7 +8,9 @@ use quorumd::server::pki::{Authority, Validity};
 use super::roster::has_problem;
 use super::tokens::run;
 use crate::support::agents::Agent;
-use crate::support::harness::{Node, Port, ctl, expect_ctl, test_directory, wait_until};
+use crate::support::harness::{
+    Node, Port, ctl, expect_ctl, mark_as_new, test_directory, wait_until,
+};
 use crate::support::http::get;
 
 #[test]
@@ -41,6 +43,7 @@ fn an_agent_outlasts_the_replacement_of_an_external_ca() {
             // An agent learns of the next CA when it connects, if not before.
             write(node, "ca.pem", &[old.certificate_pem(), new.certificate_pem()].concat());
             write(node, "q1.pem", &pair(&old));
+            mark_as_new("main", "q1", &node.home.join("q1.pem"));
             format!(
                 "cluster: main\nlisten: '{0}'\nmembers: {{q1: '{0}'}}\n\
                  tls: {{ca: ca.pem, cert: q1.pem, key: q1.pem}}\n",

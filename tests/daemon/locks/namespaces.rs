@@ -13,7 +13,9 @@ use std::process::{Command, Stdio};
 use quorumd::server::pki::Authority;
 use tempfile::TempDir;
 
-use crate::support::harness::{CLUSTER, Process, certify, quorumd, test_directory, wait_until};
+use crate::support::harness::{
+    CLUSTER, Process, certify, mark_as_new, quorumd, test_directory, wait_until,
+};
 use crate::support::http::{put, try_ask};
 
 const HOSTS: usize = 5;
@@ -161,6 +163,7 @@ impl TestHosts {
         let home = self._directory.path().join(&name);
         fs::create_dir(&home).unwrap();
         certify(authority, &name, &home, "");
+        mark_as_new(CLUSTER, &name, &home.join("node.crt"));
         let config = &self.config;
         let text = format!(
             "cluster: {CLUSTER}\nname: {name}\nlisten: \"10.77.0.{}:7443\"\nmembers:\n{members}\

@@ -8,7 +8,10 @@ use std::process::Command;
 
 use quorumd::engine::wire::FORMAT_MIN;
 
-use crate::support::harness::{Cluster, Node, Options, quorumd, report_skipped, wait_until};
+use crate::setup::join::hosts::until_problem;
+use crate::support::harness::{
+    CLUSTER, Cluster, Node, Options, expect_ctl, mark_as_new, quorumd, report_skipped, wait_until,
+};
 use crate::support::http::post;
 
 /// The exit code if the data directory is in use or belongs to another node.
@@ -99,24 +102,44 @@ fn a_node_with_a_wiped_directory_waits_to_be_replaced() {
     }
 }
 
+/// Deletes all that the node has stored.
+fn rebuild(node: &mut Node) {
+    node.kill();
+    fs::remove_dir_all(&node.data).unwrap();
+    fs::remove_file(node.home.join(format!("{}.member", node.name))).unwrap();
+}
+
 #[test]
 fn former_members_take_no_part_in_the_founding_of_another_cluster() {
     let mut cluster = Cluster::start();
-    for node in &mut cluster.nodes {
-        node.kill();
-        fs::remove_dir_all(&node.data).unwrap();
+    for node in &mut cluster.nodes[..2] {
+        rebuild(node);
+        mark_as_new(CLUSTER, &node.name, &node.home.join("node.crt"));
     }
-    let forget = |node: &Node| fs::remove_file(node.home.join(format!("{}.member", node.name)));
-    cluster.nodes[..2].iter().try_for_each(forget).unwrap();
+    cluster.nodes[2].kill();
+    fs::remove_dir_all(&cluster.nodes[2].data).unwrap();
     cluster.run(2);
     cluster.nodes[2].until_waiting();
     cluster.run(0);
     cluster.run(1);
-    crate::setup::join::hosts::until_problem(&cluster.nodes[0], "starting", "waiting for n3");
-    cluster.nodes[2].stop();
-    forget(&cluster.nodes[2]).unwrap();
-    cluster.run(2);
-    cluster.nodes.iter_mut().for_each(Node::until_ready);
+    until_problem(&cluster.nodes[0], "starting", "waiting for n3");
+}
+
+#[test]
+#[ignore = "slow"]
+fn rebuilt_hosts_with_a_list_of_members_wait_for_an_operator() {
+    for size in [1, 3] {
+        let mut cluster = Cluster::with(&Options { size: Some(size), ..Options::default() });
+        cluster.nodes.iter_mut().for_each(rebuild);
+        (0..size).for_each(|node| cluster.run(node));
+        for node in &cluster.nodes {
+            until_problem(node, "waiting_to_be_added", "quorumctl bootstrap");
+        }
+
+        // It would exit with 4 if the hosts had formed a cluster by themselves.
+        expect_ctl(&cluster.nodes[size - 1].admin_socket(), 0, "bootstrap");
+        cluster.nodes.iter_mut().for_each(Node::until_ready);
+    }
 }
 
 #[test]
@@ -130,28 +153,24 @@ fn former_members_with_the_same_list_begin_again_on_any_voter() {
     (0..3).for_each(|node| cluster.run(node));
     cluster.nodes.iter().for_each(Node::until_waiting);
 
-    crate::support::harness::expect_ctl(&cluster.nodes[1].admin_socket(), 0, "bootstrap");
+    expect_ctl(&cluster.nodes[1].admin_socket(), 0, "bootstrap");
     cluster.nodes.iter_mut().for_each(Node::until_ready);
 }
 
-/// n1 and n3 were rebuilt, so only n2 keeps the released n1 from bootstrapping an empty cluster.
+/// n1 and n3 were rebuilt, and the released n1 would bootstrap an empty cluster by itself.
 #[test]
 fn a_restore_among_two_versions_starts_no_empty_cluster() {
     let Some(released) = std::env::var_os("QUORUMD_RELEASED") else {
         return report_skipped("QUORUMD_RELEASED is not set");
     };
     let mut cluster = Cluster::start();
-    for node in &mut cluster.nodes {
-        node.kill();
-        fs::remove_dir_all(&node.data).unwrap();
-    }
-    for node in [&cluster.nodes[0], &cluster.nodes[2]] {
-        fs::remove_file(node.home.join(format!("{}.member", node.name))).unwrap();
-    }
+    [0, 2].into_iter().for_each(|node| rebuild(&mut cluster.nodes[node]));
+    cluster.nodes[1].kill();
+    fs::remove_dir_all(&cluster.nodes[1].data).unwrap();
     cluster.nodes[0].format = FORMAT_MIN;
     cluster.nodes[0].run_as(Command::new(Path::new(&released).join("quorumd")));
     (1..3).for_each(|node| cluster.run(node));
-    crate::setup::join::hosts::until_problem(&cluster.nodes[0], "starting", "waiting for n2");
+    until_problem(&cluster.nodes[0], "starting", "waiting for n2");
     cluster.nodes[1].until_waiting();
 
     let late = post(&cluster.nodes[1].admin_socket(), "/v1/bootstrap?restore=true&timeout=6s", "");

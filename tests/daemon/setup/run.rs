@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::support::harness::{Process, quorumd};
+use crate::support::harness::{Process, mark_as_new, quorumd};
 use crate::support::started::{ask, output_of, start, until};
 
 /// Makes everything that one node of a cluster of two needs, and returns the path of its
@@ -89,6 +89,7 @@ fn assert_logs_only_raft(filter: &str) {
     let text = fs::read_to_string(&config).unwrap();
     let (start, rest) = text.split_once(", b: ").unwrap();
     fs::write(&config, format!("{start}{}", &rest[rest.find('}').unwrap()..])).unwrap();
+    mark_as_new("test", "a", &directory.path().join("crt"));
     let path = directory.path().join("log");
     let mut command = quorumd();
     command.args(["run", "--config", &config]).stderr(fs::File::create(&path).unwrap());

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use quorumd::server::enroll::MemberFile;
 use quorumd::server::pki::{Authority, Validity};
 use rustix::net::sockopt::set_socket_reuseaddr;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with};
@@ -282,6 +283,9 @@ impl Cluster {
         for port in ports {
             cluster.make_node(port, &members, options);
         }
+        for node in &cluster.nodes {
+            mark_as_new(CLUSTER, &node.name, &node.home.join("node.crt"));
+        }
         cluster
     }
 
@@ -427,6 +431,12 @@ pub fn certify(authority: &Authority, name: &str, home: &Path, more_roots: &str)
     issued.save(&home.join("node.crt"), &home.join("node.key")).unwrap();
     let roots = authority.certificate_pem().to_owned() + more_roots;
     fs::write(home.join("ca.crt"), roots).unwrap();
+}
+
+/// Lets the node with this certificate form a cluster without `quorumctl bootstrap`, as `quorumd
+/// dev` does.
+pub fn mark_as_new(cluster: &str, name: &str, certificate: &Path) {
+    MemberFile::new(cluster, name, certificate, certificate).write_as_new().unwrap();
 }
 
 /// Returns a command that runs `quorumd` with an empty standard input.

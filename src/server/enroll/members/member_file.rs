@@ -1,8 +1,8 @@
 //! The file `NAME.member`, in which a host remembers its cluster outside of its data directory.
 //!
-//! A host that has lost its data looks like a new one, and the first host of a cluster lists only
-//! itself in its configuration. This file keeps it from bootstrapping a second cluster, and tells
-//! it which members to contact to rejoin the first (`node/identity/bootstrap.rs`). A learner with a
+//! A host that has lost its data looks like a new one. So a host bootstraps a cluster by itself
+//! only if `quorumd init` or `quorumd dev` has marked this file as new. Later the file names the
+//! members to contact to rejoin that cluster (`node/identity/bootstrap.rs`). A learner with a
 //! `token_file` has no other list of voters. A running daemon writes the file again whenever it
 //! differs from the members in the log.
 
@@ -27,8 +27,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a comparison, for each member. While hundreds of hosts join, every host would
 /// otherwise write and sync the whole list for each of them.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
-/// For so long after `quorumd init`, a host without the file may be before its first start.
-const FIRST_START_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Content {
@@ -99,19 +97,21 @@ impl MemberFile {
         self.places().find(|path| path.parent().is_some_and(may_write))
     }
 
-    /// Returns the membership that the file records. A damaged file counts as one.
-    fn membership(&self) -> Option<Past> {
+    /// Returns what the file records. A damaged file counts as a membership.
+    fn past(&self) -> Past {
         let newest_first = self.writable().into_iter().chain(self.places());
-        newest_first.filter(|path| path.exists()).find_map(|path| {
+        let recorded = newest_first.filter(|path| path.exists()).find_map(|path| {
             let content = match read(path) {
-                Some(it) if it.cluster != self.cluster || it.cluster_id.is_none() => return None,
+                Some(it) if it.cluster != self.cluster => return None,
+                Some(it) if it.cluster_id.is_none() => return Some(Past::New),
                 content => content.unwrap_or_default(),
             };
             let seed = |voter| move |(name, address)| (name, Seed { address, voter });
             let learners = content.learners.into_iter().map(seed(false));
             let members = learners.chain(content.voters.into_iter().map(seed(true))).collect();
             Some(Past::Member { members })
-        })
+        });
+        recorded.unwrap_or(Past::Unknown)
     }
 }
 
@@ -124,30 +124,14 @@ pub fn past(options: &EnrollOptions) -> Past {
     if options.secret_file.is_some() {
         return options.declared_past.clone();
     }
-    let file = &options.member_file;
-    if let Some(membership) = file.membership() {
-        return membership;
-    }
-    if options.listed.len() > 1 {
-        // The others know, and no cluster is founded without them.
-        return Past::New;
-    }
-    // `quorumd init` writes the file, so it was lost, or an earlier version made the host.
-    if options.renewed.is_some() && !file.places().any(|path| path.exists()) {
-        let made = options.roots.metadata().and_then(|found| found.modified());
-        return match made.ok().and_then(|made| made.elapsed().ok()) {
-            Some(age) if age < FIRST_START_WITHIN => Past::Unrecorded,
-            _ => Past::Member { members: BTreeMap::new() },
-        };
-    }
-    if file.writable().is_some() { Past::New } else { Past::Unknown }
+    options.member_file.past()
 }
 
-/// Returns a warning if the node could found a second cluster after the loss of its data.
+/// Returns a warning if the node would not find its cluster after the loss of its data.
 pub(crate) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
     let file = &options.member_file;
     let has_grown = options.listed.len() == 1 && status.replica.members.len() > 1;
-    (has_grown && file.membership().is_none()).then(|| {
+    (has_grown && !matches!(file.past(), Past::Member { .. })).then(|| {
         format!(
             "the daemon cannot write {}, in which this host remembers its cluster: let it write \
              in that directory, or add the other voters to `members` in the configuration",
@@ -201,7 +185,7 @@ mod tests {
         fs::create_dir(at("tls")).unwrap();
         let path = at("tls/n1.member");
         assert_eq!(file.write_as_new().unwrap(), path);
-        assert_eq!(file.membership(), None);
+        assert_eq!(file.past(), Past::New);
         let text = r#"{"cluster":"blue","cluster_id":"1f","voters":{"n2":"a:1"},"learners":{}}"#;
         let n2 = ("n2".to_owned(), Seed { address: "a:1".to_owned(), voter: true });
         for (text, members) in [
@@ -211,8 +195,8 @@ mod tests {
             (&text.replace("blue", "green"), None),
         ] {
             fs::write(&path, text).unwrap();
-            let wanted = members.map(|members| Past::Member { members });
-            assert_eq!(file.membership(), wanted, "{text}");
+            let wanted = members.map_or(Past::Unknown, |members| Past::Member { members });
+            assert_eq!(file.past(), wanted, "{text}");
         }
     }
 }

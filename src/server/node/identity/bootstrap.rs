@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumd_base::{Rng, Span};
+use quorumd_base::Rng;
 use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
 use quorumd_engine::wire::{Claim, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
 
+use super::empty_voter::Obstacle;
 use super::peer_auth::NodePeerAuth;
 use super::starting::{StartPhase, Starting};
 use crate::node::process::clock::Clock;
@@ -24,9 +25,6 @@ use crate::pki::LiveTls;
 pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long the first round waits for further responses once a running cluster has responded.
 const FIRST_PATIENCE: Duration = Duration::from_millis(250);
-/// How long a node with an unknown past listens before it bootstraps a cluster alone. Members dial
-/// a lost peer at least once a second, and give up an attempt after two.
-pub(super) const LISTEN: Span = Span::from_secs(4);
 
 /// What a host knows about earlier clusters without its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,14 +40,10 @@ pub enum Past {
         /// The members that it knew last.
         members: BTreeMap<String, Seed>,
     },
-    /// It may take part in the bootstrap of a cluster.
+    /// `quorumd init` or `quorumd dev` has made it for a new cluster, which it bootstraps.
     New,
-    /// It lists only itself, and could not have recorded a membership.
+    /// It has no record. It may have been rebuilt, so only an operator can request a cluster.
     Unknown,
-    /// It lists only itself, and `quorumd init` of a version without `NAME.member` has just made
-    /// it. Any other host with a certificate proves a past, because only a running cluster issues
-    /// one.
-    Unrecorded,
 }
 
 impl Past {
@@ -90,18 +84,8 @@ pub(crate) async fn run(newcomer: &BlankNode<'_>, rng: Rng) -> Result<Genesis, S
     let wall = Clock.now().wall;
     let mut bootstrap = Bootstrap::new(newcomer.name.clone(), &own, seeds, wall, rng);
 
-    match newcomer.starting.past {
-        Past::Member { .. } => bootstrap.forbid_founding(),
-        // There is no node to query, but the members of a cluster that this node has bootstrapped
-        // dial it.
-        Past::Unknown | Past::Unrecorded => {
-            newcomer.starting.waits(StartPhase::Listening);
-            let dialed = newcomer.peer_auth.hellos_changed.notified();
-            if tokio::time::timeout(LISTEN.as_duration(), dialed).await.is_ok() {
-                bootstrap.forbid_founding();
-            }
-        }
-        Past::Declared | Past::DeclaredOnce | Past::DeclaredForRestore | Past::New => {}
+    if matches!(newcomer.starting.past, Past::Member { .. } | Past::Unknown) {
+        bootstrap.forbid_founding();
     }
 
     let mut pauses = PAUSES;
@@ -214,13 +198,11 @@ impl BlankNode<'_> {
         {
             return Ok(StartPhase::AddressMissing { by: by.clone() });
         }
+        let is_too_old = matches!(round.refused, Some((_, HelloRefusal::Format)));
         match (&self.starting.past, round.refused) {
-            // Other blank nodes refuse a former member, and so may a stranger at an old address.
-            (Past::Member { .. } | Past::Unrecorded, refused)
-                if !matches!(refused, Some((_, HelloRefusal::Format))) =>
-            {
-                Ok(StartPhase::DataLost { name })
-            }
+            // Other blank nodes refuse such hosts, and so may a stranger at an old address.
+            (Past::Member { .. }, _) if !is_too_old => Ok(StartPhase::DataLost { name }),
+            (Past::Unknown, _) if !is_too_old => Ok(StartPhase::EmptyVoter(Obstacle::Forbidden)),
             // Without a running cluster, blank nodes that reject each other can never form one.
             (_, Some((by, refusal))) => Err(StartError::Refused { by, refusal }),
             (_, None) => Ok(StartPhase::FirstBoot { waiting_for: bootstrap.missing() }),

@@ -15,12 +15,15 @@ use quorumd_base::Rng;
 use quorumd_engine::replica::{Bootstrap, BootstrapStep};
 use quorumd_engine::wire::{ClaimedState, Genesis, HelloAnswer, HelloRefusal};
 
-use super::bootstrap::{BlankNode, LISTEN, PAUSES, Past};
+use super::bootstrap::{BlankNode, PAUSES, Past};
 use super::consent::Cause;
 use super::starting::{NO_MAJORITY, StartPhase};
 use crate::node::process::clock::Clock;
 use crate::peer::{Links, PeerAuth, PeerError, PeerFault};
 
+/// How long an empty node listens before it takes part in a new cluster. Members dial a lost peer
+/// at least once a second, and give up an attempt after two.
+const LISTEN: Duration = Duration::from_secs(4);
 /// A member that has dialed this node does so again within this time, even if DNS is slow.
 const DIALS_AGAIN_WITHIN: Duration = Duration::from_secs(10);
 
@@ -39,7 +42,7 @@ pub(super) struct Signs {
 
 impl Signs {
     pub(super) fn new() -> Self {
-        Self { quiet_from: Instant::now() + LISTEN.as_duration(), dialer: None, survivor: None }
+        Self { quiet_from: Instant::now() + LISTEN, dialer: None, survivor: None }
     }
 
     pub(crate) fn dialed(&mut self, dialer: Obstacle) {
@@ -168,7 +171,7 @@ pub(crate) async fn run(node: &BlankNode<'_>, links: &Links, mut rng: Rng) -> Ge
 /// Adds the signs of a cluster that no single hello shows.
 pub(super) fn update_signs(node: &BlankNode<'_>, links: &Links) {
     node.peer_auth.signs().survivor = survivor(node);
-    if let Some(ip) = links.foreign_dialer_within(LISTEN.as_duration()) {
+    if let Some(ip) = links.foreign_dialer_within(LISTEN) {
         node.peer_auth.signs().dialed(Obstacle::Stranger(ip));
     }
 }

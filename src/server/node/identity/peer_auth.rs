@@ -208,7 +208,6 @@ impl NodePeerAuth {
                 (matches!(response, HelloAnswer::Blank { .. }), response)
             }
             Past::DeclaredOnce | Past::Member { .. } | Past::Unknown => (false, not_ready),
-            Past::Unrecorded => (true, not_ready),
         };
         let mut hellos = lock(&self.hellos);
         let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);

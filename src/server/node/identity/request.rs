@@ -36,8 +36,8 @@ pub enum BootstrapRefusal {
     Copied,
     /// This member has the data of a cluster.
     HasData(String),
-    /// Nothing shows that the host has lost its data. Contains what its start waits for.
-    NewHost(String),
+    /// The host is about to bootstrap a cluster without any request.
+    NewHost,
     /// The node is a learner, or has joined with a token.
     NoVoter,
     /// A restore waits on the voter with this name, or else on this node.
@@ -60,10 +60,10 @@ impl fmt::Display for BootstrapRefusal {
                  {NO_MAJORITY}; to give that data up, stop all members that have any, empty their \
                  data directories, and restart all voters"
             ),
-            Self::NewHost(phase) => write!(
+            Self::NewHost => write!(
                 f,
-                "this host has no list of `voters`, and no record of an earlier cluster: run the \
-                 command on the host that ran `quorumd init` (this node says: {phase})"
+                "this host was set up for a new cluster, which begins by itself once all its \
+                 `members` are up"
             ),
             Self::NoVoter => write!(
                 f,

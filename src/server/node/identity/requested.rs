@@ -16,7 +16,6 @@ use super::bootstrap::{BlankNode, PAUSES, Past};
 use super::consent::Cause;
 use super::empty_voter::{Obstacle, update_signs};
 use super::request::{BootstrapOutcome, BootstrapRefusal, Request};
-use super::starting::StartPhase;
 use crate::node::process::clock::Clock;
 use crate::peer::{Links, PeerAuth, PeerError};
 
@@ -70,7 +69,7 @@ async fn execute(
     request: &mut Request,
     rng: &mut Rng,
 ) -> Result<Genesis, BootstrapRefusal> {
-    check_host(node).await?;
+    check_host(node)?;
     node.peer_auth.consent().set_request(Some(request.beginning));
     request.missing.send_replace("not all other voters have responded".to_owned());
 
@@ -118,26 +117,14 @@ async fn execute(
 }
 
 /// Refuses a learner, and a host that takes part in a first boot without any request.
-async fn check_host(node: &BlankNode<'_>) -> Result<(), BootstrapRefusal> {
+fn check_host(node: &BlankNode<'_>) -> Result<(), BootstrapRefusal> {
     if !node.seeds[&node.name].voter {
         return Err(BootstrapRefusal::NoVoter);
     }
-    if node.starting.past.has_voter_list() {
-        return Ok(());
+    if node.starting.past == Past::New {
+        return Err(BootstrapRefusal::NewHost);
     }
-
-    // Until its first round is over, such a host may still turn out to be new.
-    let mut status = node.starting.subscribe();
-    let is_early =
-        |phase: &StartPhase| matches!(phase, StartPhase::Loading | StartPhase::Listening);
-    // This cannot fail, because `starting` holds the sender.
-    drop(status.wait_for(|status| !is_early(&status.phase)).await);
-    match node.starting.past {
-        Past::New | Past::Unknown => {
-            Err(BootstrapRefusal::NewHost(node.starting.status().phase.sentence()))
-        }
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Decides what the responses of one round mean. A former voter that is not `listed` can object,

@@ -134,27 +134,15 @@ fn first_host_without_its_member_file_hears_the_running_cluster() {
 
 #[test]
 #[ignore = "slow"]
-fn first_host_of_an_earlier_version_is_not_new_if_it_is_old_or_another_host_exists() {
+fn first_host_without_its_data_and_its_member_file_waits_for_an_operator() {
     let mut hosts = Hosts::init(&[]);
-    hosts.join_new_host("web2", false);
-    for node in hosts.nodes.iter_mut().rev() {
-        lose_data(node);
-        fs::remove_file(member_file(node)).unwrap();
-    }
-    hosts.nodes[1].run();
-    until_problem(&hosts.nodes[1], "starting", "waiting for web1");
-    hosts.nodes[0].run();
-    printed_command(&hosts.nodes[0], "this host is not new");
-    hosts.nodes.iter_mut().for_each(Node::kill);
-    let roots = fs::File::open(hosts.nodes[0].home.join("etc/tls/ca.pem")).unwrap();
-    roots.set_modified(SystemTime::now() - DAY).unwrap();
-    hosts.nodes[0].run();
-    printed_command(&hosts.nodes[0], "this host is not new");
-    // With neither, this is the first start after `quorumd init`.
-    hosts.nodes[0].kill();
-    roots.set_modified(SystemTime::now()).unwrap();
-    hosts.nodes[0].run();
-    hosts.nodes[0].until_ready();
+    let first = &mut hosts.nodes[0];
+    lose_data(first);
+    fs::remove_file(member_file(first)).unwrap();
+    first.run();
+    until_problem(first, "waiting_to_be_added", "quorumctl bootstrap");
+    run(first, "quorumctl bootstrap");
+    first.until_ready();
 }
 
 /// No configuration file but its own lists the last host.
