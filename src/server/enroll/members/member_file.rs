@@ -103,7 +103,10 @@ impl MemberFile {
         let recorded = newest_first.filter(|path| path.exists()).find_map(|path| {
             let content = match read(path) {
                 Some(it) if it.cluster != self.cluster => return None,
-                Some(it) if it.cluster_id.is_none() => return Some(Past::New),
+                // A file that the daemon cannot replace would stay new for ever.
+                Some(it) if it.cluster_id.is_none() => {
+                    return (self.writable() == Some(path)).then_some(Past::New);
+                }
                 content => content.unwrap_or_default(),
             };
             let seed = |voter| move |(name, address)| (name, Seed { address, voter });

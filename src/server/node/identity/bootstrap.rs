@@ -202,7 +202,10 @@ impl BlankNode<'_> {
         match (&self.starting.past, round.refused) {
             // Other blank nodes refuse such hosts, and so may a stranger at an old address.
             (Past::Member { .. }, _) if !is_too_old => Ok(StartPhase::DataLost { name }),
-            (Past::Unknown, _) if !is_too_old => Ok(StartPhase::EmptyVoter(Obstacle::Forbidden)),
+            (Past::Unknown, _) if !is_too_old => Ok(match self.seeds[&name].voter {
+                true => StartPhase::EmptyVoter(Obstacle::Forbidden),
+                false => StartPhase::FirstBoot { waiting_for: bootstrap.missing() },
+            }),
             // Without a running cluster, blank nodes that reject each other can never form one.
             (_, Some((by, refusal))) => Err(StartError::Refused { by, refusal }),
             (_, None) => Ok(StartPhase::FirstBoot { waiting_for: bootstrap.missing() }),
