@@ -73,21 +73,22 @@ impl Pause {
                 format!("this would not stop the service: run `quorumctl pause {service}`");
             return Err(Failure::new(USAGE, message));
         }
-        let lock = client.lock_view(&name).await;
-        let is_timed = lock.is_ok_and(|it| it.holders.iter().any(|holder| holder.timed.is_some()));
+        if let Ok(lock) = client.lock_view(&name).await
+            && lock.holders.iter().any(|holder| holder.timed.is_some())
+        {
+            let message = "a timed lock has this name: it ignores the pause, so stop its callers";
+            if !self.wait.is_zero() {
+                let message = format!("{message}; `--wait 0s` pauses everything else of that name");
+                return Err(Failure::new(CONDITION_FAILED, message));
+            }
+            print_note(message);
+        }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
         let note = format!("since {}{reason}", time_text(now));
         let response = client.put(pause_key(&name), note).await?;
         let election = name.clone();
         let name = escaped(&name);
-        if is_timed {
-            let message = "a timed lock has this name: it ignores the pause, so stop its callers";
-            if !self.wait.is_zero() {
-                return Err(Failure::new(CONDITION_FAILED, message));
-            }
-            print_note(message);
-        }
         if !was_held && !is_job {
             print_note(&format!("nobody held \"{name}\": `quorumctl services` shows the names"));
         }
