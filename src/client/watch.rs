@@ -27,6 +27,9 @@ pub struct WatchOptions {
     /// snapshot comes only if the history no longer contains that revision, after a
     /// [`WatchMessage::Resync`].
     pub initial: bool,
+    /// Take snapshots from this node's copy, marked as `stale`. Otherwise they are as current as a
+    /// read, and need a leader. An agent, and a daemon older than 0.8.0, refuse this.
+    pub local: bool,
     /// Receive the previous value of each changed key too.
     pub prev: bool,
     /// Reconnect when the node loses its leader or stops applying changes.
@@ -201,7 +204,9 @@ impl Watch {
             Some(next) => call
                 .query("from", next.to_string())
                 .query_some("epoch", self.position.epoch.filter(|epoch| *epoch > 0)),
-            None => call.query_if("initial", self.options.initial),
+            None => call
+                .query_if("initial", self.options.initial)
+                .query_some("consistency", self.options.local.then_some("local")),
         }
     }
 

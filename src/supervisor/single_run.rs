@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use super::command::CommandTask;
 use super::command::guarded::OwnProgram;
 use super::exit::{Failure, HOLD_LOST};
+use super::listing::Listing;
 use super::reporter::Reporter;
 use super::retry::{retry_unavailable, unless_signalled};
 use super::rounds::Task;
@@ -85,12 +86,13 @@ impl<'a> SingleRun<'a> {
     }
 
     /// Runs the program with one more environment variable, and stops it in time if the lock is
-    /// lost.
+    /// lost. `listing` shows the processes that a command leaves behind.
     pub async fn run(
         &mut self,
         hold: Hold,
         program: &Program,
         variable: (&'static str, String),
+        listing: &Listing,
     ) -> Result<(Hold, RunEnd), Failure> {
         let runner = &mut self.runner;
         let supervisor = granted(&hold, WorkKind::Command).ok_or_else(Self::lost_before_start)?;
@@ -98,6 +100,7 @@ impl<'a> SingleRun<'a> {
             Program::Command(command) => {
                 let name = hold.name().to_vec();
                 let mut work = CommandTask::new(runner, self.own, &name, command)?;
+                work.listing = listing.clone();
                 work.variables.push((variable.0, variable.1.into()));
                 work.start(&hold)?;
                 runner.supervise(supervisor, hold, &mut work, pending()).await?

@@ -103,6 +103,7 @@ units_behind_agent() {
     done
     put_file /etc/quorumd/files.yaml "$(recipe guides/files.md /etc/quorumd/files.yaml)"
     put_file quorumd-once@report.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01 OnActiveSec=1s
+    known_jobs report
     worker_unit report
     command_unit orders elect
     command_unit order-1 lock --slots 2

@@ -32,6 +32,7 @@ stopped_supervisor() {
 journal_warnings() {
     put_file quiet.service '[Service]' Type=oneshot ExecStart=true
     put_file quorumd-once@quiet.timer.d/when.conf '[Timer]' OnCalendar=daily
+    VIA=web2 known_jobs quiet
     inside web2 systemctl start quorumd-once@quiet.timer quorumd-once@quiet.service
     until_so 30 "the job has run" listed '^web2 +ok' quiet
 

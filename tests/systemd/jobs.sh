@@ -23,6 +23,7 @@ timed_jobs() {
     put_file broken.service '[Service]' 'ExecStart=/bin/sh -c "sleep 0.5; exit 3"'
     put_file remains.service '[Service]' Type=oneshot RemainAfterExit=yes ExecStart=/bin/true
     put_file quorumd-once@.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
+    known_jobs broken missing remains retried picky choosy long
     inside web2 systemctl start quorumd-once@{broken,missing,remains}
     until_so 20 "broken has failed" eval 'history_of web1 broken | grep failed'
     until_so 20 "missing has failed" eval 'history_of web1 missing | grep failed'

@@ -5,6 +5,11 @@ VIP=$NET.100
 VIP6=fd00:78::100
 
 ctl() { inside "${VIA:-web1}" quorumctl "$@"; }
+# known_jobs NAME...: lets these jobs run for an old due time, which a new job would skip.
+known_jobs() {
+    local name
+    for name; do ctl once "$name" --calendar 2199-01-01 --skip; done
+}
 listed() { prints "$1" ctl services "${@:2}"; }
 others() { tr ' ' '\n' <<<"$MACHINES" | grep -vx "$1" | xargs; }
 has_standbys() { is "$2" "ctl services $1 | grep -cE '^web. +standby'"; }
@@ -118,11 +123,12 @@ failing_check() {
     on_all touch /sick
     for name in $MACHINES; do
         until_so 60 "the pauses of $name grow" prints '^1s 2s 4s' pauses "$name" sick
-        listed "^$name .*status 3: nobody finds $name sick" sick
+        listed "^$name .*status 3 .see the log" sick
+        prints "status 3: nobody finds $name sick" journal "$name" -u quorumd-service@sick
     done
     exits 4 ctl doctor
-    prints 'sick.*nobody finds' echo "$output"
-    shown "a check fails everywhere: the pauses grow ($(pauses web1 sick)), each host's output is listed, and doctor fails"
+    prints 'sick.*status 3' echo "$output"
+    shown "a check fails everywhere: the pauses grow ($(pauses web1 sick)), each host logs its output, and doctor fails"
 
     on_all rm /sick
     until_so 60 "the service has recovered" listed '^service/sick: running' sick
@@ -298,6 +304,7 @@ draining() {
     put_file export.service '[Service]' Type=oneshot \
         "ExecStart=/bin/sh -c 'touch /run/exporting; until [ -e /run/exported ]; do sleep 0.1; done'"
     put_file quorumd-once@export.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
+    known_jobs export
     inside web2 systemctl start quorumd-once@export
     until_so 20 "the job runs on web2" inside web2 test -e /run/exporting
 
@@ -344,6 +351,7 @@ listing() {
     on_all systemctl start "${units[@]}"
     put_file seen-job.service '[Service]' Type=oneshot ExecStart=/bin/true
     put_file quorumd-once@seen-job.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
+    known_jobs seen-job
     inside web3 systemctl start quorumd-once@seen-job
     files >/dev/null
     on_all systemctl start quorumd-backup.service

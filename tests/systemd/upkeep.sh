@@ -94,6 +94,7 @@ library_upgrade() {
     service_file calm-ip "address: $VIP" 'interface: eth0'
     put_file batch.service '[Service]' Type=oneshot 'ExecStart=/bin/sleep 1000'
     put_file quorumd-once@batch.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
+    known_jobs batch
     put_file ordinary.service '[Service]' 'ExecStart=/bin/sleep 1000'
     inside web1 systemctl start "${units[@]:1:3}" ordinary
     until_so 20 "the job runs" is activating "property web1 batch ActiveState"
@@ -224,6 +225,7 @@ patient_reboots() {
     put_file closing.service '[Service]' Type=oneshot \
         "ExecStart=/bin/sh -c 'until [ -e /run/closed ]; do sleep 0.1; done'"
     put_file quorumd-once@closing.timer.d/when.conf '[Timer]' OnCalendar=2020-01-01
+    VIA=web3 known_jobs closing
     put_file inhibitor.service '[Service]' 'ExecStart=systemd-inhibit --what=shutdown --who=APT sleep 1000' \
         "ExecStartPost=/bin/sh -c 'until systemd-inhibit --list | grep -q APT; do sleep 0.1; done'"
     inside web3 systemctl daemon-reload

@@ -8,7 +8,7 @@ from functools import partial
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, Case, cluster, some, stopped, until
+from harness import PATIENCE, Case, cluster, differs, some, stopped, until
 
 
 def next_event(watch: quorumd.Watch[quorumd.WatchMessage]) -> quorumd.WatchEvent:
@@ -116,6 +116,30 @@ class Watches(Case):
             self.other.put(self.name, "new")
             state = some(patient.next(PATIENCE))
             self.assertEqual((state.values, state.stale), ({self.name: b"new"}, False))
+
+    def test_without_a_leader_only_a_local_snapshot_begins_and_is_marked(self) -> None:
+        if differs("local reads"):
+            self.assertRaises(quorumd.Problem, self.client.mirror, self.name, consistency="local")
+            return
+        self.client.put(self.name, "old")
+        with contextlib.ExitStack() as streams:
+            with stopped(cluster()[0].daemon), stopped(cluster()[1].daemon):
+                impatient = quorumd.Client(self.node.socket, timeout=0.2)
+                self.assertRaises(quorumd.Error, impatient.mirror, self.name)
+                with self.client.watch(self.name, initial=True, consistency="local") as watch:
+                    first = next(watch)
+                    self.assertTrue(isinstance(first, quorumd.Snapshot) and first.stale)
+                mirrors = [
+                    streams.enter_context(
+                        self.client.mirror(self.name, stale_after=after, consistency="local")
+                    )
+                    for after in (None, PATIENCE)
+                ]
+                for state in map(next, mirrors):
+                    self.assertEqual((state.values, state.stale), ({self.name: b"old"}, True))
+            self.other.put(self.name, "new")
+            for state in (some(mirror.next(PATIENCE)) for mirror in mirrors):
+                self.assertEqual((state.values, state.stale), ({self.name: b"new"}, False))
 
     def test_an_election_is_followed_across_a_restart(self) -> None:
         with self.client.watch_election(self.name) as watch:

@@ -141,7 +141,13 @@ fn lock_and_lease_requests_round_trip() {
 #[test]
 fn streams_of_watches() {
     both_ways(
-        &WatchMessage::Snapshot { revision: 4, epoch: 1, keys: vec![record(b"v")], more: true },
+        &WatchMessage::Snapshot {
+            revision: 4,
+            epoch: 1,
+            keys: vec![record(b"v")],
+            more: true,
+            stale: true,
+        },
         r#"{"type":"snapshot","revision":4,"epoch":1,"keys":[{"key":"a/b","value":"v",
           "create_revision":2,"mod_revision":5,"version":3,"lease":"1f"}],"more":true}"#,
     );

@@ -48,6 +48,9 @@ pub enum WatchMessage {
         /// True if another part follows.
         #[serde(default)]
         more: bool,
+        /// True with `consistency=local`: the leader has not confirmed that the keys are current.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        stale: bool,
     },
     /// Everything up to this revision was sent. From now on, changes follow as they happen.
     Synced {

@@ -68,7 +68,7 @@ Examples:
 pub(crate) struct Put {
     /// Key to set
     key: OsString,
-    /// Value to store; read from standard input if omitted or "-"
+    /// Value to store; read from standard input if "-", or if omitted and the input is not empty
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
     /// Attach the key to this lease, so that the key is deleted when the lease ends
@@ -130,6 +130,10 @@ impl Put {
         };
         if self.value.is_none() && value.is_empty() {
             check_value()?;
+            let message = "nothing was stored: there is no value, and standard input is empty. \
+                           Write `put KEY \"\"` for an empty value, or `put KEY -` if the input \
+                           may be empty";
+            return Err(Failure::new(USAGE, message));
         }
         let condition = match (self.if_revision, self.if_absent) {
             (Some(revision), _) => PutCondition::Revision(revision),
@@ -349,7 +353,7 @@ impl Txn {
         let wrong = |error: &dyn std::fmt::Display| Failure::new(USAGE, format!("{name}: {error}"));
         let json = json.map_err(|error| wrong(&error))?;
         let json = decode_text(&json).map_err(|error| wrong(&error))?;
-        let request: TxnRequest = serde_json::from_str(json).map_err(|error| wrong(&error))?;
+        let request: TxnRequest = serde_json::from_str(&json).map_err(|error| wrong(&error))?;
 
         let response = self.fence.client(session).txn(&request, &self.write_args.options()).await?;
         session.output.print(&response, txn_page(&response))?;

@@ -28,7 +28,7 @@ use super::uplink::{Health, Uplink};
 use super::{Grants, locks, steps};
 use crate::api::routes::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
-use crate::sidecar::http::body::{RequestBody, read as read_body};
+use crate::sidecar::http::body::{RequestBody, check_headers, read as read_body};
 use crate::sidecar::http::connection::{Activity, MonitoredSocket, Phase};
 use crate::sidecar::http::loopback::LoopbackAuth;
 use crate::sidecar::http::params::{Params, lease_id, path_bytes};
@@ -276,6 +276,7 @@ impl Agent {
             Entrance::Unix => {}
         }
 
+        check_headers(&parts.headers)?;
         let call =
             Call::of(&parts, read_body(body, limits::REQUEST_BYTES_MAX, "the request").await?);
         if Params::parse(call.param("consistency"), &["consistency"])?.consistency()?.local {

@@ -7,16 +7,11 @@ use std::collections::BTreeSet;
 
 use nix::unistd::{Group, User};
 use quorumd_base::limits;
-use quorumd_support::yaml::{Finding, Node, Report, Section, Setting, Value, found, values};
+use quorumd_support::yaml::{Node, Report, Section, Setting, Value, found, values};
 
 use super::options::Config;
 use crate::host::{AccessOptions, AccessRuleOptions};
 
-/// The message about a section without content. It is only a warning while the file is read,
-/// because a daemon that ran with such a file must start again.
-const EMPTY: &str = "`access` has no rules, which lets the group of the socket use all keys: \
-                     remove this line if that is intended, or write `access: {}` to admit only \
-                     root";
 /// Names of built-in rules.
 const RESERVED: [&str; 2] = ["root", "daemon"];
 /// Without a section `access`, the members of this group may use the daemon.
@@ -29,9 +24,9 @@ const UNIT_BYTES_MAX: usize = 1_024;
 /// Reads the section. Returns `None` if there is none.
 pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<AccessRuleOptions>> {
     let node = node?;
+    // Whoever comments out the last rule takes rights away, and grants none.
     if node.value == Value::Null {
-        report.warnings.push((node.at, EMPTY.to_owned()));
-        return None;
+        return Some(Vec::new());
     }
     let Value::Map(pairs) = &node.value else {
         let found = found(&node.value);
@@ -66,11 +61,6 @@ pub(super) fn read(node: Option<&Node>, report: &mut Report) -> Option<Vec<Acces
         }
     }
     Some(rules)
-}
-
-/// Returns the warning about a section `access` without content, if it is among `warnings`.
-pub fn empty_access(warnings: &[Finding]) -> Option<String> {
-    warnings.iter().find(|warning| warning.message == EMPTY).map(Finding::to_string)
 }
 
 fn read_rule(name: String, node: &Node, report: &mut Report) -> AccessRuleOptions {
@@ -258,16 +248,22 @@ impl Config {
     /// Returns the options of the access rules. Without a section `access`, only the groups of the
     /// socket have rights.
     pub fn access_options(&self) -> AccessOptions {
-        let by_name = |name: &str| Group::from_name(name).ok().flatten();
-        let mut socket_groups: BTreeSet<u32> =
-            by_name(DEFAULT_GROUP).map(|group| group.gid.as_raw()).into_iter().collect();
-        // If the group does not exist, the code that creates the socket reports this.
-        socket_groups.extend(match &self.socket.group {
-            Some(group) => group.parse().ok().or(by_name(group).map(|group| group.gid.as_raw())),
-            None => Some(rustix::process::getegid().as_raw()),
-        });
+        let socket_groups: BTreeSet<u32> =
+            gid_of(DEFAULT_GROUP).into_iter().chain(self.socket_gid()).collect();
         AccessOptions { rules: self.access.clone(), socket_groups }
     }
+
+    /// Returns the socket's group. If it does not exist, the code that creates the socket says so.
+    pub(crate) fn socket_gid(&self) -> Option<u32> {
+        match &self.socket.group {
+            Some(group) => group.parse().ok().or_else(|| gid_of(group)),
+            None => Some(rustix::process::getegid().as_raw()),
+        }
+    }
+}
+
+fn gid_of(name: &str) -> Option<u32> {
+    Some(Group::from_name(name).ok()??.gid.as_raw())
 }
 
 #[cfg(test)]
@@ -319,10 +315,10 @@ mod tests {
         let rules = config.unwrap().access.unwrap();
         assert_eq!((&rules[0], rules[1].name.as_str()), (&web, "other"));
         assert_eq!((rules[1].max_leases, rules[1].max_bytes), (Some(7), Some(2_048)));
-        for none in ["", "access:", "access: # nothing"] {
-            assert_eq!(parsed(none).unwrap().access, None, "{none:?}");
+        assert_eq!(parsed("").unwrap().access, None);
+        for empty in ["access: {}", "access:", "access: ~", "access:\n  # a: {uid: 1, read: a}"] {
+            assert_eq!(parsed(empty).unwrap().access, Some(Vec::new()), "{empty:?}");
         }
-        assert_eq!(parsed("access: {}").unwrap().access, Some(Vec::new()));
     }
 
     #[test]

@@ -27,7 +27,6 @@ mod own_address;
 #[cfg(test)]
 mod config_test;
 
-pub use access::empty_access;
 pub(crate) use access::uid_or_range;
 pub use agents::Agents;
 pub use check::{load, parse};

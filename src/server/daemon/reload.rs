@@ -19,10 +19,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
+use super::files::access;
 use super::files::check::{self, CheckedFiles};
 use super::files::run_options::{GENERATED, Source};
 use crate::api::{self, ReloadRequest};
-use crate::config::{Config, empty_access};
+use crate::config::Config;
 use crate::enroll::EnrollOptions;
 use crate::host::{AccessRules, Host, check_open_files};
 use crate::pki::{Credentials, LiveTls};
@@ -78,13 +79,15 @@ impl Reloader {
     /// there. Needs a running tokio runtime.
     pub fn new(
         source: Source,
-        config: Config,
+        mut config: Config,
         token: Option<String>,
         tls: LiveTls,
         log: LogControl,
     ) -> io::Result<Self> {
         let advice_on_edits = source.advice_on_edits();
         let path = source.path;
+        access::keep_closed(&mut config);
+        access::remember(&config);
         log_file_warnings(&config, &path, &tls.credentials());
         log_lost_rights(&config);
         let options = watch::Sender::new(config.api_options());
@@ -161,7 +164,7 @@ impl Reloader {
                 Cause::Caller(request) => {
                     let changed = self.reload(host).await;
                     // The file has usually been applied before, so these do not depend on a change.
-                    let warnings = self.config.access_options().lost_rights();
+                    let warnings = access::options(&self.config).lost_rights();
                     // The caller may have left.
                     let _ = request.send(changed.map(|it| ReloadAnswer::new(it, warnings)));
                 }
@@ -260,7 +263,15 @@ impl Reloader {
         match checked_files {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
-            Some(Ok(checked_files)) => self.apply(host, checked_files, intent),
+            Some(Ok(checked_files)) => {
+                let had_rules = self.config.access.is_some();
+                let changed = self.apply(host, checked_files, intent)?;
+                if had_rules != self.config.access.is_some() {
+                    let config = self.config.clone();
+                    blocking(move || access::remember(&config)).await;
+                }
+                Ok(changed)
+            }
         }
     }
 
@@ -271,19 +282,17 @@ impl Reloader {
         checked_files: CheckedFiles,
         intent: Intent,
     ) -> Result<Vec<String>, String> {
-        let CheckedFiles { config, credentials, token, warnings } = checked_files;
-        let empty_access = empty_access(&warnings);
+        let CheckedFiles { config, credentials, token, .. } = checked_files;
 
         let awaiting_restart = needs_restart(&self.config, &config);
         let mut errors = self.restart_errors(&awaiting_restart);
         errors.extend(self.tls.accepts(&credentials).err().map(|error| error.to_string()));
 
-        // Neither a comment before the last rule nor a half-written file must open the store.
-        if self.config.access.is_some() && config.access.is_none() {
+        // A half-written file must not open the store.
+        if self.config.access.is_some() && config.access.is_none() && intent == Intent::Unknown {
             let gone = "`access` is gone, which lets the group of the socket use all keys: run \
                         `quorumctl reload` if that is intended";
-            let unconfirmed = (intent == Intent::Unknown).then(|| gone.to_owned());
-            errors.extend(empty_access.clone().or(unconfirmed));
+            errors.push(gone.to_owned());
         }
 
         // A daemon may have started with a certificate that is not valid, but never changes to one.
@@ -324,8 +333,8 @@ impl Reloader {
         }
         self.options.send_replace(config.api_options());
         self.enroll_options.send_replace(Arc::new(check::enroll_options(&config, &self.path)));
-        let rules = AccessRules::new(&config.access_options()).with_agents(&config.agents.rules);
-        host.set_access(rules.with_empty_section(empty_access));
+        let rules = AccessRules::new(&access::options(&config)).with_agents(&config.agents.rules);
+        host.set_access(rules);
         if self.config.access != config.access {
             log_lost_rights(&config);
         }
@@ -365,7 +374,7 @@ impl Reloader {
 }
 
 fn log_lost_rights(config: &Config) {
-    for warning in config.access_options().lost_rights() {
+    for warning in access::options(config).lost_rights() {
         log::warn!("{warning}");
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::files::run_options::RunOptions;
-use super::files::{check, dev_files, volume};
+use super::files::{access, check, dev_files, volume};
 use super::learner::{self, Learner, keep_joined};
 use super::process::descriptors::{Descriptors, raise_descriptor_limit};
 use super::process::exit::{ExitCode, Failure, report_result};
@@ -181,7 +181,7 @@ async fn explain_start(
     local: &sockets::LocalSocket,
     metrics: Option<&TcpListener>,
 ) -> Infallible {
-    let rules = AccessRules::new(&config.access_options());
+    let rules = AccessRules::new(&access::options(config));
     tokio::select! {
         never = api::answer_not_ready(&local.listener, starting, rules) => never,
         never = api::fail_health_checks(metrics, starting) => never,

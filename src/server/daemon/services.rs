@@ -6,6 +6,7 @@ use quorumd_base::log;
 use quorumd_engine::wire::JoinRequest;
 use tokio::sync::mpsc;
 
+use super::files::access;
 use super::reload::Reloader;
 use crate::api::{ReloadRequest, Services, agents_for_member, status_for_member};
 use crate::enroll::Enrolment;
@@ -40,7 +41,7 @@ pub(super) fn start(
 
     let (reloads, reload_requests) = mpsc::channel(RELOADS_MAX);
     let config = reloader.config();
-    let rules = AccessRules::new(&config.access_options()).with_agents(&config.agents.rules);
+    let rules = AccessRules::new(&access::options(config)).with_agents(&config.agents.rules);
     let services = Services {
         enrolment: Enrolment::start(&node, reloader.enroll_options()),
         host: Host::new(node, rules),

@@ -191,8 +191,6 @@ pub struct AccessRules {
     /// The rules for agents, by user id.
     agents: BTreeMap<u32, (AgentRuleOptions, Rule)>,
     overflow: OverflowIds,
-    /// The warning, if these are the default rules only because the section `access` is empty.
-    empty_section: Option<String>,
 }
 
 /// One rule in force, with parsed patterns.
@@ -245,7 +243,7 @@ impl AccessRules {
             None => rules.extend(options.socket_groups.iter().map(|gid| members(*gid))),
         }
         let overflow = OverflowIds::of_this_host();
-        Self { rules, agents: BTreeMap::new(), overflow, empty_section: None }
+        Self { rules, agents: BTreeMap::new(), overflow }
     }
 
     /// Adds the rules for agents.
@@ -281,22 +279,12 @@ impl AccessRules {
         fingerprint(self.agent_rules())
     }
 
-    /// Adds the warning about an empty section `access`, for the status.
-    pub fn with_empty_section(self, empty_section: Option<String>) -> Self {
-        Self { empty_section, ..self }
-    }
-
-    /// Returns the warning about an empty section `access`.
-    pub fn empty_section(&self) -> Option<&str> {
-        self.empty_section.as_deref()
-    }
-
     /// Creates only the given rules, without those for root and this daemon's user.
     #[cfg(test)]
     pub(crate) fn only(rules: Vec<AccessRuleOptions>) -> Self {
         let overflow = OverflowIds { uid: 65_534, gid: 65_534 };
         let rules = rules.into_iter().map(Rule::new).collect();
-        Self { rules, agents: BTreeMap::new(), overflow, empty_section: None }
+        Self { rules, agents: BTreeMap::new(), overflow }
     }
 
     /// Checks that the rules allow all of these actions to the subject.

@@ -7,14 +7,18 @@
 //!   variables that are known only when the lock is held.
 //! - `hold` describes the hold, and `until` sets the time at which the guard takes it over.
 //!   `quorumctl` sends both with `begin`, and each time the daemon has confirmed the lease.
+//! - `unlocked` comes instead of these two if there is no lock. The guard then ends with the
+//!   command, and leaves its descendants alone.
 //! - `terminating` says that `quorumctl` sends SIGTERM, so that the guard sends no second one.
 //! - The end of the stream means that `quorumctl` has ended.
+//!
+//! The guard responds only with notes for people, one in each line.
 //!
 //! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, IoSlice, IoSliceMut, Write as _};
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -34,6 +38,8 @@ use crate::timing::Validity;
 
 /// Longest message in bytes. It has room for a name of 4 KiB and two paths, in hexadecimal.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
+/// Room for the notes of a guard that have arrived since the last read.
+const NOTES_BYTES_MAX: usize = 4 * 1024;
 
 /// The end of the socket pair that `quorumctl` has.
 pub(crate) struct GuardSender(UnixStream);
@@ -51,6 +57,8 @@ pub(crate) struct GuardReceiver {
     until: Option<BootInstant>,
     /// `None` if the command runs without a lock or election.
     pub(crate) hold: Option<HoldNote>,
+    /// True if no lock waits for the descendants of the command.
+    pub(crate) is_unlocked: bool,
     /// True if `quorumctl` has sent SIGTERM to the command.
     pub(crate) is_terminating: bool,
     /// True if `quorumctl` has ended.
@@ -87,7 +95,7 @@ impl GuardSender {
             message.push_str(&format!(" {name}={}", hex(value.as_bytes())));
         }
         message.push('\n');
-        message.extend(hold.map(hold_messages));
+        message.push_str(&hold.map_or_else(|| "unlocked\n".to_owned(), hold_messages));
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let input = [input];
@@ -110,6 +118,15 @@ impl GuardSender {
 
     pub(crate) fn terminating(&self) {
         self.send("terminating\n");
+    }
+
+    /// Returns the newest note of the guard, or `None` if the guard has ended. This future may be
+    /// dropped at any time.
+    pub(crate) async fn next_note(&self) -> Option<String> {
+        let socket = tokio::net::UnixStream::from_std(self.0.try_clone().ok()?).ok()?;
+        let mut bytes = vec![0; NOTES_BYTES_MAX];
+        let read = socket.async_io(Interest::READABLE, || (&self.0).read(&mut bytes)).await;
+        String::from_utf8_lossy(&bytes[..read.ok()?]).lines().last().map(str::to_owned)
     }
 
     fn send(&self, channel: &str) {
@@ -145,6 +162,7 @@ impl GuardReceiver {
             lease: None,
             until: None,
             hold: None,
+            is_unlocked: false,
             is_terminating: false,
             is_closed: false,
         })
@@ -159,6 +177,12 @@ impl GuardReceiver {
         let got = stream.async_io(Interest::READABLE, || receive(stream, buffer, input)).await;
         self.is_closed |= !matches!(got, Ok(1..));
         self.apply_messages();
+    }
+
+    /// Sends a note, unless `quorumctl` has stopped reading.
+    pub(crate) fn send_note(&self, note: &str) {
+        let line = format!("{note}\n");
+        let _ = rustix::net::send(&self.stream, line.as_bytes(), SendFlags::NOSIGNAL);
     }
 
     /// Waits until `quorumctl` has ended.
@@ -193,6 +217,7 @@ impl GuardReceiver {
                 ("lease", words) => self.lease = parse_lease(words),
                 ("hold", note) => self.hold = serde_json::from_str(note).ok().or(self.hold.take()),
                 ("terminating", _) => self.is_terminating = true,
+                ("unlocked", _) => self.is_unlocked = true,
                 ("until", nanos) => {
                     let since_boot = nanos.parse().ok().map(Duration::from_nanos);
                     self.until = self.until.max(since_boot.map(BootInstant::from_since_boot));

@@ -22,6 +22,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::channel::{GuardReceiver, StartMessage};
 use super::guarded::OwnProgram;
+use super::leftovers::Leftovers;
 use super::processes::{Descendants, group_of, is_stopped, reap, rehearse_signal};
 use crate::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::machine::{Action, Cause, Event, Supervisor};
@@ -30,7 +31,7 @@ use crate::runner::{Runner, Work, reached, revoke};
 use crate::timing::{KILL_AGAIN_AFTER, WorkKind};
 
 /// Runs `__guard`: waits for the request to begin, and runs the command. Returns the exit status of
-/// the command after all its descendants have ended too.
+/// the command. Under a lock, it first waits until all descendants have ended too.
 pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure> {
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     leave_terminal();
@@ -68,6 +69,7 @@ pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure
         sweep_at: None,
         search: None,
         found: Descendants::default(),
+        leftovers: Leftovers::default(),
     };
     guarded.watch(runner, supervisor, channel).await.or_else(|error| {
         // An exit status would tell `quorumctl` that no descendant is left.
@@ -106,6 +108,7 @@ struct Guarded<'a> {
     search: Option<JoinHandle<io::Result<Descendants>>>,
     /// The result of the last search.
     found: Descendants,
+    leftovers: Leftovers,
 }
 
 impl Guarded<'_> {
@@ -120,6 +123,9 @@ impl Guarded<'_> {
             let status = self.reap()?;
             let now = BootInstant::now();
             channel.report_to(&mut supervisor);
+            if let (CommandState::Ended(status), true) = (self.command, channel.is_unlocked) {
+                return Ok(status);
+            }
             if let Some(status) = status {
                 supervisor.handle(now, Event::WorkEnded(status));
                 if getppid().is_some_and(is_stopped) {
@@ -140,6 +146,10 @@ impl Guarded<'_> {
                 _ = self.children.recv() => {}
                 signal = runner.signals.next() => supervisor.handle(now, Event::Signal(signal)),
                 () = channel.next() => {}
+                note = self.leftovers.next_note() => {
+                    self.reporter.print_note(&note);
+                    channel.send_note(&note);
+                }
                 () = reached(supervisor.next_deadline(now)) => {}
             }
         }
@@ -176,10 +186,9 @@ impl Guarded<'_> {
             && let Some(ended) = reaped.ended.iter().find(|ended| ended.pid == pid)
         {
             self.command = CommandState::Ended(ended.status);
-            if !reaped.no_child_left && self.sweep_at.is_none() {
-                let line = "the command has ended; waiting until its descendants have ended";
-                self.reporter.print_note(line);
-            }
+        }
+        if matches!(self.command, CommandState::Ended(_)) && !reaped.ended.is_empty() {
+            self.leftovers.look();
         }
         Ok(match self.command {
             CommandState::Ended(status) if reaped.no_child_left => Some(status),

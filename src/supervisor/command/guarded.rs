@@ -69,7 +69,7 @@ impl Drop for Guard {
 /// A command and all its descendants.
 ///
 /// - Each of them is a descendant of this process until it has ended.
-/// - A guard that ends by itself leaves no descendant of its command.
+/// - Under a lock, a guard that ends by itself leaves no descendant of its command.
 pub struct GuardedCommand {
     own: OwnProgram,
     children: Arrivals,
@@ -95,7 +95,8 @@ impl GuardedCommand {
     }
 
     /// Starts `command` under a guard. `environment` is added to the environment of this process.
-    /// The guard takes `hold` over if this process fails.
+    /// The guard takes `hold` over if this process fails. Without `hold`, the command may leave a
+    /// daemon behind, and nothing waits for that.
     pub fn start(
         &mut self,
         command: &[OsString],
@@ -168,11 +169,19 @@ impl GuardedCommand {
     /// Waits until the command and all its descendants have ended and were reaped, and returns the
     /// exit status of the command. This future may be dropped at any time.
     pub async fn ended(&mut self) -> io::Result<u8> {
+        self.ended_noting(|_| {}).await
+    }
+
+    /// Like [`ended`](Self::ended). `note` learns which descendants have outlived the command.
+    pub(crate) async fn ended_noting(&mut self, note: impl Fn(&str)) -> io::Result<u8> {
         loop {
             let no_child_left = self.reap()?;
             let guard = self.guard.as_ref().expect("a command was started");
             if guard.status.is_none() && !no_child_left {
-                self.children.recv().await;
+                tokio::select! {
+                    _ = self.children.recv() => {}
+                    Some(text) = guard.channel.next_note() => note(&text),
+                }
                 continue;
             }
             if no_child_left || !guard.was_killed {
@@ -188,7 +197,7 @@ impl GuardedCommand {
 
     /// Reaps orphans while no command runs. As process 1 of a container, this process gets orphans
     /// at any time. Returns only errors. This future may be dropped at any time.
-    pub(crate) async fn reap_orphans(&mut self) -> io::Result<Infallible> {
+    pub async fn reap_orphans(&mut self) -> io::Result<Infallible> {
         loop {
             self.reap()?;
             self.children.recv().await;

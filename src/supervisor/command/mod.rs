@@ -21,6 +21,7 @@
 pub(super) mod channel;
 pub mod guard;
 pub(crate) mod guarded;
+mod leftovers;
 pub mod processes;
 
 use std::convert::Infallible;
@@ -38,7 +39,7 @@ use self::guarded::{GuardedCommand, OwnProgram};
 use super::candidate::Candidate;
 use super::candidate::queue::waiting_line;
 use super::exit::{CANNOT_RUN, Failure};
-use super::listing::Listing;
+use super::listing::{Listing, clipped};
 use super::machine::Cause;
 use super::policy::{Notice, Restart};
 use super::reporter::Reporter;
@@ -68,7 +69,7 @@ pub async fn run_command(
 pub(super) struct CommandTask<'a> {
     client: &'a Client,
     reporter: &'a Reporter,
-    listing: Listing,
+    pub(super) listing: Listing,
     /// The name of the lock or election.
     name: &'a [u8],
     command: &'a [OsString],
@@ -127,7 +128,14 @@ impl Work for CommandTask<'_> {
     }
 
     async fn ended(&mut self) -> io::Result<u8> {
-        self.guarded.ended().await
+        let show = |note: &str| {
+            self.listing.update(|report| {
+                if report.state == CandidateState::Running {
+                    report.detail = clipped(note);
+                }
+            });
+        };
+        self.guarded.ended_noting(show).await
     }
 }
 

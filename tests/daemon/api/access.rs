@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::ctl::ui::Ui;
 use crate::support::harness::{
-    Cluster, Options, Port, Process, has, is_root, quorumctl, report_skipped,
+    Cluster, Node, Options, Port, Process, has, is_root, quorumctl, report_skipped,
 };
 use crate::support::harness::{program, quorumd, wait_until};
 use crate::support::http::{Stream, ask, get, post, put, try_ask};
@@ -648,37 +648,47 @@ fn access_rules_apply_on_the_port_for_etcd_clients() {
     }
 }
 
-#[test]
-fn an_empty_section_starts_with_a_problem_and_never_replaces_rules() {
-    let cluster = open_cluster("access:\n  #web: {uid: 4100, read: a}\n");
-    let node = &cluster.nodes[0];
-    let has_problem = || node.status().unwrap()["health"].to_string().contains("access_empty");
-    wait_until("the problem is reported", || has_problem().then_some(()));
-    let checked = quorumd().args(["check", "--config"]).arg(&node.config).output().unwrap();
-    let said = String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.code() == Some(2) && said.contains("write `access: {}`"), "{said}");
-    let empty = fs::read_to_string(&node.config).unwrap();
-    let reload = |text: &str| {
-        fs::write(&node.config, text).unwrap();
-        post(&node.socket, "/v1/reload", "")
-    };
-    reload(&empty).expect(200);
-    reload(&empty.replace("#web", "web")).expect(200);
-    assert!(!has_problem());
-    assert!(reload(&empty).expect(412).text().contains("`access` has no rules"));
-    assert!(node.get("/v1/access").text().contains("\"web\""));
+/// Returns the names of the rules in force, without those that always exist.
+fn rules_of(node: &Node) -> Vec<String> {
+    let rules = node.get("/v1/access").expect(200).json()["rules"].take();
+    let names = rules.as_array().unwrap().iter().map(|rule| rule["name"].as_str().unwrap());
+    names.filter(|name| !["root", "daemon"].contains(name)).map(str::to_owned).collect()
 }
 
 #[test]
-fn rules_outlast_a_half_written_file_until_a_reload_is_requested() {
-    let cluster = open_cluster(RULES);
+fn commenting_out_the_last_rule_grants_nothing_even_after_a_restart() {
+    let mut cluster = open_cluster("access:\n  web: {uid: 4100, read: a}\n");
     let node = &cluster.nodes[0];
-    let has_rules = || node.get("/v1/access").text().contains("\"web\"");
+    assert_eq!(rules_of(node), ["web"]);
+    let text = fs::read_to_string(&node.config).unwrap();
+    fs::write(&node.config, text.replace("  web:", "  #web:")).unwrap();
+    wait_until("the rule is gone", || rules_of(node).is_empty().then_some(()));
+
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+    assert_eq!(rules_of(&cluster.nodes[0]), [""; 0]);
+}
+
+#[test]
+fn a_missing_section_opens_nothing_until_a_reload_is_requested() {
+    let mut cluster = open_cluster(RULES);
+    let node = &cluster.nodes[0];
     fs::write(&node.config, fs::read_to_string(&node.config).unwrap().replace(RULES, "")).unwrap();
     wait_until("the file is refused", || node.log().contains("`access` is gone").then_some(()));
-    assert!(has_rules());
+    assert_eq!(rules_of(node), ["web", "team", "unit", "both"]);
+
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+    let node = &cluster.nodes[0];
+    assert_eq!(rules_of(node), [""; 0]);
+    wait_until("the status says why", || node.status()?.to_string().find("`access` is gone"));
     post(&node.socket, "/v1/reload", "").expect(200);
-    assert!(!has_rules());
+    let default_rules = rules_of(node);
+    assert!(!default_rules.is_empty());
+
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+    assert_eq!(rules_of(&cluster.nodes[0]), default_rules);
 }
 
 #[test]

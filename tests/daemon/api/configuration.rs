@@ -4,10 +4,11 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use quorumd::base::limits::PROGRESS_INTERVAL;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::harness::{Cluster, Node, Options};
+use crate::support::harness::{Cluster, Node, Options, wait_until};
 use crate::support::http::{self, Answer, Stream, ask, read_answer};
 use crate::support::sidecar::differs;
 
@@ -187,4 +188,24 @@ fn a_stream_resumes_without_a_snapshot_only_in_its_own_cluster() {
     let head = ask(&node.socket, "HEAD /v1/watch?prefix=", &[], b"");
     assert_eq!(head.header("x-accel-buffering"), Some("no"));
     assert!(node.get("/v1/watch/app/").expect(404).text().contains("?prefix="));
+}
+
+/// The position must arrive before the connection breaks, which may happen without notice.
+#[test]
+fn a_quiet_stream_can_resume_after_a_compaction() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let (revision, progress) = wait_until("a compaction precedes the regular progress", || {
+        let begun = Instant::now();
+        let stream = Stream::open(&node.socket, "GET /v1/watch?prefix=quiet/", &[], b"");
+        stream.until("type", "synced");
+        let revision = node.put("busy", "1").number("quorumd-revision");
+        let body = json!({ "revision": revision }).to_string();
+        http::post(&node.admin_socket(), "/v1/compact", &body).expect(200);
+        let (arrived, progress) = stream.until("type", "progress");
+        (arrived - begun < PROGRESS_INTERVAL.as_duration()).then_some((revision, progress))
+    });
+    assert_eq!(progress["revision"], revision);
+    let line = format!("GET /v1/watch?prefix=quiet/&from={}", revision + 1);
+    assert_eq!(Stream::open(&node.socket, &line, &[], b"").next()["type"], "synced");
 }

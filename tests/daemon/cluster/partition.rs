@@ -23,8 +23,6 @@ fn check_isolated_node(cluster: &Cluster, minority: usize) {
     let majority = &cluster.nodes[others[0]];
     let name = format!("p{minority}");
     majority.put(&format!("{name}/0"), "before").expect(201);
-    // The write needed only the other two nodes, and a watch starts from this node's copy.
-    node.get(&format!("/v1/kv/{name}/0")).expect(200);
     let target = format!("GET /v1/watch?prefix={name}/&initial=true");
     let watch = Stream::open(&node.socket, &target, &[], b"");
     watch.until("type", "synced");

@@ -8,10 +8,12 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::ctl::cli::expect_success;
-use crate::support::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
+use crate::support::harness::{
+    Cluster, Node, Options, Process, quorumctl, signal, test_directory, wait_until,
+};
 use crate::support::http::ask;
 use crate::support::sidecar::differs;
-use crate::support::started::Started;
+use crate::support::started::{Started, runs, until};
 
 /// A watch of the prefix `w/`, with a state file. Its command appends each event to the file `log`.
 struct Watcher {
@@ -239,6 +241,53 @@ fn compacted_history_is_replaced_by_a_snapshot() {
     assert_eq!(watcher.end(Signal::TERM), Some(0));
     let output = command.args(other).arg(watcher.path("state")).args(["--exec", "true"]).output();
     assert_eq!(output.unwrap().status.code(), Some(2), "the state file belongs to another watch");
+}
+
+#[test]
+fn a_command_may_start_a_daemon() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let mut watcher = Watcher::new();
+    // Each daemon ends with the directory, even if this test fails.
+    let daemon = "setsid sh -c 'while [ -e $D/log ]; do sleep 0.1; done' & echo $! >>$D/pids";
+    watcher.start(cluster.socket(0), &[], daemon);
+    watcher.until_state_file_exists();
+    cluster.nodes[0].put("w/a", "1");
+    cluster.nodes[0].put("w/a", "2");
+    let [first, second]: [u32; 2] = wait_until("both runs have started a daemon", || {
+        Vec::from_iter(watcher.text("pids").lines().flat_map(str::parse)).try_into().ok()
+    });
+
+    signal(first, Signal::KILL);
+    until("the watch has reaped it", || !Path::new(&format!("/proc/{first}")).exists());
+    assert_eq!(watcher.end(Signal::TERM), Some(0));
+    assert!(runs(second), "the daemon has ended with the watch");
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_a_leader_the_command_gets_only_a_snapshot_that_is_marked_as_stale() {
+    let mut cluster = Cluster::start();
+    let socket = cluster.socket(0).to_owned();
+    cluster.nodes[0].put("w/a", "old");
+    cluster.nodes[0].kill();
+    cluster.agreed_leader(&[1, 2]);
+    cluster.nodes[1].put("w/a", "new");
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    cluster.run(0);
+
+    let mut watcher = Watcher::new();
+    if !differs("local reads") {
+        let mut local = Watcher::new();
+        local.start(&socket, &["--initial", "--local"], "");
+        wait_until("the local snapshot arrives", || local.text("log").find('\n'));
+        assert_eq!(local.events()[0]["stale"], true);
+        let refused = ask(&socket, "GET /v1/watch?key=w/a&initial=true&timeout=100ms", &[], b"");
+        assert!(refused.status >= 500, "{}", refused.text());
+    }
+    watcher.start(&socket, &["--initial"], "");
+    (1..3).for_each(|node| cluster.run(node));
+    watcher.until_values(&["new"]);
+    assert_eq!(watcher.events()[0].get("stale"), None);
 }
 
 #[test]

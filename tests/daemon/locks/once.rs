@@ -1,20 +1,32 @@
 //! Tests `quorumctl once` with real jobs on three hosts.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
+use jiff::{Timestamp, ToSpan as _, Unit};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use crate::ctl::cli::{expect_failure, expect_success, run};
 use crate::support::clock;
 use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, signal};
-use crate::support::started::until;
+use crate::support::started::{Started, until};
 
 /// Schedules with a single due time, so that none passes during a test.
 const FIRST: &str = "--calendar=2020-01-01";
 const SECOND: &str = "--calendar=2020-01-02";
 const THIRD: &str = "--calendar=2020-01-03";
 const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.05; done";
+
+/// Starts a job with a schedule that has not been due yet. It is then no longer new, and runs for
+/// any due time, however old.
+pub fn introduce(socket: &Path, name: &str) {
+    expect_success(
+        socket,
+        &["once", name, "--calendar=2199-01-01", "--time-zone=UTC", "--", "false"],
+    );
+}
 
 struct Job<'a> {
     cluster: &'a Cluster,
@@ -25,6 +37,11 @@ struct Job<'a> {
 impl<'a> Job<'a> {
     fn new(cluster: &'a Cluster, name: &'a str) -> Self {
         Self { cluster, name, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn known(cluster: &'a Cluster, name: &'a str) -> Self {
+        introduce(cluster.socket(0), name);
+        Self::new(cluster, name)
     }
 
     fn line(&self, node: usize, options: &[&str], script: &str) -> Command {
@@ -84,7 +101,7 @@ fn status(mut process: Process) -> i32 {
 #[test]
 fn a_job_runs_once_for_each_due_time() {
     let cluster = Cluster::start();
-    let job = Job::new(&cluster, "../a \"job\"\n100%@🌙");
+    let job = Job::known(&cluster, "../a \"job\"\n100%@🌙");
     assert_eq!(job.on_all(&[FIRST], "true"), [0; 3]);
     let silent = (Some(0), String::new(), String::new());
     assert_eq!(run(&mut job.line(0, &[FIRST], "false")), silent, "cron would send a mail");
@@ -98,7 +115,8 @@ fn a_job_runs_once_for_each_due_time() {
     assert_eq!(job.log(), [1, 2, 3, 3, 31].map(|day| format!("2020-01-{day:02}T00:00:00Z")));
 
     let job = Job::new(&cluster, "zones");
-    for (node, zone) in ["Asia/Tokyo", "UTC", "America/Lima"].into_iter().enumerate() {
+    assert_eq!(run(job.line(0, &["--calendar=2199-01-01"], "").env("TZ", "Asia/Tokyo")), silent);
+    for (node, zone) in ["UTC", "Asia/Tokyo", "America/Lima"].into_iter().enumerate() {
         assert_eq!(run(job.line(node, &[FIRST], "true").env("TZ", zone)), silent);
     }
     assert_eq!(job.log(), ["2019-12-31T15:00:00Z"]);
@@ -106,12 +124,95 @@ fn a_job_runs_once_for_each_due_time() {
     let socket = cluster.socket(0);
     expect_success(socket, &["put", "quorumd-once/x", "mine"]);
     assert!(expect_failure(socket, &["once", "x", FIRST, "--", "true"], 1).contains("foreign"));
-    expect_failure(socket, &["once", "y", FIRST, "--", "/nowhere"], 127);
+    expect_failure(socket, &["once", "y", "--every=1d", "--", "/nowhere"], 127);
     for wrong in
         ["--every=0s", "--every=1month", "--calendar=*-02-30", "--at-most-once", "--history"]
     {
         expect_failure(socket, &["once", "z", wrong, "--", "true"], 2);
     }
+}
+
+fn single_node() -> Cluster {
+    Cluster::with(&Options { size: Some(1), ..Options::default() })
+}
+
+#[test]
+fn a_new_job_skips_only_an_old_due_time_from_before_its_first_start() {
+    let cluster = single_node();
+    let job = Job::new(&cluster, "moved from cron");
+    let next = Timestamp::now().round(Unit::Hour).unwrap() + 48.hours();
+    let schedule = [FIRST, &format!("--calendar={}", next.strftime("%F %T"))];
+    let (code, _, said) = run(&mut job.line(0, &schedule, "true"));
+    assert_eq!((code, job.log().len()), (Some(0), 0), "{said}");
+    assert!(said.contains("skipped 2020-01-01T") && said.contains(&next.to_string()), "{said}");
+
+    // The years that have passed since the skipped time must not delay the alert.
+    let listed = expect_success(cluster.socket(0), &["list", "_", "--output=json"]);
+    let overdue_at = (next + 15.minutes()).as_millisecond();
+    assert!(listed.contains(&overdue_at.to_string()), "{overdue_at}: {listed}");
+
+    assert_eq!(run(&mut job.line(0, &schedule, "true")), (Some(0), String::new(), String::new()));
+    assert_eq!(status(job.start(0, &[SECOND, THIRD], "true")), 0);
+    assert_eq!(job.log(), ["2020-01-03T00:00:00Z"]);
+
+    let ago = |minutes: i64| {
+        format!("--calendar={}", (Timestamp::now() - minutes.minutes()).strftime("%F %T"))
+    };
+    for (schedule, runs) in [(ago(16), 0), (ago(5), 1), ("--every=365d".to_owned(), 1)] {
+        let job = Job::new(&cluster, &schedule[2..]);
+        assert_eq!((status(job.start(0, &[&schedule], "true")), job.log().len()), (0, runs));
+    }
+}
+
+#[test]
+fn a_time_zone_without_a_name_is_refused_if_the_schedule_needs_it() {
+    let cluster = single_node();
+    let copy = cluster.directory.path().join("localtime");
+    fs::copy("/usr/share/zoneinfo/Asia/Tokyo", &copy).unwrap();
+    let copy = copy.to_str().unwrap();
+
+    for (name, zone, options, wanted) in [
+        ("a", copy, &["--calendar=02:30"][..], None),
+        ("b", "JST-9", &["--every=1d"], None),
+        ("c", "Asia/Tokio", &["--calendar=02:30"], None),
+        ("d", copy, &["--calendar=02:30", "--time-zone=Asia/Tokyo"], Some(json!("Asia/Tokyo"))),
+        ("d", copy, &["--calendar=02:30"], Some(json!("Asia/Tokyo"))),
+        ("e", "UTC0", &["--every=1d"], Some(json!("UTC"))),
+        ("f", copy, &["--every=1h"], Some(json!(null))),
+        ("g", copy, &["--calendar=02:30 Asia/Tokyo"], Some(json!(null))),
+    ] {
+        let job = Job::new(&cluster, name);
+        let (code, _, said) = run(job.line(0, options, "true").env("TZ", zone));
+        let Some(wanted) = wanted else {
+            assert!(code == Some(2) && said.contains("--time-zone"), "{name}: {said}");
+            continue;
+        };
+        assert_eq!(code, Some(0), "{name}: {said}");
+        let history = expect_success(cluster.socket(0), &["once", name, "--history", "-ojson"]);
+        assert_eq!(serde_json::from_str::<Value>(&history).unwrap()["time_zone"], wanted, "{name}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_job_waits_for_its_daemon_and_names_it() {
+    let cluster = single_node();
+    let job = Job::new(&cluster, "sync");
+    let log = job.directory.path().join("said");
+    let mut line = job.line(0, &["--every=1s"], "setsid sleep 600 & echo $! >pid");
+    let mut started =
+        Started::of(line.stderr(fs::File::create(&log).unwrap()).spawn().unwrap(), &log);
+
+    until("the job names a process", || started.said().contains("waits for process"));
+    let pid = fs::read_to_string(job.directory.path().join("pid")).unwrap();
+    let process = format!("process {} (", pid.trim());
+    assert!(started.said().contains(&process), "{}", started.said());
+    until("doctor names the process", || {
+        run(quorumctl(cluster.socket(0)).arg("doctor")).1.contains(&process)
+    });
+
+    signal(pid.trim().parse().unwrap(), Signal::TERM);
+    assert!(started.until_ended().success());
 }
 
 #[test]
@@ -123,7 +224,7 @@ fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
         ("b", "--at-least-once", Signal::TERM, &["ok", "interrupted"]),
         ("c", "--at-most-once", Signal::KILL, &["interrupted"]),
     ] {
-        let job = Job::new(&cluster, name);
+        let job = Job::known(&cluster, name);
         let first = job.start(0, &[FIRST, choice], &format!("trap 'exit 0' TERM; {UNTIL_GO}"));
         until("the job runs", || job.log().len() == 1);
         let second = job.start(1, &[FIRST, choice], "true");
@@ -140,7 +241,7 @@ fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
 #[test]
 fn starts_during_a_long_run_neither_overlap_nor_pile_up() {
     let cluster = Cluster::start();
-    let job = Job::new(&cluster, "long");
+    let job = Job::known(&cluster, "long");
     let long = job.start(0, &[FIRST], UNTIL_GO);
     until("the job runs", || job.log().len() == 1);
     let waiting = [1, 1, 2].map(|node| job.start(node, &[SECOND], "test -e go"));
@@ -162,6 +263,7 @@ fn a_restored_backup_repeats_and_skips_no_run() {
         }
     };
     let without_job = jobs[0].0.save("without_job");
+    jobs.iter().for_each(|(job, _)| introduce(cluster.socket(0), job.name));
     run_all(FIRST);
     let after_first = jobs[0].0.save("after_first");
     run_all(SECOND);
@@ -171,7 +273,7 @@ fn a_restored_backup_repeats_and_skips_no_run() {
         assert!(jobs.iter().all(|(job, _)| job.log().len() == 2), "a job ran again");
     }
     // This due time is within minutes of the last run, and the record shows that it has not run.
-    run_all(&format!("--calendar={}", jiff::Timestamp::now().strftime("%F %T")));
+    run_all(&format!("--calendar={}", Timestamp::now().strftime("%F %T")));
     for (job, _) in &jobs {
         assert_eq!(job.history(), ["ok"; 3]);
     }
@@ -179,9 +281,8 @@ fn a_restored_backup_repeats_and_skips_no_run() {
 
 #[test]
 fn a_new_cluster_takes_the_latest_runs_from_backups() {
-    let single = || Cluster::with(&Options { size: Some(1), ..Options::default() });
-    let (old, new) = (single(), single());
-    let (before, after) = (Job::new(&old, "invoices"), Job::new(&new, "invoices"));
+    let (old, new) = (single_node(), single_node());
+    let (before, after) = (Job::known(&old, "invoices"), Job::new(&new, "invoices"));
     let [first, second] = [FIRST, SECOND].map(|schedule| {
         assert_eq!(status(before.start(0, &[schedule], "true")), 0);
         before.save(&schedule[2..])
@@ -214,7 +315,7 @@ fn a_host_whose_clock_is_a_year_ahead_runs_nothing() {
 #[ignore = "slow"]
 fn a_paused_job_finishes_its_run_and_does_not_start_again() {
     let cluster = Cluster::start();
-    let (job, socket) = (Job::new(&cluster, "report"), cluster.socket(0));
+    let (job, socket) = (Job::known(&cluster, "report"), cluster.socket(0));
     let running = job.start(0, &[FIRST], UNTIL_GO);
     until("the job runs", || job.log().len() == 1);
     let waiting = job.start(1, &[SECOND], "true");

@@ -1,12 +1,13 @@
 //! Tests `quorumd dev`: its cluster starts, survives failures, stops, and leaves no process behind.
 
+use std::fs;
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 
 use rustix::process::Signal;
 
 use crate::support::harness::{Port, test_directory};
-use crate::support::http::read_answer;
+use crate::support::http::{post, read_answer};
 use crate::support::started::{Dev, ask, ask_until, output_of, runs, signal_process, start, until};
 
 /// `quorumd dev` is killed without a chance to clean up, and is started again with its data.
@@ -91,4 +92,22 @@ fn dev_serves_tcp_on_request_and_moves_its_port() {
         dev.process.signal(Signal::TERM);
         dev.process.until_ended();
     }
+}
+
+/// The ports know a caller's groups, but not the mode of the socket.
+#[test]
+fn only_a_rule_admits_other_users_than_the_socket_does() {
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let may_read = || {
+        let gid = rustix::process::getegid().as_raw();
+        let question = format!(r#"{{"right":"read","name":"k","uid":4100,"gids":[{gid}]}}"#);
+        let verdict = post(&dev.socket(0), "/v1/access/check", &question).expect(200).json();
+        verdict["allowed"] == true
+    };
+    assert!(!may_read(), "the group of the socket has rights, although its mode is 0600");
+
+    let mut config = fs::File::options().append(true).open(dev.config(0)).unwrap();
+    config.write_all(b"access: {reader: {uid: 4100, read: k}}\n").unwrap();
+    until("the rule is in force", may_read);
 }

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from ._call import Daemon, ReadOptions, WriteOptions
-from ._codec import Data, Duration, seconds, target, to_bytes
+from ._codec import Data, Duration, Json, seconds, target, to_bytes
 from ._errors import Invalid, Problem
 from ._fence import Fence, fence_query
 from ._stream import AsyncStream, opening
@@ -230,6 +230,7 @@ class KeyRequests:
         *,
         prefix: Data | None = None,
         initial: bool = False,
+        consistency: Literal["linearizable", "local"] = "linearizable",
         from_revision: int | None = None,
         epoch: int | None = None,
         prev: bool = False,
@@ -241,9 +242,14 @@ class KeyRequests:
         set, or else with the next change. If the history lacks a change that is due, a watch with
         `initial` delivers `Resync` and a new snapshot, and any other raises `Compacted`. `prev`
         adds the previous records. With `require_leader`, a node without a leader interrupts it.
+
+        A snapshot is as current as a read. A local one needs no leader, and is marked as `stale`.
+        An agent, and a daemon older than 0.8.0, refuse `consistency="local"`.
         """
         kind, name = target(key, prefix)
-        query = {kind: name, "prev": prev, "require_leader": require_leader}
+        query: Json = {kind: name, "prev": prev, "require_leader": require_leader}
+        if consistency != "linearizable":
+            query["consistency"] = consistency
         watch = KeyWatch(
             self._daemon, query, initial=initial, from_revision=from_revision, epoch=epoch
         )
@@ -251,15 +257,33 @@ class KeyRequests:
 
     @opening
     async def mirror(
-        self, prefix: Data, *, stale_after: Duration | None = None
+        self,
+        prefix: Data,
+        *,
+        stale_after: Duration | None = None,
+        consistency: Literal["linearizable", "local"] = "linearizable",
     ) -> AsyncStream[Mirror]:
         """Delivers all keys that begin with `prefix`: at once, and again after every change.
+
+        The first state is as current as a read. With `consistency="local"`, it is this node's copy,
+        with `stale` set, and the current state follows as soon as there is a leader.
 
         With `stale_after`, it repeats the last state with `stale` set when the daemon has been away
         or without a leader for that long. After any interruption it skips to the current state.
         """
         if stale_after is None:
             watch = KeyWatch(self._daemon, {"prefix": to_bytes(prefix)}, initial=True)
-            return Mirroring(await watch._open())
-        patience = seconds(stale_after)
-        return StaleMirroring(await CurrentWatch(self._daemon, to_bytes(prefix))._open(), patience)
+            mirror = Mirroring(watch)
+        else:
+            watch = CurrentWatch(self._daemon, to_bytes(prefix))
+            mirror = StaleMirroring(watch, seconds(stale_after))
+
+        if consistency == "linearizable":
+            await watch._open()
+        else:
+            # The watch connects at the next read, and then waits for as long as that takes.
+            at = (await self.list(prefix, limit=1, consistency=consistency)).revision
+            records = await self.list_all(prefix, revision=at, consistency=consistency)
+            values = {record.key: record.value for record in records}
+            mirror._local = Mirror(revision=at, values=values, stale=True)
+        return mirror

@@ -226,8 +226,8 @@ class KeyWatch(AsyncWatch[WatchMessage]):
 class CurrentWatch(KeyWatch):
     """A watch whose every connection begins with a snapshot that is known to be current.
 
-    A daemon's own state can be old after a restart or a partition. A linearizable read before each
-    snapshot waits until the daemon has caught up, and the stream ends when it loses its leader.
+    The stream ends when the daemon loses its leader. A daemon of release 0.7.0 does not confirm its
+    snapshots, so a linearizable read before each one waits until the daemon has caught up.
     """
 
     def __init__(self, daemon: Daemon, prefix: bytes) -> None:
@@ -282,16 +282,23 @@ class Mirroring(AsyncStream[Mirror]):
         self._watch = watch
         self._values: dict[str, bytes] = {}
         self._is_complete = False
+        # The node's own copy, until it is delivered as the first state.
+        self._local: Mirror | None = None
 
     async def close(self) -> None:
         self.interrupt()
 
     def interrupt(self) -> None:
         """As `close`, for a caller that is no coroutine."""
+        self._local = None
         self._watch._is_closed = True
         self._watch._disconnect()
 
     async def _next(self, deadline: float) -> Mirror | None:
+        local, self._local = self._local, None
+        return local or await self._follow(deadline)
+
+    async def _follow(self, deadline: float) -> Mirror | None:
         while message := await self._watch._next(deadline):
             if state := self._take(message):
                 return state
@@ -325,7 +332,7 @@ class StaleMirroring(Mirroring):
         self._stale_at = NEVER
         self._last: Mirror | None = None
 
-    async def _next(self, deadline: float) -> Mirror | None:
+    async def _follow(self, deadline: float) -> Mirror | None:
         while True:
             if self._last and now() >= self._stale_at:
                 self._stale_at, self._last = NEVER, replace(self._last, stale=True)

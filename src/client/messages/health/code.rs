@@ -64,8 +64,6 @@ macro_rules! codes {
 }
 
 codes! {
-    AccessEmpty = "access_empty", Warning, There, "quorumd check",
-        "more users than intended may read and write all keys";
     AccessUnknown = "access_unknown", Warning, There, "quorumd check",
         "the programs that the rule was meant for have no access";
     AddressConflict = "address_conflict", Critical, Any, "quorumctl services NAME",

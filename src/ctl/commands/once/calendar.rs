@@ -10,6 +10,7 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 
 use super::cron;
+use super::zone::time_zone;
 
 const SHORTHANDS: [(&[&str], &str); 9] = [
     (&["minutely"], "*:*"),
@@ -167,17 +168,6 @@ impl Calendar {
 
 fn is_name(word: &str) -> bool {
     word.starts_with(|first: char| first.is_ascii_alphabetic())
-}
-
-/// Finds a time zone by its name, such as `Europe/Berlin`.
-pub(super) fn time_zone(name: &str) -> Result<TimeZone, String> {
-    // A container may have no database of zones. Its jobs use UTC, and record that name.
-    if name.eq_ignore_ascii_case("UTC") {
-        return Ok(TimeZone::UTC);
-    }
-    TimeZone::get(name).map_err(|_| {
-        format!("this host has no time zone {name:?}: see `timedatectl list-timezones`")
-    })
 }
 
 fn weekdays(list: &str) -> Result<Values, String> {

@@ -30,6 +30,8 @@ pub(super) fn values(
                 value(first).map(|first| (first, if first == 0 { 0 } else { 7 }))?
             }
             Some((first, last)) => (value(first)?, value(last)?),
+            // `FIRST/STEP` is from Kubernetes, whose weekdays end with Saturday.
+            None if step.is_some() && names == WEEKDAYS => (value(range)?, 6),
             None if step.is_some() => (value(range)?, most),
             None => (value(range)?, value(range)?),
         };

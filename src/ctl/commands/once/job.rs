@@ -8,17 +8,17 @@ use jiff::tz::TimeZone;
 use quorumd_base::JOB_KEY_PREFIX;
 use quorumd_client::{Hold, LockView, StatusAnswer};
 use quorumd_supervisor::candidate::requirement::Requirement;
-use quorumd_supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS};
+use quorumd_supervisor::exit::{FAILED, Failure, OUTCOME_UNKNOWN, SUCCESS, USAGE};
 use quorumd_supervisor::reporter::Reporter;
 use quorumd_supervisor::retry::retry_unavailable;
 use quorumd_supervisor::{Program, RunEnd, SingleRun};
 use quorumd_support::terminal::print_note;
 use tokio::time::sleep;
 
-use super::calendar::time_zone;
 use super::listed::ListedRun;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
 use super::schedule::Schedule;
+use super::zone::{time_zone, zone_of_host};
 use crate::commands::reboot::is_about_to_reboot;
 use crate::json_key::JsonKey;
 use crate::session::Session;
@@ -41,6 +41,15 @@ pub(super) struct Job<'a> {
     pub(super) retry_for: Duration,
 }
 
+/// What a start finds before it takes the lock.
+enum Finding {
+    /// It needs no lock, for this reason.
+    Nothing(String),
+    /// No host has started the job before.
+    New,
+    Due,
+}
+
 impl Job<'_> {
     /// Runs the job if it is due. Returns the exit status.
     pub(super) async fn run(&self) -> Result<u8, Failure> {
@@ -49,9 +58,10 @@ impl Job<'_> {
         let mut single =
             SingleRun::new(&self.session.client, &self.session.own, &reporter, self.ttl)?;
 
-        let check = retry_unavailable(self.retry_for, async || self.reason_to_leave(called).await);
-        if let Some(reason) = single.unless_signalled(check).await? {
-            note_on_terminal(&reason);
+        let check = retry_unavailable(self.retry_for, async || self.look(called).await);
+        let finding = single.unless_signalled(check).await?;
+        if let Finding::Nothing(reason) = &finding {
+            note_on_terminal(reason);
             return Ok(SUCCESS);
         }
 
@@ -64,7 +74,7 @@ impl Job<'_> {
         let (run, runs) = match single.unless_signalled(begin).await {
             Ok(Some(begun)) => begun,
             Ok(None) => {
-                note_on_terminal("the job has run or was paused in the meantime");
+                note_on_terminal("nothing is due, or the job was paused in the meantime");
                 single.release(hold, None).await;
                 return Ok(SUCCESS);
             }
@@ -74,14 +84,19 @@ impl Job<'_> {
             }
         };
 
+        let zone = self.zone(&runs).unwrap_or(TimeZone::UTC);
         let listed = ListedRun::begin(self, runs);
         let mut end = RunEnd::Exited(SUCCESS);
         let result = match &self.program {
             Some(program) if run.state == State::Running => {
                 let since = Instant::now();
-                let due = run.due.to_string();
-                (hold, end) = single.run(hold, program, ("QUORUMD_DUE", due)).await?;
+                let due = ("QUORUMD_DUE", run.due.to_string());
+                (hold, end) = single.run(hold, program, due, &listed.listing).await?;
                 self.finish(run, end, since.elapsed()).await
+            }
+            Some(_) if matches!(finding, Finding::New) => {
+                print_note(&skipped_as_new(run.due, self.schedule.next_due(started, &zone)));
+                Ok(SUCCESS)
             }
             // The caller has not requested this skip, so it is an error.
             Some(_) => {
@@ -100,25 +115,28 @@ impl Job<'_> {
         result
     }
 
-    /// Returns why this start needs no lock. Most starts end here, without a write.
-    async fn reason_to_leave(&self, called: Timestamp) -> Result<Option<String>, Failure> {
+    /// Finds out whether this start needs the lock. Most starts end here, without a write.
+    async fn look(&self, called: Timestamp) -> Result<Finding, Failure> {
         if let Some(pause) = self.pause().await? {
-            return Ok(Some(pause));
+            return Ok(Finding::Nothing(pause));
         }
 
-        let runs = self.key.read().await?;
+        let runs: Runs = self.key.read().await?;
+        let found = if runs.is_new() { Finding::New } else { Finding::Due };
         let Some(due) = self.owed(called, &runs, &self.zone(&runs)?) else {
-            return Ok(Some("the job has not been due yet".to_owned()));
+            let not_yet = || Finding::Nothing("the job has not been due yet".to_owned());
+            return Ok(if runs.is_new() { found } else { not_yet() });
         };
         if let Some(Run { due, node, .. }) = runs.final_run(due, called, self.guarantee) {
-            return Ok(Some(format!("nothing is due: {node} has taken the run for {due}")));
+            let reason = format!("nothing is due: {node} has taken the run for {due}");
+            return Ok(Finding::Nothing(reason));
         }
 
         let node = Some(self.session.client.status().await?.node);
         let lock = self.session.client.lock_view(&self.key.name).await?;
         let waiters = lock.waiters.iter().filter(|waiter| waiter.node == node).count();
         if waiters >= WAITERS_OF_HOST_MAX && self.program.is_some() {
-            return Ok(Some(
+            return Ok(Finding::Nothing(
                 "the job is still running, and this host is already waiting for it".to_owned(),
             ));
         }
@@ -126,7 +144,7 @@ impl Job<'_> {
         if let Some(holder) = lock.holders.first().and_then(|holder| holder.node.as_ref()) {
             note_on_terminal(&format!("waiting for the run on {holder}"));
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Returns the description of the pause, drain or reboot that keeps the job from running here,
@@ -181,15 +199,25 @@ impl Job<'_> {
             let zone = self.zone(runs)?;
             // `called` is the later one if the clock was corrected during the wait.
             let dues = [called.min(started), started].map(|at| self.owed(at, runs, &zone));
-            let [Some(started_for), Some(due)] = dues else { return Ok(None) };
+            let [Some(started_for), Some(due)] = dues else {
+                // From now on the job is not new, so it runs for its first due time however late.
+                if runs.is_new() {
+                    runs.store = Some(store);
+                    runs.time_zone = zone.iana_name().map(str::to_owned);
+                }
+                return Ok(None);
+            };
 
             // After a restore, the key may lack the runs since the backup.
             let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
             let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
             let moment = Moment { now: started, started_for, due, forgotten_until };
+            let is_too_old = runs.is_new() && self.schedule.is_too_old_for_new_job(due, started);
             let (due, state) = match runs.decide(&moment, self.guarantee) {
                 Decision::Done => return Ok(None),
-                Decision::Run(due) if self.program.is_some() => (due, State::Running),
+                Decision::Run(due) if self.program.is_some() && !is_too_old => {
+                    (due, State::Running)
+                }
                 Decision::Run(due) | Decision::Skip(due) => (due, State::Skipped),
             };
 
@@ -251,13 +279,25 @@ impl Job<'_> {
         match (&self.time_zone, &runs.time_zone) {
             (Some(zone), _) => Ok(zone.clone()),
             (None, Some(name)) => time_zone(name).map_err(|why| Failure::new(FAILED, why)),
-            // Other hosts could not follow a zone without a name.
-            (None, None) => {
-                let own = TimeZone::try_system().ok();
-                Ok(own.filter(|zone| zone.iana_name().is_some()).unwrap_or(TimeZone::UTC))
-            }
+            (None, None) => match zone_of_host() {
+                Some(zone) => Ok(zone),
+                // This zone has no name, so nothing is recorded that a later schedule would use.
+                None if !self.schedule.needs_zone() => Ok(TimeZone::unknown()),
+                None => {
+                    let message = "neither TZ nor /etc/localtime names a time zone that this host \
+                                   knows, and all hosts must use the same one: pass --time-zone, \
+                                   such as `--time-zone Europe/Berlin`";
+                    Err(Failure::new(USAGE, message))
+                }
+            },
         }
     }
+}
+
+fn skipped_as_new(due: Timestamp, next: Option<Timestamp>) -> String {
+    let next =
+        next.map_or("it is not due again".to_owned(), |at| format!("it is next due at {at}"));
+    format!("skipped {due}, because the job is new: {next}")
 }
 
 /// Returns the error for a due time of which nobody knows whether the job has run for it.

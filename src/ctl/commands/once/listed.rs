@@ -8,13 +8,14 @@ use quorumd_supervisor::exit::SUCCESS;
 use quorumd_supervisor::listing::{Listing, Publisher};
 
 use super::job::Job;
-use super::runs::{Run, Runs};
+use super::runs::{Run, Runs, State};
+use super::schedule::Schedule;
 
 /// A run that the list of services shows.
 pub(super) struct ListedRun<'a> {
     job: &'a Job<'a>,
     runs: Runs,
-    listing: Listing,
+    pub(super) listing: Listing,
     /// `None` if the name of the job is not UTF-8.
     publisher: Option<Publisher>,
 }
@@ -57,9 +58,12 @@ impl<'a> ListedRun<'a> {
     }
 
     fn set(&self, state: CandidateState, detail: &str, more_time: SignedDuration) {
-        let late = |run: &Run| run.started.duration_since(run.due);
-        let late =
-            self.runs.runs.iter().map(late).max().unwrap_or_default().saturating_add(more_time);
+        // A date that was skipped weeks later says nothing about when the job usually starts.
+        let has_dates = matches!(self.job.schedule, Schedule::Calendars(_));
+        let is_usual = |run: &&Run| !(has_dates && run.state == State::Skipped);
+        let usual = self.runs.runs.iter().filter(is_usual);
+        let late = usual.map(|run| run.started.duration_since(run.due)).max();
+        let late = late.unwrap_or_default().saturating_add(more_time);
         let zone = self.job.zone(&self.runs).ok();
         let at =
             zone.and_then(|zone| self.job.schedule.overdue_at_ms(Timestamp::now(), late, &zone));

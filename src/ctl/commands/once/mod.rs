@@ -14,9 +14,12 @@ mod job;
 mod listed;
 mod runs;
 mod schedule;
+mod zone;
 
 #[cfg(test)]
 mod calendar_test;
+#[cfg(test)]
+mod cron_test;
 #[cfg(test)]
 mod model_test;
 

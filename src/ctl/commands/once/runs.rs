@@ -81,6 +81,11 @@ pub(super) enum Decision {
 }
 
 impl Runs {
+    /// Returns true if no host has started the job before.
+    pub(super) fn is_new(&self) -> bool {
+        self.store.is_none() && self.runs.is_empty()
+    }
+
     /// Returns the run after which nothing is left to do for `due`.
     pub(super) fn final_run(
         &self,

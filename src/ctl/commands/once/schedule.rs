@@ -1,7 +1,8 @@
 //! When a job was last due, also in the nights in which the clocks change.
 //!
-//! A time that a wall clock shows twice is due the first time, and both times if the job runs in
-//! every hour. A time that it skips is due at the moment of the jump. cron does the same.
+//! A job that runs in every hour is due whenever the wall clock shows one of its times. For any
+//! other job, a time that the clock shows twice is due the first time, and a time that it skips is
+//! due at the moment of the jump.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -21,6 +22,10 @@ const DAY: RangeInclusive<SignedDuration> =
 /// A job may be one interval late before it is overdue, within these bounds.
 const SLACK_MIN: SignedDuration = SignedDuration::from_secs(5);
 const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// A new job leaves an older due time to the scheduler that it replaces.
+const FIRST_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// On a wall clock, such a short interval would pause during the repeated hour.
+const INTERVAL_IN_UTC_MAX: Duration = Duration::from_hours(1);
 
 /// The times at which a job is due.
 #[derive(Clone, Debug)]
@@ -30,19 +35,33 @@ pub(crate) enum Schedule {
 }
 
 impl Schedule {
+    /// Returns true if the due times depend on the time zone of the job.
+    pub(super) fn needs_zone(&self) -> bool {
+        match self {
+            Self::Calendars(calendars) => calendars.iter().any(|it| it.zone.is_none()),
+            Self::Every(interval) => *interval > INTERVAL_IN_UTC_MAX,
+        }
+    }
+
+    /// Returns true if a job that is new at `now` does not run for `due`.
+    pub(super) fn is_too_old_for_new_job(&self, due: Timestamp, now: Timestamp) -> bool {
+        matches!(self, Self::Calendars(_)) && now.duration_since(due) > FIRST_DELAY_MAX
+    }
+
     /// Returns the latest due time that is not after `now`.
     pub(super) fn last_due(&self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
             Self::Calendars(calendars) => {
                 let last_due = |calendar: &Calendar| {
                     let zone = calendar.zone.as_ref().unwrap_or(zone);
-                    let first = first_reached(calendar.latest(highest_shown(now, zone)?)?, zone);
-                    first.max(repeated(calendar, now, zone))
+                    if calendar.has_every_hour() {
+                        return last_shown(calendar, now, zone);
+                    }
+                    first_reached(calendar.latest(highest_shown(now, zone)?)?, zone)
                 };
                 calendars.iter().filter_map(last_due).max()
             }
-            // On a wall clock, a short interval would pause during the repeated hour.
-            Self::Every(interval) if *interval <= Duration::from_hours(1) => {
+            Self::Every(interval) if *interval <= INTERVAL_IN_UTC_MAX => {
                 Offset::UTC.to_timestamp(round_down(Offset::UTC.to_datetime(now), *interval)?).ok()
             }
             Self::Every(interval) => {
@@ -74,7 +93,7 @@ impl Schedule {
     }
 
     /// Returns the first due time after `now`, to the second, unless it is years away.
-    fn next_due(&self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    pub(super) fn next_due(&self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let is_due_by = |second| {
             let last = Timestamp::from_second(second).ok().and_then(|at| self.last_due(at, zone));
             last.is_some_and(|last| last > now)
@@ -109,12 +128,20 @@ fn round_down(time: DateTime, interval: Duration) -> Option<DateTime> {
     ORIGIN.checked_add(SignedDuration::from_secs(seconds - excess)).ok()
 }
 
-/// Returns the latest due time in the second pass of a repeated hour, for a job of every hour.
-fn repeated(calendar: &Calendar, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    let time = calendar.has_every_hour().then(|| calendar.latest(zone.to_datetime(now)))??;
-    let moments = zone.to_ambiguous_timestamp(time);
-    let is_repeated = matches!(moments.offset(), AmbiguousOffset::Fold { .. });
-    moments.later().ok().filter(|later| is_repeated && *later <= now)
+/// Returns the latest moment until `now` at which the wall clock has shown a time of `calendar`.
+fn last_shown(calendar: &Calendar, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    let mut limit = now;
+    loop {
+        let offset = zone.to_offset(limit);
+        let found = offset.to_timestamp(calendar.latest(offset.to_datetime(limit))?).ok()?;
+
+        // The offset is valid back to the last change of the clocks, which may be at `limit`.
+        let change = zone.preceding(limit + SignedDuration::from_nanos(1)).next();
+        match change.map(|change| change.timestamp()) {
+            Some(changed) if changed > found => limit = changed - SECOND,
+            _ => return Some(found),
+        }
+    }
 }
 
 /// Returns the highest time that the wall clock has shown until `now`.
@@ -159,6 +186,21 @@ mod tests {
             ("30 * * * *", "31T01:10", "31T00:30"),
             ("30 * * * *", "31T02:10", "31T01:30"),
             ("30 2 * * *", "31T02:10", "31T00:30"),
+        ] {
+            assert_eq!(calendar(text).last_due(at(now), &berlin), Some(at(wanted)), "{text} {now}");
+        }
+    }
+
+    #[test]
+    fn only_a_job_at_a_fixed_time_makes_up_for_the_skipped_hour() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        let at = |time: &str| format!("2027-03-28T{time}:00Z").parse().unwrap();
+        for (text, now, wanted) in [
+            ("30 */1 * * *", "01:00", "00:30"),
+            ("*:30", "01:29", "00:30"),
+            ("*:30", "01:30", "01:30"),
+            ("hourly", "01:00", "01:00"),
+            ("30 2 * * *", "01:40", "01:00"),
         ] {
             assert_eq!(calendar(text).last_due(at(now), &berlin), Some(at(wanted)), "{text} {now}");
         }

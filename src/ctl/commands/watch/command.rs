@@ -40,6 +40,10 @@ pub(crate) struct Watch {
         default_missing_value = "run"
     )]
     initial: Option<Initial>,
+    /// Take the current keys from this node's local copy, which may be stale; works without a
+    /// leader, and needs a daemon of version 0.8.0 or later
+    #[arg(long, requires = "initial")]
+    local: bool,
     /// Also show the previous values
     #[arg(long)]
     prev: bool,
@@ -71,6 +75,7 @@ impl Watch {
         let options = WatchOptions {
             from: self.from,
             initial: self.initial == Some(Initial::Run),
+            local: self.local,
             prev: self.prev,
             ..WatchOptions::default()
         };
@@ -120,6 +125,9 @@ pub(super) fn note(message: &WatchMessage) -> Option<&'static str> {
         }
         WatchMessage::Leader { present: true } => {
             Some("this node has a leader again and is current")
+        }
+        WatchMessage::Snapshot { stale: true, more: false, .. } => {
+            Some("these keys are from this node's local copy, which may be stale")
         }
         WatchMessage::Resync { .. } => Some("some changes were missed: all current keys follow"),
         _ => None,

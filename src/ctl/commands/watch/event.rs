@@ -35,6 +35,9 @@ pub enum Event {
         epoch: u64,
         reason: Reason,
         keys: Vec<Record>,
+        /// True if the keys are from this node's copy, which the leader has not confirmed.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        stale: bool,
     },
 }
 
@@ -150,6 +153,7 @@ mod tests {
             epoch: 1,
             reason: Reason::Resync,
             keys: serde_json::from_str(keys).unwrap(),
+            stale: false,
         };
         let mut event = changes(3, &format!("[{}]", put("z", "1")));
         event.merge(state(4));

@@ -91,6 +91,8 @@ struct Handler<'a> {
     /// The revision up to which all changes have been handled, and when it was recorded. `None`:
     /// not known yet.
     recorded: Option<(u64, Instant)>,
+    /// A later revision than `recorded`, up to which no watched key has changed.
+    unrecorded: Option<u64>,
     is_ending: bool,
 }
 
@@ -108,6 +110,9 @@ pub async fn watch_and_run(
     loop {
         handler.start_next()?;
         if handler.is_ending && !handler.is_running {
+            if let Some(revision) = handler.unrecorded {
+                handler.record_progress(revision, handler.epoch)?;
+            }
             return Ok(SUCCESS);
         }
 
@@ -115,7 +120,7 @@ pub async fn watch_and_run(
         let runs = handler.is_running;
         let retry_at = handler.retry_at;
         tokio::select! {
-            status = handler.guarded.ended(), if runs => {
+            status = end_of_command(&mut handler.guarded, runs) => {
                 if let Some(status) = handler.ended(status?)? {
                     return Ok(status);
                 }
@@ -142,6 +147,12 @@ pub async fn watch_and_run(
             },
         }
     }
+}
+
+/// Returns the exit status if the command runs. Meanwhile, reaps the daemons that earlier runs have
+/// left behind.
+async fn end_of_command(guarded: &mut GuardedCommand, runs: bool) -> std::io::Result<u8> {
+    if runs { guarded.ended().await } else { match guarded.reap_orphans().await? {} }
 }
 
 /// Returns the next step. If the daemon cannot be reached, returns an interruption after a pause.
@@ -207,6 +218,7 @@ impl<'a> Handler<'a> {
             epoch: options.epoch.unwrap_or(0),
             state: is_fresh.then_some((Reason::Initial, Vec::new())),
             recorded,
+            unrecorded: None,
             is_ending: false,
         })
     }
@@ -223,30 +235,31 @@ impl<'a> Handler<'a> {
                 self.push(Event::Changes { revision, epoch, revisions: 1, events });
             }
             WatchMessage::Resync { .. } => self.state = Some((Reason::Resync, Vec::new())),
-            WatchMessage::Snapshot { revision, epoch, keys, more } => {
+            WatchMessage::Snapshot { revision, epoch, keys, more, stale } => {
+                self.unrecorded = None;
                 self.epoch = epoch;
                 let (reason, mut all) = self.state.take().unwrap_or((Reason::Resync, Vec::new()));
                 all.extend(keys);
                 if more {
                     self.state = Some((reason, all));
                 } else {
-                    self.push(Event::Snapshot { revision, epoch, reason, keys: all });
+                    self.push(Event::Snapshot { revision, epoch, reason, keys: all, stale });
                 }
             }
             WatchMessage::Synced { revision, epoch } => {
                 self.epoch = epoch;
-                if let Some((reason, keys)) = self.state.take() {
-                    // No watched key exists, so the snapshot has no parts.
-                    self.push(Event::Snapshot { revision, epoch, reason, keys });
-                } else if self.recorded.is_none() && self.current.is_none() && self.next.is_none() {
+                if self.recorded.is_none() && self.current.is_none() && self.next.is_none() {
                     self.record_progress(revision, epoch)?;
                 }
             }
             WatchMessage::Progress { revision } => {
                 let is_due =
                     self.recorded.is_none_or(|(_, at)| at.elapsed() >= NOTE_PROGRESS_EVERY);
-                if is_due && self.current.is_none() && self.next.is_none() {
+                let is_idle = self.current.is_none() && self.next.is_none();
+                if is_idle && is_due {
                     self.record_progress(revision, self.epoch)?;
+                } else if is_idle {
+                    self.unrecorded = Some(revision);
                 }
             }
             WatchMessage::Leader { .. } => {
@@ -258,6 +271,7 @@ impl<'a> Handler<'a> {
     }
 
     fn push(&mut self, event: Event) {
+        self.unrecorded = None;
         match &mut self.next {
             Some(next) => next.merge(event),
             None => self.next = Some(event),
@@ -270,6 +284,7 @@ impl<'a> Handler<'a> {
             cursor.save(revision, epoch)?;
         }
         self.recorded = Some((revision, Instant::now()));
+        self.unrecorded = None;
         Ok(())
     }
 

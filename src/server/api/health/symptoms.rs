@@ -66,7 +66,6 @@ pub(in crate::api) fn of_host(
     }
 
     let rules = host.access();
-    notes.extend(rules.empty_section().map(|warning| HealthCode::AccessEmpty.note(warning)));
     let unknown = rules.list().filter_map(|rule| rule.unknown.as_ref());
     notes.extend(unknown.map(|detail| HealthCode::AccessUnknown.note(detail)));
 

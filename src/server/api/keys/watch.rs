@@ -39,14 +39,15 @@ const PREVIOUS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The pause before a node without a leader tries again to confirm its revision.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-const PARAMETERS: [&str; 7] =
-    ["key", "prefix", "from", "initial", "prev", "require_leader", "epoch"];
+const PARAMETERS: [&str; 8] =
+    ["key", "prefix", "from", "initial", "consistency", "prev", "require_leader", "epoch"];
 
 /// `GET /v1/watch`
 pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let params = request.params(&PARAMETERS)?;
     let timeout = params.timeout()?;
     let require_leader = params.flag("require_leader")?;
+    let is_local = params.consistency()?.local;
     let mut watch_request = parse_request(context, &params)?;
     watch_request.resume_after = last_event_id(&request)?;
 
@@ -62,11 +63,18 @@ pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
 
     // This node may lag behind the entry that began the epoch, or behind an agent's former member.
     let may_go_back = context.agent.is_some() && watch_request.from.is_none();
-    if may_go_back || watch_request.epoch > Some(context.node.view().machine.epoch()) {
+    let lacks_epoch = watch_request.epoch > Some(context.node.view().machine.epoch());
+    // A snapshot is a read, so it must contain every write that was completed before.
+    let confirms_snapshots = watch_request.initial && !is_local;
+    if may_go_back || lacks_epoch || (confirms_snapshots && watch_request.resume_after.is_none()) {
         context.node.barrier(Consistency::Linearizable, timeout).await?;
     }
 
     let must_resync = may_be_of_other_cluster(context, &watch_request, timeout).await?;
+    let is_dropped = |last| last < context.node.view().machine.watch_floor();
+    if confirms_snapshots && (must_resync || watch_request.resume_after.is_some_and(is_dropped)) {
+        until_confirmed(context, timeout, || true).await?;
+    }
     if must_resync {
         (watch_request.resume_after, watch_request.from) = (None, None);
     }
@@ -92,6 +100,8 @@ pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         framing,
         previous,
         epoch: store_version.epoch,
+        is_local,
+        reported_revision: Revision(0),
         require_leader,
         reported_leader: true,
         live: false,
@@ -179,19 +189,29 @@ async fn may_be_of_other_cluster(
         return Ok(false);
     };
 
-    // The snapshot of a node that lags must not be older than what the reader has seen. An
-    // EventSource never returns after an error status, so this waits for as long as it takes.
+    // The snapshot of a node that lags must not be older than what the reader has seen.
     let is_ahead = || last > context.node.view().machine.revision();
-    while is_ahead() && context.node.barrier(Consistency::Linearizable, timeout).await.is_err() {
+    until_confirmed(context, timeout, is_ahead).await?;
+
+    // After a restore or a recovery, the revisions are above those of all earlier clusters.
+    let are_unique = context.node.view().machine.epoch_revision() > Revision(1);
+    Ok(!are_unique || is_ahead())
+}
+
+/// Waits until this node is known to be current, or no longer has to be. An EventSource that
+/// resumes never returns after an error status, so this waits for as long as it takes.
+async fn until_confirmed(
+    context: &Context,
+    timeout: Span,
+    is_needed: impl Fn() -> bool,
+) -> Result<(), ApiError> {
+    while is_needed() && context.node.barrier(Consistency::Linearizable, timeout).await.is_err() {
         tokio::select! {
             () = tokio::time::sleep(CONFIRM_AGAIN_AFTER) => {}
             () = context.stopped() => return Err(ApiError::shutting_down()),
         }
     }
-
-    // After a restore or a recovery, the revisions are above those of all earlier clusters.
-    let are_unique = context.node.view().machine.epoch_revision() > Revision(1);
-    Ok(!are_unique || is_ahead())
+    Ok(())
 }
 
 /// Resolves if the cluster has not reached the revision that a reader claims to have seen. Such a
@@ -221,6 +241,10 @@ struct Stream {
     /// True if the reader has requested the previous values.
     previous: bool,
     epoch: Epoch,
+    /// True if the reader accepts snapshots that the leader has not confirmed.
+    is_local: bool,
+    /// The last revision after which the reader was told that it can resume.
+    reported_revision: Revision,
     /// True if the stream ends when this node is no longer current.
     require_leader: bool,
     /// What the reader was last told about the leader. At first, it assumes that there is one.
@@ -272,6 +296,7 @@ impl Stream {
         let context = self.context.clone();
         let stopped = when_woken(context.must_end(permit));
         tokio::pin!(stopped);
+        let mut compactions = context.node.follow(Topic::Compaction);
 
         loop {
             // The stop comes first, so that a busy watch cannot outlast its permission.
@@ -280,10 +305,13 @@ impl Stream {
                 () = &mut stopped => StreamEvent::Stop,
                 delivery = self.watcher.next(PART_BYTES) => StreamEvent::Delivery(delivery),
                 () = status.changed() => StreamEvent::Status,
-                // Changes of other keys wake no watcher, so its cursor has yet to pass them.
-                () = tokio::time::sleep_until(sent_at + silence) => {
-                    let delivery = self.watcher.try_next(PART_BYTES);
-                    delivery.map_or(StreamEvent::Silence, StreamEvent::Delivery)
+                () = tokio::time::sleep_until(sent_at + silence) => self.catch_up(),
+                // The reader needs a newer position before its connection breaks, or its agent stops.
+                () = compactions.changed() => {
+                    if self.reported_revision >= context.node.view().machine.watch_floor() {
+                        continue;
+                    }
+                    self.catch_up()
                 }
             };
 
@@ -336,6 +364,11 @@ impl Stream {
         }
     }
 
+    /// Changes of other keys wake no watcher, so its cursor has yet to pass them.
+    fn catch_up(&mut self) -> StreamEvent {
+        self.watcher.try_next(PART_BYTES).map_or(StreamEvent::Silence, StreamEvent::Delivery)
+    }
+
     /// Waits for the memory that one part of a snapshot needs, unless it is reserved already.
     async fn reserve_snapshot(&mut self) {
         if self.snapshot_room.is_none() {
@@ -353,6 +386,7 @@ impl Stream {
         let epoch = self.epoch.get();
         let message = match delivery {
             Delivery::Changes { events, selection } => {
+                self.reported_revision = events.revision;
                 let estimate = self.estimate(&events, &selection);
                 self.account.fit_message(estimate, || self.changes(&events, &selection)).await
             }
@@ -373,13 +407,14 @@ impl Stream {
             }
             Delivery::Snapshot { revision, records, more } => {
                 let keys = records.iter().map(record_view).collect();
-                let message =
-                    WatchMessage::Snapshot { revision: revision.get(), epoch, keys, more };
+                let (revision, stale) = (revision.get(), self.is_local);
+                let message = WatchMessage::Snapshot { revision, epoch, keys, more, stale };
                 let estimate = json_bytes(&records);
                 self.account.fit_message(estimate, || self.framing.encode(None, &message)).await
             }
             Delivery::Synced { revision } => {
                 self.snapshot_room = None;
+                self.reported_revision = revision;
                 let message = WatchMessage::Synced { revision: revision.get(), epoch };
                 self.framing.encode(Some(revision.get()), &message)
             }
@@ -444,7 +479,8 @@ impl Stream {
     /// Returns a message with the revision up to which everything was sent. `None` if the stream is
     /// not live yet.
     fn progress(&mut self) -> Option<Bytes> {
-        let revision = self.watcher.cursor().progress()?.get();
+        self.reported_revision = self.watcher.cursor().progress()?;
+        let revision = self.reported_revision.get();
         Some(self.framing.encode(Some(revision), &WatchMessage::Progress { revision }))
     }
 

@@ -21,6 +21,7 @@ use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, old_format, restore_wait};
 use crate::api::{backup, members, services};
 use crate::host::RequiredRight;
+use crate::sidecar::http::body;
 use crate::sidecar::http::foreign;
 use crate::sidecar::http::params::find_param;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -315,6 +316,7 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     if !takes_body && !request.body.is_empty() {
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
     }
+    body::check_headers(&request.parts.headers)?;
     match route.access {
         Access::Administrator => {
             drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);

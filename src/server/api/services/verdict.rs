@@ -154,7 +154,11 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
     let overdue = |text: String| (ServiceState::Overdue, problem(Code::Overdue, text));
     (view.state, view.problem) = match report.state {
         CandidateState::Running if entry.is_held_by(host) && is_overdue => {
-            overdue(format!("its run on {host} has not ended, and the next one is overdue"))
+            let text = format!("its run on {host} has not ended, and the next one is overdue");
+            overdue(match &*report.detail {
+                "" => text,
+                cause => format!("{text}: {cause}"),
+            })
         }
         CandidateState::Running if entry.is_held_by(host) => (ServiceState::Running, None),
         _ if entry.pause.is_some() => (ServiceState::Paused, None),

@@ -11,7 +11,7 @@ use anyhow::anyhow;
 use quorumd_engine::replica;
 
 use super::run_options::or_generated;
-use super::{daemon_user, volume};
+use super::{access, daemon_user, volume};
 use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
 use crate::daemon::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::daemon::process::sockets;
@@ -56,7 +56,7 @@ fn print_findings(path: &Path, user: Option<&str>) -> Result<(), Failure> {
 
     let authority = config.authority.as_ref().map(|it| Authority::load(&it.directory));
     let authority = authority.and_then(Result::err).map(|error| error.to_string());
-    let errors = authority.into_iter().chain(config::empty_access(&warnings)).collect();
+    let errors = authority.into_iter().collect();
     let checked_files = read_named_files(config, warnings, errors);
     let checked_files = checked_files.map_err(|Failure { code, error }| match user {
         Some(user) => Failure::new(code, anyhow!("{error} (checked as user {user}; see --user)")),
@@ -104,9 +104,6 @@ fn check_before_first_start(
 ) -> Result<(), Failure> {
     let usage = |error| Failure::new(ExitCode::Usage, error);
     config.token_file().map(sockets::read_token).transpose().map_err(usage)?;
-    if let Some(error) = config::empty_access(warnings) {
-        return Err(usage(anyhow!(error)));
-    }
 
     let exposure = config.secret_file().and_then(volume::exposure);
     for warning in warnings.iter().map(Finding::to_string).chain(exposure) {
@@ -118,7 +115,7 @@ fn check_before_first_start(
 
 fn print_success(path: &Path, config: &Config) {
     // This may be intended, and `doctor` takes each warning on standard output for a problem.
-    for warning in config.access_options().lost_rights() {
+    for warning in access::options(config).lost_rights() {
         let _ = writeln!(std::io::stderr(), "quorumd: {warning} (warning)");
     }
     let Config { name, cluster, .. } = config;

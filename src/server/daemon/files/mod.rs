@@ -3,6 +3,7 @@
 //! Start at `check.rs`, whose checks every start repeats. `node_files.rs` writes the files for
 //! `init` and `join`, and `volume.rs` those of a node that sets itself up.
 
+pub(super) mod access;
 pub(super) mod admission;
 pub(super) mod check;
 mod daemon_user;

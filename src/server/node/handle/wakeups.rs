@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use quorumd_base::{LeaseId, Token, limits, lock};
+use quorumd_base::{LeaseId, Revision, Token, limits, lock};
 use quorumd_engine::replica::Published;
 use quorumd_engine::state::{LeaseChange, QueueName, StateMachine};
 use quorumd_engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
@@ -17,6 +17,8 @@ use super::Node;
 /// Something other than keys whose changes a task can follow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
+    /// The history was compacted.
+    Compaction,
     /// A lease: it began or ended, or this node's promise for it changed.
     Lease(LeaseId),
     /// The queue of a lock or election: an entry was added, removed or changed.
@@ -47,6 +49,8 @@ struct Waiting {
     watchers: BTreeMap<WatcherId, Arc<Notify>>,
     subscriptions: BTreeMap<Topic, BTreeMap<u64, Arc<Notify>>>,
     woken: Vec<WatcherId>,
+    /// The newest compaction for which tasks were woken.
+    compacted: Revision,
 }
 
 impl Waiting {
@@ -101,6 +105,11 @@ impl Wakeups {
             }
         }
         waiting.woken = woken;
+
+        let compacted = machine.compact_revision();
+        if std::mem::replace(&mut waiting.compacted, compacted) != compacted {
+            waiting.wake(&Topic::Compaction);
+        }
 
         if waiting.subscriptions.is_empty() {
             return;

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use http::header::{CONTENT_ENCODING, CONTENT_RANGE, TRANSFER_ENCODING};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use quorumd_base::limits;
@@ -17,6 +19,8 @@ use super::problem::ApiError;
 
 /// Longest time for reading the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The registered codings (RFC 9110, 8.4.1). Some clients send a charset there, which is harmless.
+const COMPRESSIONS: [&str; 5] = ["br", "compress", "deflate", "gzip", "zstd"];
 
 /// The body of a request. If it is dropped before its end, a task reads and discards the rest,
 /// because many clients read no response before they have sent everything, and would report a
@@ -126,6 +130,26 @@ impl Drop for RequestBody {
             runtime.spawn(async { timeout(DISCARD_TIMEOUT, discard).await });
         }
     }
+}
+
+/// Refuses a body that is only a part of the content (RFC 9110, 14.5), or is compressed. Its bytes
+/// would be stored in place of the content.
+pub fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
+    if headers.contains_key(CONTENT_RANGE) {
+        return Err(ApiError::invalid("\"Content-Range\" is not supported: send the whole body"));
+    }
+
+    for name in [CONTENT_ENCODING, TRANSFER_ENCODING] {
+        let lists = headers.get_all(&name).iter().filter_map(|list| list.to_str().ok());
+        let mut codings = lists.flat_map(|list| list.split(',')).map(str::trim);
+        let is_compression = |it: &&str| COMPRESSIONS.iter().any(|c| c.eq_ignore_ascii_case(it));
+        if let Some(coding) = codings.find(is_compression) {
+            return Err(ApiError::invalid(format!(
+                "\"{name}: {coding}\" is not supported: omit it, and the body is taken as it is"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Reads a body of at most `max` bytes. `what` is the name of the body in error messages.

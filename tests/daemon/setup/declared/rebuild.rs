@@ -202,6 +202,7 @@ fn run_job(socket: &Path, trace: &Path) -> Process {
 fn a_recovery_keeps_the_wait_and_a_finished_job_does_not_run_again() {
     let mut fleet = Fleet::start(2);
     let trace = fleet.file("ran");
+    crate::locks::once::introduce(&fleet.voters[0].socket, "job");
     run_job(&fleet.voters[0].socket, &trace).until_ended();
     fs::remove_file(&trace).unwrap();
     let backup = fleet.save_and_lose_all();

@@ -144,6 +144,8 @@ class Snapshot:
     epoch: int
     keys: list[Record] = field(default_factory=list)
     more: bool = False
+    stale: bool = False
+    """True with `consistency="local"`: the leader has not confirmed that the keys are current."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -193,4 +195,4 @@ class Mirror:
     revision: int
     values: dict[str, bytes]
     stale: bool = False
-    """True if changes may be missing. Only a mirror with `stale_after` sets it."""
+    """True if changes may be missing. See `stale_after` and `consistency` of `mirror`."""

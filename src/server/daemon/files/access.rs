@@ -1,0 +1,50 @@
+//! Decides who has rights without an access rule, which also depends on the node's directory.
+
+use std::fs;
+use std::io::ErrorKind;
+
+use quorumd_base::log;
+use quorumd_support::os::replace_file;
+
+use super::dev_files;
+use crate::config::Config;
+use crate::host::AccessOptions;
+
+/// This file is in the data directory while the configuration in force has a section `access`.
+const MARKER: &str = "has-access-rules";
+/// The bits of a socket's mode that let other users than its owner connect.
+const SHARED: u32 = 0o022;
+
+/// Returns the rules, and the groups that have rights without them. Nobody has asked for the ports
+/// of `quorumd dev`, so they admit no group that its socket keeps out.
+pub(crate) fn options(config: &Config) -> AccessOptions {
+    let mut options = config.access_options();
+    if dev_files::has_made(config) {
+        let admitted = config.socket_gid().filter(|_| config.socket.mode & SHARED != 0);
+        options.socket_groups = admitted.into_iter().collect();
+    }
+    options
+}
+
+/// Lets a daemon start without granting anything if its section `access` has disappeared. Only a
+/// requested reload confirms that, and a restart can happen for any reason.
+pub(crate) fn keep_closed(config: &mut Config) {
+    if config.data_dir.join(MARKER).exists() {
+        config.access.get_or_insert_default();
+    }
+}
+
+/// Records for the next start whether the configuration in force has a section `access`.
+pub(crate) fn remember(config: &Config) {
+    let path = config.data_dir.join(MARKER);
+    let result = match config.access {
+        Some(_) if path.exists() => Ok(()),
+        Some(_) => replace_file(&path, 0o600, ""),
+        None => fs::remove_file(&path),
+    };
+    if let Err(error) = result
+        && error.kind() != ErrorKind::NotFound
+    {
+        log::warn!(path = %path.display(), %error, "cannot record whether there are access rules");
+    }
+}
