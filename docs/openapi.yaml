@@ -363,8 +363,9 @@ paths:
           schema: {$ref: "#/components/schemas/Number"}
         - name: initial
           in: query
-          description: Send the present keys first.
+          description: Send the current keys first. They are read as `consistency` says.
           schema: {type: boolean, default: false}
+        - {$ref: "#/components/parameters/consistency"}
         - name: prev
           in: query
           description: >-
@@ -2653,7 +2654,7 @@ components:
     CandidateView:
       description: "A host that is set up to run a service."
       properties:
-        detail: {"description":"The reason for that, such as the output of a check. May be empty.","type":"string"}
+        detail: {"description":"The reason for that, such as the exit status of a check. May be empty.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure of the service on this host. Null if there was none."}
         host: {"description":"The name of its node.","type":"string"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What it does about the service."}
@@ -3998,6 +3999,7 @@ components:
           keys: {"description":"The keys of this part, in byte order.","items":{"$ref":"#/components/schemas/Record"},"type":"array"}
           more: {"description":"True if another part follows.","type":"boolean"}
           revision: {"description":"The revision of the whole snapshot.","format":"int64","type":"integer"}
+          stale: {"description":"True with `consistency=local`: the leader has not confirmed that the keys are current.","type":"boolean"}
           type: {"const":"snapshot","type":"string"}
         required: ["type","revision","epoch","keys","more"]
         title: "WatchMessage snapshot"

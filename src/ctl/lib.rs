@@ -18,6 +18,7 @@ mod habits;
 mod hints;
 mod http_server;
 mod json_key;
+mod json_tree;
 mod members_only;
 mod output;
 mod session;

@@ -14,6 +14,7 @@ const LINES_MAX: usize = 64;
 /// How long to wait for the last lines at the end.
 const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 
+#[derive(Debug)]
 pub struct Reporter {
     lines: Option<SyncSender<String>>,
     finished: Receiver<()>,

@@ -142,7 +142,7 @@ pub struct CandidateView {
     pub host: String,
     /// What it does about the service.
     pub state: CandidateState,
-    /// The reason for that, such as the output of a check. May be empty.
+    /// The reason for that, such as the exit status of a check. May be empty.
     pub detail: String,
     /// The last failure of the service on this host. Null if there was none.
     pub failure: Option<ServiceFailure>,

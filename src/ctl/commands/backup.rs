@@ -19,7 +19,7 @@ use clap::{Args, Subcommand};
 use quorumd_client::{NodeState, ReadOptions, RestoreAnswer, StatusAnswer};
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use quorumd_support::os::{ReplacedFile, time_text};
+use quorumd_support::os::{ReplacedFile, make_stdout_private, time_text};
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -84,7 +84,7 @@ pub(crate) struct Restore {
 #[command(after_help = "\
 Examples:
   quorumctl backup save today.backup
-  quorumctl backup save - | ssh archive 'cat > today.backup'
+  quorumctl backup save - | ssh archive 'umask 077; cat > today.backup'
   quorumctl backup save --keep 7 /var/backups/quorumd")]
 pub(crate) struct Save {
     /// File to write; "-" for standard output; with --keep, a directory
@@ -119,6 +119,11 @@ impl BackupCommand {
 
 impl Save {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let to_stdout = self.keep.is_none() && self.file.as_os_str() == "-";
+        if to_stdout {
+            make_stdout_private()?;
+        }
+
         let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
         let progress = Progress::start("the daemon is collecting the keys");
         let mut backup = session.client.backup(&options).await?;
@@ -128,7 +133,6 @@ impl Save {
             Some(_) => self.file.join(&dated_name),
             None => self.file.clone(),
         };
-        let to_stdout = self.keep.is_none() && path.as_os_str() == "-";
         let mut file = match to_stdout {
             true => None,
             false => Some(ReplacedFile::create(&path, 0o600).map_err(|e| failed(&path, &e))?),

@@ -7,6 +7,7 @@ use quorumd_base::Span;
 use quorumd_client::messages::TokenView;
 use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_support::os::make_stdout_private;
 use quorumd_support::terminal::{escaped, print_note};
 use quorumd_support::yaml::values::duration_text;
 
@@ -75,6 +76,7 @@ impl TokenCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         match self {
             Self::Create { role, ttl, name, replace, hosts, ephemeral } => {
+                make_stdout_private()?;
                 let request = TokenRequest {
                     role: Some(match role {
                         HostRole::Learner => MemberRole::Learner,

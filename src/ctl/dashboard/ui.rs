@@ -27,7 +27,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use quorumd_base::lock;
 use quorumd_client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
 use quorumd_supervisor::exit::Failure;
-use quorumd_support::os::random_bytes;
+use quorumd_support::os::{make_stdout_private, random_bytes};
 use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -61,6 +61,8 @@ pub(crate) struct Ui {
 impl Ui {
     /// Serves the page until a signal ends this process.
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        // Whoever opens the link first gets the rights of this user.
+        make_stdout_private()?;
         let (reader, overview) = OverviewReader::start(&session.client).await?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await?;
         let host = listener.local_addr()?.to_string();

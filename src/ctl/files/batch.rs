@@ -10,6 +10,7 @@ use std::task::Poll;
 
 use super::changes::linked_sets;
 use super::content::lacks_keys;
+use super::failure::Failure;
 use super::inputs::Inputs;
 use super::options::FileOptions;
 use super::rendered_file::{Plan, RenderedFile};
@@ -23,13 +24,13 @@ pub(super) struct Update {
     /// The revisions that have changed the inputs since the file was last up to date.
     pub(super) revisions: BTreeSet<u64>,
     /// Why the file is not up to date after the batch.
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<Failure>,
 }
 
 /// A file of a unit, by its index in the batch, with its next content.
 type Member<'a> = (usize, &'a Plan);
 /// The index of the file at which a unit has failed, and the reason.
-type Refusal = (usize, String);
+type Refusal = (usize, Failure);
 
 /// Returns true unless the two files are known to serve different programs. A file without a reload
 /// command may be loaded by the command of any other file.
@@ -49,7 +50,7 @@ pub(super) async fn run(mut updates: Vec<Update>) -> Vec<Update> {
     for (at, update) in updates.iter_mut().enumerate() {
         let plan = match &update.inputs {
             Ok(inputs) => update.file.plan(inputs).await,
-            Err(error) => Err(error.clone()),
+            Err(error) => Err(error.clone().into()),
         };
         // A file that stays without its key does so by its configuration, possibly for ever.
         let is_kept = update.inputs.as_ref().is_ok_and(|it| lacks_keys(&update.file.entry, it));
@@ -130,7 +131,7 @@ fn hold_back(updates: &mut [Update], unit: &[usize], failed: usize) {
     let name = &updates[failed].file.name;
     let reason = format!("held back: its keys changed together with those of {name}, which failed");
     for &at in unit {
-        updates[at].failure.get_or_insert_with(|| reason.clone());
+        updates[at].failure.get_or_insert_with(|| reason.clone().into());
     }
 }
 
@@ -140,7 +141,7 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
     let mut refused = Vec::new();
     let mut fingerprints = Vec::new();
     for &(at, plan) in unit {
-        let (staged, fingerprint) = plan.stage().map_err(|error| (at, error))?;
+        let (staged, fingerprint) = plan.stage().map_err(refusal(at))?;
         fingerprints.push(fingerprint);
         match check_staged(&updates[at].file, plan, staged.as_ref()).await {
             Ok(()) => accepted.push((at, plan, staged)),
@@ -154,23 +155,23 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
     let mut trials = Vec::new();
     if !is_final {
         for (at, plan, staged) in accepted.drain(..) {
-            trials.push((at, plan.try_out(staged).map_err(|error| (at, error))?));
+            trials.push((at, plan.try_out(staged).map_err(refusal(at))?));
         }
         // A check may compare its file with another one of the unit, which is only now in place.
         for (at, plan, staged) in refused {
             let checked = check_staged(&updates[at].file, plan, staged.as_ref()).await;
-            let trial = checked.and_then(|()| plan.try_out(staged));
-            trials.push((at, trial.map_err(|error| (at, error))?));
+            let trial = checked.and_then(|()| Ok(plan.try_out(staged)?));
+            trials.push((at, trial.map_err(refusal(at))?));
         }
         check_in_place(updates, unit).await?;
     }
 
     // The notes are saved before the change is final, so that a crash cannot lose a reload.
     for &(at, plan) in unit {
-        updates[at].file.announce(plan).map_err(|error| (at, error))?;
+        updates[at].file.announce(plan).map_err(refusal(at))?;
     }
     for (at, plan, staged) in accepted {
-        plan.replace(staged).map_err(|error| (at, error))?;
+        plan.replace(staged).map_err(refusal(at))?;
     }
     keep(trials)?;
 
@@ -180,15 +181,19 @@ async fn install(updates: &mut [Update], unit: &[Member<'_>]) -> Result<(), Refu
     Ok(())
 }
 
+fn refusal<E: Into<Failure>>(at: usize) -> impl FnOnce(E) -> Refusal {
+    move |error| (at, error.into())
+}
+
 fn keep(trials: Vec<(usize, Trial<'_>)>) -> Result<(), Refusal> {
-    trials.into_iter().try_for_each(|(at, trial)| trial.keep().map_err(|error| (at, error)))
+    trials.into_iter().try_for_each(|(at, trial)| trial.keep().map_err(refusal(at)))
 }
 
 async fn check_staged(
     file: &RenderedFile,
     plan: &Plan,
     staged: Option<&Staged<'_>>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     match (plan.check, staged) {
         (Some(CheckKind::Staged), Some(staged)) => file.check(&staged.path()).await,
         _ => Ok(()),
@@ -198,7 +203,7 @@ async fn check_staged(
 async fn check_in_place(updates: &[Update], unit: &[Member<'_>]) -> Result<(), Refusal> {
     for &(at, _) in unit.iter().filter(|(_, plan)| plan.check == Some(CheckKind::InPlace)) {
         let file = &updates[at].file;
-        file.check(&file.path()).await.map_err(|error| (at, error))?;
+        file.check(&file.path()).await.map_err(refusal(at))?;
     }
     Ok(())
 }
@@ -231,6 +236,6 @@ async fn reload_program(updates: Vec<&mut Update>) {
             None => update.file.reload(timeout).await,
         };
         shared = is_shared.then(|| result.clone());
-        update.failure = result.and_then(|()| update.file.reloaded()).err();
+        update.failure = result.and_then(|()| Ok(update.file.reloaded()?)).err();
     }
 }

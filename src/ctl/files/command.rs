@@ -11,6 +11,8 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
+use super::failure::Failure;
+
 /// Time to read the rest of the output after the program has ended. A child that still runs could
 /// keep the pipes open for ever.
 const OUTPUT_PATIENCE: Duration = Duration::from_millis(100);
@@ -20,8 +22,8 @@ pub(super) const PLACEHOLDER: &str = "{}";
 pub(super) const FILE_VARIABLE: &str = "QUORUMD_FILE";
 pub(super) const CONTENT_VARIABLE: &str = "QUORUMD_CONTENT";
 
-/// Runs the program `argv[0]` and waits until the program ends. An error describes the failure and
-/// contains the end of the output.
+/// Runs the program `argv[0]` and waits until the program ends. The private part of a failure is
+/// the end of the output.
 ///
 /// `file` is the rendered file. `content` is the path of the content to check or to load. The
 /// command runs in its own process group, which is killed at the time limit or on drop.
@@ -30,7 +32,7 @@ pub(super) async fn run(
     time_limit: Duration,
     file: &Path,
     content: &Path,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let path = content.to_string_lossy();
     let mut argv = argv.iter().map(|argument| argument.replace(PLACEHOLDER, &path));
     let program = argv.next().unwrap_or_default();
@@ -55,16 +57,16 @@ pub(super) async fn run(
     let mut output = Vec::new();
     let ended = timeout(time_limit, finish(&mut group, &mut output)).await;
 
-    let output = one_line(&output);
-    match ended {
-        Ok(Ok(status)) if status.success() => Ok(()),
+    let reason = match ended {
+        Ok(Ok(status)) if status.success() => return Ok(()),
         Ok(Ok(status)) => {
             let fault = script_fault(&program).map(|why| format!("; {why}")).unwrap_or_default();
-            Err(format!("{program} ended with {status}{output}{fault}"))
+            format!("{program} ended with {status}{fault}")
         }
-        Ok(Err(error)) => Err(format!("{program} cannot be waited for: {error}")),
-        Err(_) => Err(format!("{program} was killed after {time_limit:?}{output}")),
-    }
+        Ok(Err(error)) => format!("{program} cannot be waited for: {error}"),
+        Err(_) => format!("{program} was killed after {time_limit:?}"),
+    };
+    Err(Failure::with_private(reason, one_line(&output)))
 }
 
 /// Collects the output until the command has ended.
@@ -111,11 +113,9 @@ fn keep<R>(buffer: &[u8], count: usize, from: &mut Option<R>, output: &mut Vec<u
     output.drain(..over);
 }
 
-/// Turns the output into the end of an error message, on one line and without control characters.
+/// Puts the output on one line, without control characters.
 fn one_line(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
     let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let text: String =
-        lines.join("; ").chars().map(|it| if it.is_control() { ' ' } else { it }).collect();
-    if text.is_empty() { text } else { format!(": {text}") }
+    lines.join("; ").chars().map(|it| if it.is_control() { ' ' } else { it }).collect()
 }

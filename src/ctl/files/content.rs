@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorumd_base::limits;
 
+use super::failure::Failure;
 use super::inputs::Inputs;
 use super::options::{ContentOptions, FileOptions, Format, OnMissing};
 use super::template;
@@ -12,9 +13,9 @@ use super::variables::variable;
 
 /// Returns the content that the file should have, or `None` if the file should not exist. On an
 /// error the file stays as it is.
-pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<Vec<u8>>, String> {
+pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<Vec<u8>>, Failure> {
     if let Some(key) = entry.required.iter().find(|key| inputs.bytes(key).is_none()) {
-        return Err(format!("the required key {key:?} does not exist"));
+        return Err(format!("the required key {key:?} does not exist").into());
     }
     let bytes = match &entry.content {
         ContentOptions::Key(key) => match inputs.bytes(key) {
@@ -27,12 +28,13 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
         },
         ContentOptions::Template { path, .. } => {
             let rendered = template::render(&template::read(path)?, inputs);
-            rendered.map_err(|error| format!("{}: {error}", path.display()))?
+            let reason = format!("cannot render {}", path.display());
+            rendered.map_err(|error| Failure::with_private(reason, error))?
         }
     };
     if bytes.len() > limits::RENDERED_BYTES_MAX {
         let most = limits::RENDERED_BYTES_MAX;
-        return Err(format!("the content would have more than {most} bytes"));
+        return Err(format!("the content would have more than {most} bytes").into());
     }
     Ok(Some(bytes))
 }
@@ -50,10 +52,10 @@ pub(super) fn lacks_keys(entry: &FileOptions, inputs: &Inputs) -> bool {
         || entry.required.iter().any(|key| inputs.bytes(key).is_none())
 }
 
-fn missing(rule: OnMissing, reason: String) -> Result<Option<Vec<u8>>, String> {
+fn missing(rule: OnMissing, reason: String) -> Result<Option<Vec<u8>>, Failure> {
     match rule {
         OnMissing::Empty => Ok(Some(Vec::new())),
-        OnMissing::Keep => Err(reason),
+        OnMissing::Keep => Err(reason.into()),
         OnMissing::Remove => Ok(None),
     }
 }
@@ -96,10 +98,12 @@ fn document(format: &Format, prefix: &str, inputs: &Inputs) -> Result<Option<Str
         }
         Format::Lines => {
             for it in listed {
-                if it.value.contains('\n') {
+                // `echo a | quorumctl put` stores one line with its line break.
+                let line = it.value.strip_suffix('\n').unwrap_or(&it.value);
+                if line.contains('\n') {
                     return Err(format!("the key {:?} holds more than one line", it.key));
                 }
-                text += &it.value;
+                text += line;
                 text.push('\n');
             }
         }

@@ -309,7 +309,7 @@ fn a_prefix_becomes_one_document() {
     let document = |format, records: &[(&str, &[u8])]| {
         let prefix = ContentOptions::Prefix { prefix: "up/".to_owned(), format };
         let made = make(&entry(prefix), &Arc::new(Inputs::given(&[], &["up/"], records)));
-        made.map(|content| String::from_utf8(content.unwrap()).unwrap())
+        made.map(|it| String::from_utf8(it.unwrap()).unwrap()).map_err(|it| it.to_string())
     };
     let env = document(Format::Env(Variables::default()), records).unwrap();
     assert_eq!(env, "A_B=\"1\"\nC_D=\"say \\\"\\$HOME\\\" \\`x\\` \\\\ end\"\nE=\"\"\n");
@@ -317,6 +317,7 @@ fn a_prefix_becomes_one_document() {
         serde_json::from_str(&document(Format::Json, records).unwrap()).unwrap();
     assert_eq!(json["c/d"], "say \"$HOME\" `x` \\ end");
     assert_eq!(document(Format::Lines, records).unwrap(), "1\nsay \"$HOME\" `x` \\ end\n\n");
+    assert_eq!(document(Format::Lines, &[("up/a", b"1\n"), ("up/b", b"2")]).unwrap(), "1\n2\n");
     let error = |format, key: &str, value: &str| {
         document(format, &[(key, value.as_bytes()), ("up/a-b", b"")]).unwrap_err()
     };
@@ -343,7 +344,7 @@ fn a_missing_key_keeps_empties_or_removes_the_file() {
 async fn run(argv: &[&str], time_limit: Duration) -> Result<(), String> {
     let argv: Vec<String> = argv.iter().map(|it| (*it).to_owned()).collect();
     let file = Path::new("/a b;c");
-    command::run(&argv, time_limit, file, file).await
+    command::run(&argv, time_limit, file, file).await.map_err(|it| it.to_string())
 }
 
 #[tokio::test]
@@ -432,7 +433,7 @@ fn a_key_sets_only_listed_variables_and_dangerous_ones_only_by_their_name() {
         let entry = entry(ContentOptions::Prefix { prefix: "up/".to_owned(), format });
         match (make(&entry, &Arc::new(Inputs::given(&[], &["up/"], &[(key, b"x")]))), refusal) {
             (Ok(_), None) => {}
-            (Err(error), Some(refusal)) if error.contains(refusal) => {}
+            (Err(error), Some(refusal)) if error.report().contains(refusal) => {}
             (made, _) => panic!("{listed:?}, {key}: {made:?}"),
         }
     }

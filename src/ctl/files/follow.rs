@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::failure::Failure;
 use super::options::PublishOptions;
 use super::publisher::Publisher;
 use super::state_file::StateFile;
@@ -99,15 +100,15 @@ impl Entry {
         status.set(
             &self.name,
             match turn {
-                Ok(Next::Settle) => Some("the files keep changing".to_owned()),
+                Ok(Next::Settle) => Some("the files keep changing".to_owned().into()),
                 turn => self.failure(turn),
             },
         );
     }
 
     /// Returns why the entry is not up to date after this turn.
-    fn failure(&self, turn: Result<Next, String>) -> Option<String> {
-        turn.err().or_else(|| self.publisher.failure())
+    fn failure(&self, turn: Result<Next, String>) -> Option<Failure> {
+        turn.err().or_else(|| self.publisher.failure()).map(Failure::from)
     }
 }
 

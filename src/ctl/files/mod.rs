@@ -4,14 +4,13 @@
 //! every other program does, so that templates and commands never run in the process that votes.
 //!
 //! - `config.rs` reads the configuration file into `options.rs`.
-//! - `run.rs` starts the tasks, and handles signals. `status.rs` reports their results.
+//! - `run.rs` starts the tasks, and handles signals. `status.rs` reports their results, without
+//!   the part of a `failure.rs` that may quote a value.
 //! - `renderer.rs` reads the keys of all rendered files (`inputs.rs`), and finds those that change
 //!   together (`changes.rs`). `batch.rs` installs and reloads them.
 //! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
-//!   `template.rs`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
+//!   `template/`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
 //!   (`command.rs`). `scripts.rs` finds out whether a command uses the paths that it is given.
-//!   `expression_depth.rs` refuses a template that would take too long to compile, and
-//!   `namespace_cycle.rs` one that would overflow the stack.
 //! - `follow.rs` repeats the turns of a published directory.
 //! - `publisher.rs` does one turn of a directory: it lists the files (`published_directory.rs`),
 //!   decides about each key (`publish_rule.rs`) and writes the keys. `publish_note.rs` knows which
@@ -28,13 +27,12 @@ mod config;
 #[cfg(test)]
 mod config_test;
 mod content;
-mod expression_depth;
+mod failure;
 #[cfg(test)]
 mod files_test;
 mod follow;
 mod inputs;
 mod key_probe;
-mod namespace_cycle;
 mod options;
 mod publish_note;
 mod publish_rule;

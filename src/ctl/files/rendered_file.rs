@@ -15,6 +15,7 @@ use quorumd_client::{Client, ReadOptions, ServiceView};
 use serde::{Deserialize, Serialize};
 
 use super::command;
+use super::failure::Failure;
 use super::inputs::{Inputs, Position};
 use super::options::{ContentOptions, FileOptions};
 use super::scripts::CheckKind;
@@ -79,7 +80,7 @@ impl RenderedFile {
     }
 
     /// Renders the content. Returns `None` if the file already has it.
-    pub(super) async fn plan(&mut self, inputs: &Arc<Inputs>) -> Result<Option<Plan>, String> {
+    pub(super) async fn plan(&mut self, inputs: &Arc<Inputs>) -> Result<Option<Plan>, Failure> {
         let ownership = Ownership::find(&self.entry)?;
         let location = Location::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
         location.undo_trial()?;
@@ -116,7 +117,7 @@ impl RenderedFile {
         Ok(Some(Plan { check, location, found, wanted, ownership, note }))
     }
 
-    async fn render(&mut self, mut inputs: Arc<Inputs>) -> Result<Option<Vec<u8>>, String> {
+    async fn render(&mut self, mut inputs: Arc<Inputs>) -> Result<Option<Vec<u8>>, Failure> {
         self.services = None;
         if let ContentOptions::Template { path, .. } = &self.entry.content
             && template::reads_services(path)
@@ -132,16 +133,17 @@ impl RenderedFile {
                 "the store is at revision {}, but the file was rendered from revision {}: the \
                  store was set back",
                 position.revision, note.position.revision
-            ));
+            )
+            .into());
         }
         content::make(&self.entry, &inputs)
     }
 
     /// Runs the check command, if there is one, for the content at this path.
-    pub(super) async fn check(&self, content: &Path) -> Result<(), String> {
+    pub(super) async fn check(&self, content: &Path) -> Result<(), Failure> {
         let Some(argv) = &self.entry.check else { return Ok(()) };
         let ended = command::run(argv, self.entry.command_timeout, &self.path(), content).await;
-        ended.map_err(|error| format!("the check command failed: {error}"))
+        ended.map_err(|failure| failure.within("the check command failed"))
     }
 
     /// Saves the note of a change that is about to become final.
@@ -162,10 +164,10 @@ impl RenderedFile {
     }
 
     /// Runs the reload command, if there is one.
-    pub(super) async fn reload(&self, timeout: Duration) -> Result<(), String> {
+    pub(super) async fn reload(&self, timeout: Duration) -> Result<(), Failure> {
         let (Some(argv), path) = (&self.entry.reload, self.path()) else { return Ok(()) };
         let ended = command::run(argv, timeout, &path, &path).await;
-        ended.map_err(|error| format!("the reload command failed: {error}"))
+        ended.map_err(|failure| failure.within("the reload command failed"))
     }
 
     /// Takes note of a successful reload.

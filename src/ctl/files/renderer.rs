@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::{self, Update, may_share_program};
 use super::changes::{self, linked_sets};
+use super::failure::Failure;
 use super::follow::{IDLE_MAX, RETRY_PAUSES, watch};
 use super::inputs::{Inputs, Position, targets};
 use super::options::{ContentOptions, FileOptions};
@@ -202,7 +203,7 @@ impl Renderer {
                 let is_due = |slot: &&mut Slot| slot.next_round().is_some_and(|at| at <= now);
                 for slot in self.slots.iter_mut().filter(is_due) {
                     slot.begin(None, now);
-                    slot.end(Some(error.clone()), &self.status);
+                    slot.end(Some(error.clone().into()), &self.status);
                 }
             }
         }
@@ -362,7 +363,7 @@ impl Slot {
         self.earliest = now + self.entry.min_interval;
     }
 
-    fn end(&mut self, failure: Option<String>, status: &Status) {
+    fn end(&mut self, failure: Option<Failure>, status: &Status) {
         self.has_failed = failure.is_some();
         if !self.has_failed {
             self.retry = RETRY_PAUSES;

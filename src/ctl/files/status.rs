@@ -8,17 +8,19 @@ use quorumd_client::CandidateState;
 use quorumd_supervisor::listing::Listing;
 use quorumd_support::systemd::{NotifyState, notify};
 
+use super::failure::Failure;
+
 /// The last result of each entry. Clones share the results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Status {
     /// The failure of each entry, `None` if the entry is up to date.
-    entries: Arc<Mutex<BTreeMap<String, Option<String>>>>,
+    entries: Arc<Mutex<BTreeMap<String, Option<Failure>>>>,
     pub(super) listing: Listing,
 }
 
 impl Status {
     /// Notes the result of a turn. Logs the result if it is new.
-    pub(super) fn set(&self, entry: &str, failure: Option<String>) {
+    pub(super) fn set(&self, entry: &str, failure: Option<Failure>) {
         let before = lock(&self.entries).insert(entry.to_owned(), failure.clone());
         if before.as_ref() == Some(&failure) {
             return;
@@ -56,7 +58,7 @@ impl Status {
         let entries = lock(&self.entries);
         let failed = entries.iter().filter_map(|(name, failure)| Some((name, failure.as_ref()?)));
         let failed: Vec<String> =
-            failed.map(|(name, failure)| format!("{name}: {failure}")).collect();
+            failed.map(|(name, failure)| format!("{name}: {}", failure.report())).collect();
         let current = format!("{} up to date", entries.len() - failed.len());
         match failed.len() {
             0 => current,

@@ -142,7 +142,7 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<String> {
         }
         (None, None) => bail!("no join token: use TOKEN or --token-file"),
     }
-    Ok(decode_text(&text).context("cannot read the join token")?.to_owned())
+    Ok(decode_text(&text).context("cannot read the join token")?.into_owned())
 }
 
 /// Contacts members until one of them issues a certificate or refuses to.

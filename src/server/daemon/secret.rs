@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use quorumd_support::os::make_stdout_private;
 
 use super::files::check;
 use super::files::run_options::CONFIG;
@@ -40,7 +41,8 @@ fn write(options: &SecretOptions) -> Result<(), Failure> {
         Authority::create(&options.cluster)?
     };
     if options.file == Path::new("-") {
-        let written = std::io::stdout().write_all(authority.secret().as_bytes());
+        let written = make_stdout_private()
+            .and_then(|()| std::io::stdout().write_all(authority.secret().as_bytes()));
         return Ok(written.context("cannot print the secret")?);
     }
 

@@ -75,7 +75,7 @@ impl AgentToken {
         let bytes = read_bounded(path)
             .map_err(|source| PkiError::File { path: path.to_owned(), source })?;
         let text = decode_text(&bytes).map_err(|error| invalid(&error.to_string()))?;
-        let parts = JoinToken::parse_after(PREFIX, text).map_err(|fault| match fault {
+        let parts = JoinToken::parse_after(PREFIX, &text).map_err(|fault| match fault {
             TokenFault::Checksum | TokenFault::Form => {
                 invalid("the agent token is incomplete or mistyped; copy it again")
             }

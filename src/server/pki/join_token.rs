@@ -122,7 +122,7 @@ impl JoinToken {
         let bytes = read_bounded(path)
             .map_err(|source| PkiError::File { path: path.to_owned(), source })?;
         let text = decode_text(&bytes).map_err(|error| invalid(error.to_string()))?;
-        Self::parse(text).map_err(|fault| invalid(fault.to_string()))
+        Self::parse(&text).map_err(|fault| invalid(fault.to_string()))
     }
 
     /// Returns the whole text of the token, including the secret. Only for the user who creates the

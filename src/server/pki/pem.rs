@@ -65,9 +65,11 @@ pub(super) fn block<'a>(text: &'a str, label: &str) -> &'a str {
 
 /// Returns the text with empty lines for comments, and with plain spaces for no-break spaces.
 fn without_comments(bytes: &[u8]) -> Result<String, String> {
-    let text = String::from_utf8_lossy(bytes).replace(['\u{a0}', '\u{feff}'], " ");
+    let decoded = decode_text(bytes);
+    let text = decoded.clone().unwrap_or_else(|_| String::from_utf8_lossy(bytes));
+    let text = text.replace(['\u{a0}', '\u{feff}'], " ");
     // Comments may have any encoding in which the blocks are ASCII.
-    if let Err(error) = decode_text(bytes)
+    if let Err(error) = decoded
         && !text.contains(BEGIN)
     {
         return Err(match bytes.first() {
@@ -118,6 +120,9 @@ mod tests {
         ] {
             assert_eq!(strict(odd.as_bytes()).as_ref(), Ok(&both), "{odd:?}");
         }
+        let marked = format!("\u{feff}{both}");
+        let utf_16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(strict(&utf_16).as_ref(), Ok(&both));
         assert_eq!(strict(&[b"M\xfcller\n", both.as_bytes()].concat()), Ok(both));
     }
 
@@ -131,7 +136,7 @@ mod tests {
             (second("AAAA", "AA\\nAA"), r"line 5: '\\' is not"),
             (second("CERT", "TRUSTED CERT"), "line 4: convert this block"),
             (second("CERTIFICATE", "ENCRYPTED PRIVATE KEY"), "line 4: the key has a passphrase"),
-            (good.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16"),
+            (good.encode_utf16().flat_map(u16::to_le_bytes).collect(), "save it as UTF-8"),
             (vec![0x30, 0x82, 1, 0xff], "DER"),
         ] {
             let said = strict(&file).expect_err(words);

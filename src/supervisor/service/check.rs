@@ -6,9 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
+use quorumd_base::lock;
 use quorumd_client::{BootInstant, DurationText};
 use quorumd_support::terminal::escaped;
 use tokio::net::unix::pipe::Receiver;
@@ -17,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::check_log::CheckLog;
 use super::file::CheckOptions;
 use super::health::{FIRST_INTERVAL_MAX, Health, Verdict};
 use crate::process_group::{ProcessGroup, SEARCH_PATH, Survivors};
@@ -25,8 +28,8 @@ use crate::unit::systemctl;
 
 /// How much of the end of a command's output is kept.
 const OUTPUT_BYTES_MAX: usize = 300;
-/// Output that differs each time is reported only this often, because each report is a write.
-const NEW_OUTPUT_EVERY: Duration = Duration::from_secs(10);
+/// A failure that differs each time is reported only this often, because each report is a write.
+const NEW_FAILURE_EVERY: Duration = Duration::from_secs(10);
 /// Programs that signal a server or change the user, which a check has no privileges for.
 const PRIVILEGED: [&str; 6] = ["kill", "killall", "pkill", "runuser", "su", "sudo"];
 
@@ -36,6 +39,7 @@ pub struct Check {
     options: CheckOptions,
     /// `None`: the user of this process, who is not root.
     user: Option<User>,
+    log: Arc<Mutex<CheckLog>>,
 }
 
 impl Check {
@@ -50,7 +54,7 @@ impl Check {
             Err(error) => Err(format!("cannot look up the user {name:?} of the check: {error}")),
         };
         let user = name.map(find).transpose()?.filter(|user| user.uid != own);
-        Ok(Self { options: options.clone(), user })
+        Ok(Self { options: options.clone(), user, log: Arc::default() })
     }
 
     pub(crate) fn grace(&self) -> Duration {
@@ -141,7 +145,7 @@ impl Check {
                 };
 
                 // Each report is a write, so repeated failures are throttled. A recovery is not.
-                if unmet.is_none() || sent_at.is_none_or(|at| at.elapsed() >= NEW_OUTPUT_EVERY) {
+                if unmet.is_none() || sent_at.is_none_or(|at| at.elapsed() >= NEW_FAILURE_EVERY) {
                     sent_at = unmet.as_ref().map(|_| Instant::now());
                     sender.send_if_modified(|known| std::mem::replace(known, unmet) != *known);
                 }
@@ -162,8 +166,24 @@ impl Check {
         (verdict, result)
     }
 
-    /// Runs the command once, and says why it has failed.
+    /// Runs the command once, and says why it has failed. The output may quote a secret, and every
+    /// user of the cluster can read the reason. So the output goes only to this program's log.
     pub(crate) async fn run(&self) -> Result<(), String> {
+        match self.run_with_output().await {
+            Ok(()) => {
+                lock(&self.log).passed();
+                Ok(())
+            }
+            Err((reason, output)) if output.is_empty() => Err(reason),
+            Err((reason, output)) => {
+                lock(&self.log).failed(format!("{reason}: {output}"));
+                Err(format!("{reason} (see the log of `quorumctl service`)"))
+            }
+        }
+    }
+
+    /// An error has the reason, and the end of the output on one line.
+    async fn run_with_output(&self) -> Result<(), (String, String)> {
         let mut output = Vec::new();
         let end = match timeout(self.options.timeout, self.run_to_end(&mut output)).await {
             Ok(Ok(status)) if status.success() => return Ok(()),
@@ -176,7 +196,7 @@ impl Check {
         };
         let output = String::from_utf8_lossy(&output);
         let output = escaped(output.split_whitespace().collect::<Vec<_>>().join(" ").as_bytes());
-        Err(format!("the check {end}{}{output}", if output.is_empty() { "" } else { ": " }))
+        Err((format!("the check {end}"), output))
     }
 
     async fn run_to_end(&self, output: &mut Vec<u8>) -> io::Result<ExitStatus> {
@@ -283,11 +303,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_has_the_end_of_the_output_as_harmless_text() {
+    async fn only_the_log_gets_the_end_of_the_output_as_harmless_text() {
         let script = r"seq 100000; printf 'no\033 answer\n' >&2; exit 3";
-        let reason = run(script, Duration::from_secs(60)).await.unwrap_err();
-        assert!(reason.starts_with("the check exited with status 3: "), "{reason}");
-        assert!(reason.ends_with(" answer") && reason.len() < 400 && !reason.contains('\u{1b}'));
+        let check = check(&["sh", "-c", script], Duration::from_secs(60));
+        let (_, output) = check.run_with_output().await.unwrap_err();
+        assert!(output.ends_with(" answer") && output.len() < 400 && !output.contains('\u{1b}'));
+        let reason = check.run().await.unwrap_err();
+        assert_eq!(reason, "the check exited with status 3 (see the log of `quorumctl service`)");
     }
 
     #[tokio::test]

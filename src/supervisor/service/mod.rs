@@ -5,6 +5,7 @@
 
 mod agreement;
 pub mod check;
+mod check_log;
 pub mod claimed;
 pub mod file;
 pub(super) mod guard;

@@ -3,7 +3,11 @@
 mod backoff;
 mod directory;
 #[cfg(feature = "daemon")]
+mod encoding;
+#[cfg(feature = "daemon")]
 mod file_lock;
+#[cfg(feature = "daemon")]
+mod private_output;
 mod process;
 mod random;
 mod readable;
@@ -15,13 +19,17 @@ mod time;
 pub use backoff::Backoff;
 pub use directory::{create_directories, sync_name};
 #[cfg(feature = "daemon")]
+pub use encoding::{NotText, decode_text};
+#[cfg(feature = "daemon")]
 pub use file_lock::FileLock;
+#[cfg(feature = "daemon")]
+pub use private_output::make_stdout_private;
 pub use process::{ProcessStat, kernel_boot_id};
 pub use random::{random_bytes, random_u64};
 pub use readable::watch_readable;
 pub use replace_file::{ReplacedFile, replace_file};
 pub use script::script_fault;
-pub use text::{NotText, decode_text, is_invisible, without_byte_order_mark};
+pub use text::{is_invisible, without_byte_order_mark};
 pub use time::{millis_since_1970, since_1970};
 #[cfg(feature = "daemon")]
 pub use time::{rfc3339, time_text};

@@ -1,34 +1,4 @@
-//! Text as editors save it: encodings, byte order marks, and characters that nobody sees.
-
-/// The position at which a file is not valid UTF-8, and the reason.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {why}")]
-pub struct NotText {
-    /// The first line is 1.
-    pub line: usize,
-    /// The column in characters; the first is 1.
-    pub column: usize,
-    /// The cause, and what helps.
-    pub why: &'static str,
-}
-
-/// Returns the text of a file in UTF-8, without a byte order mark.
-pub fn decode_text(bytes: &[u8]) -> Result<&str, NotText> {
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, _, 0, ..] | [0, 1..=255, 0, ..] =
-        bytes
-    {
-        return Err(NotText { line: 1, column: 1, why: "the text is UTF-16: save it as UTF-8" });
-    }
-    let bytes = without_byte_order_mark(bytes);
-    std::str::from_utf8(bytes).map_err(|error| {
-        let before = String::from_utf8_lossy(&bytes[..error.valid_up_to()]);
-        NotText {
-            line: before.matches('\n').count() + 1,
-            column: before.chars().rev().take_while(|letter| *letter != '\n').count() + 1,
-            why: "not valid UTF-8 text",
-        }
-    })
-}
+//! Text as editors save it: byte order marks, and characters that nobody sees.
 
 /// Removes the mark with which programs on Windows begin a file in UTF-8.
 pub fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {

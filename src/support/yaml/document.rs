@@ -53,7 +53,7 @@ pub fn parse<T>(
     if bytes.len() > FILE_BYTES_MAX {
         return Err(invalid(vec![((1, 1), format!("longer than {FILE_BYTES_MAX} bytes"))]));
     }
-    let text = decode_text(bytes)
+    let text: &str = &decode_text(bytes)
         .map_err(|error| invalid(vec![((error.line, error.column), error.why.to_owned())]))?;
     let prepared = prepare(text)
         .map_err(|(position, why)| invalid(vec![(position, format!("not valid YAML: {why}"))]))?;

@@ -27,6 +27,13 @@ fn assert_same(text: &str, expanded: &str) {
 }
 
 #[test]
+fn the_non_specific_tag_means_text() {
+    assert_same("a: ! 'b:'\n! c: ! [! d, ! '1']\ne: ! {f: 1}", "a: 'b:'\nc: [d, '1']\ne: {f: 1}");
+    assert_eq!(data("[! 12, ! null]"), data("['12', 'null']"));
+    assert!(data("! [!vault a]").unwrap_err().contains("!vault"));
+}
+
+#[test]
 fn an_alias_has_the_value_of_the_latest_anchor_of_its_name() {
     assert_same("[&a 1, &b 2, *a, &a 3, &b 4, *a, *b]", "[1, 2, 1, 3, 4, 3, 4]");
     assert_same("[&a 1, &b [*a], &a {k: 2}, &c 3, *b, *a]", "[1, [1], {k: 2}, 3, [1], {k: 2}]");

@@ -12,7 +12,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::de::{DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess as _, Visitor,
+};
 
 /// Maximum number of nodes in one file. Aliases can turn a short text into a large tree ("billion
 /// laughs").
@@ -167,6 +169,15 @@ impl NodeVisitor<'_> {
     }
 }
 
+/// Reads the node behind its tag.
+impl<'de> DeserializeSeed<'de> for NodeVisitor<'_> {
+    type Value = Value;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
 impl<'de> Visitor<'de> for NodeVisitor<'_> {
     type Value = Value;
 
@@ -215,8 +226,17 @@ impl<'de> Visitor<'de> for NodeVisitor<'_> {
         self.checked(Value::Null)
     }
 
-    fn visit_enum<A: EnumAccess<'de>>(self, _: A) -> Result<Value, A::Error> {
-        Err(A::Error::custom("tags (`!name`) are not used in this file"))
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Value, A::Error> {
+        // A lone `!` says that a scalar is text, and nothing about a list or a map.
+        match tagged.variant::<String>()? {
+            (tag, node) if tag == "!" => match node.newtype_variant_seed(self)? {
+                Value::Bool(_) | Value::Float(_) | Value::Integer(_) | Value::Null => {
+                    Err(A::Error::custom("put the text after `!` in quotes"))
+                }
+                value => Ok(value),
+            },
+            _ => Err(A::Error::custom("tags (`!name`) are not used in this file")),
+        }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {

@@ -169,6 +169,11 @@ impl<'de> Visitor<'de> for ShapeSeed<'_> {
             (tag, value) if tag == "_binary" => {
                 value.newtype_variant_seed(self).map(|_| Shape::Binary)
             }
+            // A lone `!` says that a scalar is text, and nothing about a list or a map.
+            (tag, value) if tag == "!" => Ok(match value.newtype_variant_seed(self)? {
+                shape @ (Shape::List(_) | Shape::Map(_)) => shape,
+                _ => Shape::Text,
+            }),
             (tag, _) => Err(Error::custom(format!(
                 "the tag !{tag} is not supported: quote a value that begins with \"!\""
             ))),

@@ -86,15 +86,16 @@ impl Site {
     }
 
     /// Writes the file of the service `db`. `CHECK` is a check that prints and fails while the file
-    /// `HOST.sick` exists.
+    /// `HOST.sick` exists, with status 11 on n1, 12 on n2 and 13 on n3.
     pub(super) fn configure(&self, host: usize, text: &str) -> String {
         let name = &self.cluster.nodes[host].name;
         let sick = self.path(&format!("{name}.sick"));
         let grace = if text.contains("units") { ", grace: 0s" } else { "" };
         let check = format!(
-            "check: {{command: [sh, -c, '! cat {} 2>/dev/null'], \
+            "check: {{command: [sh, -c, '! cat {} 2>/dev/null || exit {}'], \
              interval: 100ms, timeout: 1m{grace}}}",
-            sick.display()
+            sick.display(),
+            11 + host
         );
         fs::write(self.path(&format!("{name}.yaml")), text.replace("CHECK", &check)).unwrap();
         format!("service db --config {name}.yaml")
@@ -152,15 +153,16 @@ fn a_failed_check_moves_all_units_and_an_outage_is_a_problem() {
     let entry = site.until("db", "running [n2] [n1]");
     assert_eq!(site.log(), "n1 +a, n1 +b, n1 -b, n1 -a, n2 +a, n2 +b, ");
     assert_eq!(entry["history"][0]["end"], "failed");
-    assert_eq!(entry["history"][0]["cause"], "the check exited with status 1: n1 is sick");
+    let cause = "the check exited with status 11 (see the log of `quorumctl service`)";
+    assert_eq!(entry["history"][0]["cause"], cause);
 
     site.sicken("n2");
     let found = wait_until("doctor reports the outage", || {
         let doctor = site.run(2, "doctor");
         let text = String::from_utf8(doctor.stdout).unwrap();
         (doctor.status.code() == Some(4)
-            && text.contains("n1 is sick")
-            && text.contains("n2 is sick"))
+            && text.contains("status 11")
+            && text.contains("status 12"))
         .then_some(text)
     });
     assert!(found.contains("quorumctl services service/db"), "{found}");
@@ -187,8 +189,8 @@ fn without_units_the_check_decides_which_hosts_are_candidates() {
     let mut first = site.serve(0, "CHECK\npriority: 9\npreempt: true");
     let mut second = site.serve(1, "CHECK");
     site.until("db", "running [n2] [] no_standby");
-    wait_until("the output is shown", || {
-        site.expect(0, "services db").contains("n1 is sick").then_some(())
+    wait_until("the failure is shown", || {
+        site.expect(0, "services db").contains("status 11").then_some(())
     });
     fs::remove_file(site.path("n1.sick")).unwrap();
     site.until("db", "running [n1] [n2]");
@@ -218,7 +220,7 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
 
     site.sicken("n2");
     let said = site.expect(4, "move db --to n2");
-    assert!(said.contains("n2 is sick") && said.contains("has interrupted it on n3"), "{said}");
+    assert!(said.contains("status 12") && said.contains("has interrupted it on n3"), "{said}");
     site.until("db", "running [n1] [n2,n3]");
     assert!(site.log().starts_with("n1 +a, n1 -a, n3 +a, n3 -a, n2 +a, n2 -a, "), "{}", site.log());
     site.expect(4, "move db --to n4");
@@ -294,7 +296,7 @@ fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
     site.sicken("n2");
     let _second = site.serve(1, "units: [a]\nCHECK");
     site.until("db", "running [n1] [n2]");
-    waits_for("n2 is sick");
+    waits_for("status 12");
     site.until("db", "running [n1] [n2]");
 
     fs::remove_file(site.path("n2.sick")).unwrap();

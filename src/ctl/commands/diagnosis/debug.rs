@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
-use quorumd_support::os::{replace_file, rfc3339, since_1970};
+use quorumd_support::os::{make_stdout_private, replace_file, rfc3339, since_1970};
 use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::escaped;
 use serde_json::{Map, Value, json};
@@ -70,7 +70,7 @@ const SECTIONS: &[&str] = &[
 Examples:
   quorumctl debug
   quorumctl debug /tmp/web1.tar
-  kubectl exec quorumd-0 -- quorumctl debug - > quorumd-0.tar")]
+  umask 077; kubectl exec quorumd-0 -- quorumctl debug - > quorumd-0.tar")]
 pub struct DebugArchive {
     /// Archive to write; "-" for standard output
     #[arg(default_value = "quorumd-debug.tar", value_name = "FILE")]
@@ -86,6 +86,10 @@ impl DebugArchive {
             let why = "a terminal would damage the archive: redirect standard output to a file, \
                        and run `kubectl exec` or `docker exec` without -t";
             return Err(Failure::new(USAGE, why));
+        }
+
+        if to_stdout {
+            make_stdout_private()?;
         }
 
         let facts = collect(&session.client, &self.config).await?;

@@ -16,7 +16,8 @@ use serde_json::{Number, Value, json};
 
 use super::keys::{Prefix, Values, shown};
 use super::source::{SOURCE_BYTES_MAX, Source};
-use super::{dump, json, selection};
+use super::{dump, selection};
+use crate::json_tree::{self, RepeatedNames};
 use crate::yaml::quoted;
 
 /// The only name in a map that stands for a value that is not UTF-8.
@@ -48,10 +49,11 @@ pub(super) fn read(
     document: Option<NonZeroUsize>,
     prefix: &Prefix,
 ) -> Result<Source, String> {
-    let text = decode_text(bytes).map_err(|error| error.to_string())?;
+    let text: &str = &decode_text(bytes).map_err(|error| error.to_string())?;
     let guess = if text.trim_start().starts_with(['{', '[']) { Syntax::Json } else { Syntax::Yaml };
     let trees = match syntax.unwrap_or(guess) {
-        Syntax::Json => json::trees(text).map_err(|error| format!("invalid JSON: {error}")),
+        Syntax::Json => json_tree::trees(text, RepeatedNames::Refused)
+            .map_err(|error| format!("invalid JSON: {error}")),
         Syntax::Yaml => {
             yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| invalid_yaml(text, &error))
         }

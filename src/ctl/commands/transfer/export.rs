@@ -1,15 +1,13 @@
 //! `quorumctl export`: writes the keys of a prefix to a document or a directory.
 
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorumd_supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use quorumd_support::os::replace_file;
+use quorumd_support::os::{make_stdout_private, replace_file};
 use quorumd_support::terminal::print_note;
-use rustix::fs::{FileType, fstat};
 use serde_json::json;
 
 use super::document::{self, Syntax};
@@ -45,6 +43,9 @@ impl Export {
         let path = &self.destination;
         let prefix = Prefix::new(self.prefix.as_bytes()).map_err(|it| Failure::new(USAGE, it))?;
         let destination = destination(path, session.output)?;
+        if matches!(destination, Destination::Stdout(_)) {
+            make_stdout_private()?;
+        }
         let values = read(session, &prefix).await.map_err(Failure::into_read_failure)?;
 
         let refused = |error| Failure::new(FAILED, format!("nothing was exported: {error}"));
@@ -61,7 +62,6 @@ impl Export {
             }
             Destination::Stdout(syntax) => {
                 print_raw(document::write(&values, syntax).map_err(refused)?.as_bytes())?;
-                warn_of_public_output();
                 return Ok(SUCCESS);
             }
         }
@@ -105,15 +105,4 @@ async fn read(session: &Session, prefix: &Prefix) -> Result<Values, Failure> {
         return Err(Failure::new(NOT_FOUND, message));
     }
     Ok(values)
-}
-
-/// After `> FILE`, the shell has chosen the mode.
-fn warn_of_public_output() {
-    let mode = fstat(io::stdout()).map_or(0, |status| status.st_mode);
-    if FileType::from_raw_mode(mode) == FileType::RegularFile && mode & 0o004 != 0 {
-        print_note(
-            "warning: the output file is world-readable; `quorumctl export PREFIX FILE` creates \
-             it with mode 0600",
-        );
-    }
 }

@@ -53,7 +53,7 @@ pub(super) fn read(
         }
         collect(properties::documents(&text)?, number, prefix)
     } else if name.ends_with(".env") || name.contains(".env.") {
-        let text = with_lf(decode_text(bytes).map_err(|error| error.to_string())?);
+        let text = with_lf(&decode_text(bytes).map_err(|error| error.to_string())?);
         match dotenv::settings(&text) {
             Ok(settings) => collect(vec![settings], number, prefix),
             Err(error) => misnamed(error),
@@ -75,7 +75,8 @@ fn with_lf(text: &str) -> String {
 
 /// Returns true if the first line after comments and table headers has the form `name = value`.
 fn begins_with_assignment(bytes: &[u8]) -> bool {
-    let mut lines = decode_text(bytes).unwrap_or_default().lines().map(str::trim);
+    let text = decode_text(bytes).unwrap_or_default();
+    let mut lines = text.lines().map(str::trim);
     let first = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '[']));
     first.and_then(|line| line.split_once('=')).is_some_and(|(name, _)| !name.contains([':', '<']))
 }

@@ -2,7 +2,7 @@
 //!
 //! `export.rs` and `import.rs` are the commands, `directory.rs` reads and writes a tree of files,
 //! and `apply.rs` sends the transactions. The other files do no I/O. An import goes from text
-//! through `document.rs` (with `json.rs`, `selection.rs` and `dump.rs`) to a `source.rs`, from
+//! through `document.rs` (with `selection.rs` and `dump.rs`) to a `source.rs`, from
 //! there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
 //! `format.rs` chooses `dotenv.rs` or `properties.rs` as the parser if the file has such a name.
 //! `undo.rs` reads its plan from the history instead of a file.
@@ -15,7 +15,6 @@ mod dump;
 pub(crate) mod export;
 mod format;
 pub(crate) mod import;
-mod json;
 mod keys;
 mod paths;
 mod plan;

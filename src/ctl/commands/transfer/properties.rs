@@ -9,12 +9,12 @@ use super::format::Setting;
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 const SEPARATORS: [char; 2] = ['=', ':'];
 
-/// Decodes UTF-8, or otherwise Latin-1, as Java does for resource bundles.
+/// Decodes Unicode, or otherwise Latin-1, as Java does for resource bundles.
 pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     // UTF-16 has NUL bytes, and a byte order mark declares UTF-8.
     let can_be_latin_1 = !bytes.contains(&0) && without_byte_order_mark(bytes) == bytes;
     match decode_text(bytes) {
-        Ok(text) => Ok(text.into()),
+        Ok(text) => Ok(text),
         Err(_) if can_be_latin_1 => Ok(bytes.iter().copied().map(char::from).collect()),
         Err(error) => Err(error.to_string()),
     }

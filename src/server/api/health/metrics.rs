@@ -1,7 +1,6 @@
 //! Handles `GET /metrics`. `telemetry/` renders the metrics of the node.
 
 use http::HeaderValue;
-use http::header::ACCEPT;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorumd_client::messages::health::problems;
 
@@ -12,6 +11,7 @@ use crate::api::context::Context;
 use crate::api::{health, services};
 use crate::enroll::has_left;
 use crate::node::NodeStatus;
+use crate::sidecar::http::params::prefers;
 use crate::sidecar::http::problem::ApiResult;
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::text;
@@ -63,8 +63,8 @@ pub(crate) async fn metrics(context: &Context, request: ApiRequest) -> ApiResult
         }
     });
 
-    let accept = request.parts.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-    let (body, media_type) = if accept.is_some_and(text_format::prefers_openmetrics) {
+    let headers = &request.parts.headers;
+    let (body, media_type) = if prefers(headers, "application/openmetrics-text", "text/plain") {
         (body, METRICS_CONTENT_TYPE)
     } else {
         (text_format::from_openmetrics(&body), text_format::CONTENT_TYPE)

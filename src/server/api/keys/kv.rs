@@ -17,7 +17,7 @@ use crate::api::context::views::record_view;
 use crate::api::rights::permit::{AccessPermit, Requester, read_key, write_key, write_prefix};
 use crate::api::rights::reservation;
 use crate::sidecar::http::body;
-use crate::sidecar::http::params::{self, Freshness, IfNoneMatch, accepts};
+use crate::sidecar::http::params::{self, Freshness, IfNoneMatch, prefers};
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, etag, json, number, stamp};
@@ -63,7 +63,7 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
         context.wait_until_fresh(freshness, timeout).await?;
     }
 
-    let as_json = accepts(&request.parts.headers, "application/json");
+    let as_json = prefers(&request.parts.headers, "application/json", "application/octet-stream");
     let (record, store_version) = read(context, &key, at)?;
     let Some(record) = record else { return Err(ApiError::key_not_found(store_version)) };
     if none_match.holds(record.mod_revision) {

@@ -26,7 +26,7 @@ use crate::node::{
     NodeStatus, Topic, WantedMembers,
 };
 use crate::sidecar::http::body;
-use crate::sidecar::http::params::accepts;
+use crate::sidecar::http::params::prefers;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
@@ -60,7 +60,7 @@ pub(super) async fn put(context: &Arc<Context>, request: ApiRequest) -> ApiResul
     let timeout = request.params(&[])?.timeout()?;
     let deadline = Instant::now() + timeout.as_duration();
     let framing = Framing::of(&request.parts.headers);
-    let wants_json = accepts(&request.parts.headers, "application/json");
+    let wants_json = prefers(&request.parts.headers, "application/json", "application/x-ndjson");
     let payload: MembersRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
 

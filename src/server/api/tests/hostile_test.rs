@@ -22,7 +22,7 @@ use super::samples_test::{
 use super::socket_test::Server;
 use crate::api::Options;
 use crate::sidecar::http::params::{
-    IfNoneMatch, Params, accepts, condition, idempotency, lease_id, path_bytes,
+    IfNoneMatch, Params, condition, idempotency, lease_id, path_bytes, prefers,
 };
 
 const QUERIES: [&str; 5] = [
@@ -76,7 +76,7 @@ fn damaged_headers_do_not_panic() {
         (IF_MATCH, "\"42\"", |it| condition(it).is_ok()),
         (IF_NONE_MATCH, "*", |it| condition(it).is_ok()),
         (IF_NONE_MATCH, "W/\"1\", \"2\" ,\"3\"", |it| IfNoneMatch::parse(it).is_ok()),
-        (ACCEPT, "text/event-stream;q=0.1, */*", |it| accepts(it, "text/event-stream")),
+        (ACCEPT, "text/html, */*;q=0.1", |it| prefers(it, "text/html", "text/plain")),
         (HeaderName::from_static("idempotency-key"), "k-1", |it| idempotency(it, 0).is_ok()),
     ];
     run_cases("api headers", 3_000, |rng| {

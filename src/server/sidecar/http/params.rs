@@ -286,12 +286,26 @@ pub fn idempotency(headers: &HeaderMap, uid: u32) -> Result<Option<IdempotencyKe
     Ok(Some(IdempotencyKey::new(uid, text)))
 }
 
-/// Returns true if the `Accept` header names this media type.
-pub fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
-    headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).any(|value| {
-        value.split(',').any(|range| {
-            let name = range.split(';').next().unwrap_or_default().trim();
-            name.eq_ignore_ascii_case(media_type)
-        })
-    })
+/// Returns true if the `Accept` header names the media type `other`, and does not rank it below the
+/// `usual` one of the response (RFC 9110, section 12.5.1).
+pub fn prefers(headers: &HeaderMap, other: &str, usual: &str) -> bool {
+    let Some(of_other) = quality(headers, other).filter(|quality| *quality > 0.0) else {
+        return false;
+    };
+    // The most specific range counts.
+    let family = format!("{}/*", usual.split('/').next().unwrap_or_default());
+    let of_usual = [usual, &family, "*/*"].into_iter().find_map(|range| quality(headers, range));
+    of_usual.is_none_or(|of_usual| of_other >= of_usual)
+}
+
+/// Returns the highest weight that the `Accept` header gives to exactly this range.
+fn quality(headers: &HeaderMap, range: &str) -> Option<f32> {
+    let values = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let weights = values.flat_map(|value| value.split(',')).filter_map(|item| {
+        let mut parts = item.split(';').map(str::trim);
+        parts.next().filter(|name| name.eq_ignore_ascii_case(range))?;
+        let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('='));
+        weight.unwrap_or("1").parse().ok()
+    });
+    weights.reduce(f32::max)
 }

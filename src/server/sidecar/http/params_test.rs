@@ -5,7 +5,7 @@ use quorumd_base::{LeaseId, Revision, Span};
 use quorumd_client::messages::Code;
 use quorumd_engine::state::{Condition, IdempotencyKey};
 
-use super::params::{Freshness, IfNoneMatch, Params, accepts, condition, idempotency, path_bytes};
+use super::params::{Freshness, IfNoneMatch, Params, condition, idempotency, path_bytes, prefers};
 use crate::node::Consistency;
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
@@ -137,10 +137,17 @@ fn idempotency_keys_are_short_and_visible() {
 
 #[test]
 fn media_types_are_asked_for_by_name() {
-    let asked = |text| accepts(&headers(&[("accept", text)]), "application/json");
+    let asked = |text| prefers(&headers(&[("accept", text)]), "application/json", "text/plain");
     assert!(asked("application/json"));
     assert!(asked("text/html, Application/JSON;q=0.5"));
     assert!(!asked("*/*"));
     assert!(!asked("application/json-seq"));
-    assert!(!accepts(&HeaderMap::new(), "application/json"));
+    assert!(!prefers(&HeaderMap::new(), "application/json", "text/plain"));
+
+    assert!(asked("application/json, text/plain, */*"));
+    assert!(asked("application/json;q=0.5, text/*;q=0.1, */*"));
+    for refusal in ["q=0", " Q=0.000", "charset=utf-8; q=0", "q=0.5, text/plain", "q=0.5, */*"] {
+        let accept = format!("application/json;{refusal}");
+        assert!(!prefers(&headers(&[("accept", &accept)]), "application/json", "text/plain"));
+    }
 }

@@ -19,7 +19,7 @@ use quorumd_base::lock;
 use quorumd_client::messages::write_json_line;
 use serde::Serialize;
 
-use super::params::accepts;
+use super::params::prefers;
 
 /// The body of a response.
 pub enum Body {
@@ -156,12 +156,14 @@ pub enum Framing {
 impl Framing {
     /// Returns the format that the caller requested; NDJSON by default.
     pub fn of(headers: &HeaderMap) -> Self {
-        if accepts(headers, "text/event-stream") { Self::Sse } else { Self::Ndjson }
+        let is_sse = prefers(headers, "text/event-stream", "application/x-ndjson");
+        if is_sse { Self::Sse } else { Self::Ndjson }
     }
 
     /// Returns true if the caller requested a stream by its media type.
     pub fn is_stream_requested(headers: &HeaderMap) -> bool {
-        accepts(headers, "application/x-ndjson") || accepts(headers, "text/event-stream")
+        let streams = ["application/x-ndjson", "text/event-stream"];
+        streams.iter().any(|stream| prefers(headers, stream, "application/json"))
     }
 
     /// Encodes a message. `id` is the revision after which another stream can resume.

@@ -197,7 +197,7 @@ fn a_drain_is_withdrawn_if_the_service_fails_on_every_standby() {
     site.until("db", "running [n1] [n2,n3]");
 
     let said = site.expect(4, "drain n1");
-    for text in ["on n2 differs", "is withdrawn", "n2 is sick", "n3 is sick", "runs on n1 again"] {
+    for text in ["on n2 differs", "is withdrawn", "status 12", "status 13", "runs on n1 again"] {
         assert!(said.contains(text), "{said}");
     }
     assert!(site.path("n1.a.service").exists());
@@ -271,4 +271,22 @@ fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
     let said = site.expect(4, "drain n1");
     assert!(said.contains("the key primary") && said.contains("runs on n1 again"), "{said}");
     assert!(said.contains("waiting: service/db cannot move"), "{said}");
+}
+
+#[test]
+fn the_output_of_a_check_is_only_in_the_log_of_its_supervisor() {
+    let site = Site::start();
+    site.sicken("n1");
+    let log = site.path("supervisor.log");
+    let mut command = site.command(0, &program("quorumctl"));
+    command.args(site.configure(0, "CHECK").split(' '));
+    let _supervisor = Process::spawn(command.stderr(fs::File::create(&log).unwrap()));
+
+    let listed = wait_until("the failure is listed", || {
+        Some(site.entry("db").to_string()).filter(|it| it.contains("status 11"))
+    });
+    assert!(!listed.contains("sick"), "{listed}");
+    wait_until("the output is logged", || {
+        fs::read_to_string(&log).unwrap().contains("status 11: n1 is sick").then_some(())
+    });
 }

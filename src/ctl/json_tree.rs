@@ -6,14 +6,21 @@ use std::fmt;
 use quorumd_support::yaml::Tree;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
+/// What happens if a map has a name twice.
+#[derive(Clone, Copy)]
+pub(super) enum RepeatedNames {
+    LastWins,
+    Refused,
+}
+
 /// Returns the documents of `text`. There are several in the output of `quorumctl list`.
-pub(super) fn trees(text: &str) -> Result<Vec<Tree>, String> {
+pub(super) fn trees(text: &str, repeated: RepeatedNames) -> Result<Vec<Tree>, String> {
     let mut numbers = numbers(text);
     // With `from_str`, each error of `end` would count the lines from the start of the text.
     let mut parser = serde_json::Deserializer::from_reader(text.as_bytes());
     let mut trees = Vec::new();
     while parser.end().is_err() {
-        let tree = TreeSeed(&mut numbers).deserialize(&mut parser);
+        let tree = TreeSeed(&mut numbers, repeated).deserialize(&mut parser);
         trees.push(tree.map_err(|error| describe(text, &error))?);
     }
     Ok(trees)
@@ -54,7 +61,7 @@ fn numbers(text: &str) -> VecDeque<&str> {
 }
 
 /// Reads one value. Has the numbers that the parser has not reached yet.
-struct TreeSeed<'a, 'text>(&'a mut VecDeque<&'text str>);
+struct TreeSeed<'a, 'text>(&'a mut VecDeque<&'text str>, RepeatedNames);
 
 impl TreeSeed<'_, '_> {
     fn number<E: Error>(self) -> Result<Tree, E> {
@@ -104,7 +111,7 @@ impl<'de> Visitor<'de> for TreeSeed<'_, '_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Tree, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(TreeSeed(&mut *self.0))? {
+        while let Some(item) = items.next_element_seed(TreeSeed(&mut *self.0, self.1))? {
             list.push(item);
         }
         Ok(Tree::List(list))
@@ -112,8 +119,11 @@ impl<'de> Visitor<'de> for TreeSeed<'_, '_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Tree, A::Error> {
         let mut map = BTreeMap::new();
-        while let Some(name) = Tree::next_name(&mut entries, &map)? {
-            map.insert(name, entries.next_value_seed(TreeSeed(&mut *self.0))?);
+        while let Some(name) = match self.1 {
+            RepeatedNames::LastWins => entries.next_key()?,
+            RepeatedNames::Refused => Tree::next_name(&mut entries, &map)?,
+        } {
+            map.insert(name, entries.next_value_seed(TreeSeed(&mut *self.0, self.1))?);
         }
         Ok(Tree::Map(map))
     }

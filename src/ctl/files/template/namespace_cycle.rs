@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use minijinja::tests::is_sameas;
 use minijinja::{Environment, Error, ErrorKind, Value};
 
-use super::expression_depth::{self, token_length};
+use super::source::{Kind, Piece, pieces, tokens};
 
 const CHECK: &str = "__check_namespace";
 /// Number of values that the checks of one rendering visit together. That is enough to append
@@ -25,21 +25,16 @@ const OWN_VISITS_MAX: u64 = 100;
 const DEPTH_MAX: usize = 20_000;
 
 /// Returns the template with its checks. Line numbers and whitespace control stay the same.
-pub(super) fn with_checks(text: &str) -> Result<String, String> {
-    let tags = expression_depth::check(text)?;
-    let passed: BTreeSet<_> = tags.iter().flat_map(|it| passed_names(&text[it.clone()])).collect();
+pub(super) fn with_checks(text: &str) -> String {
+    let pieces = pieces(text);
+    let passed: BTreeSet<_> = pieces.iter().flat_map(passed_names).collect();
 
     let mut checked = String::new();
-    let mut copied = 0;
     let mut open_blocks = Vec::new();
-    for tag in tags {
-        let Some(code) = statement(&text[tag.clone()]) else { continue };
-        let unclosed = &text[tag.start..tag.end - "%}".len()];
-        let end = tag.start + unclosed.trim_end_matches(['-', '+']).len();
-        checked += &text[copied..end];
-        copied = end;
-
-        let targets = assigned_targets(code, &mut open_blocks).unwrap_or_default();
+    for piece in &pieces {
+        checked.extend([piece.open, piece.inner]);
+        let targets = statement(piece).and_then(|code| assigned_targets(code, &mut open_blocks));
+        let targets = targets.unwrap_or_default();
         for (namespace, name) in targets.split([',', '(', ')']).filter_map(|it| it.rsplit_once('.'))
         {
             if namespace.contains('.') || passed.contains(namespace.trim()) {
@@ -47,13 +42,14 @@ pub(super) fn with_checks(text: &str) -> Result<String, String> {
                 checked += &format!(" %}}{{% if {CHECK}({namespace}, {name:?}) %}}{{% endif ");
             }
         }
+        checked += piece.close;
     }
-    Ok(checked + &text[copied..])
+    checked
 }
 
 /// Returns the code between `{%` and `%}`.
-fn statement(tag: &str) -> Option<&str> {
-    Some(tag.strip_prefix("{%")?.strip_suffix("%}")?.trim_matches(['-', '+']).trim())
+fn statement<'a>(piece: &Piece<'a>) -> Option<&'a str> {
+    (piece.kind == Kind::Statement).then(|| piece.inner.trim())
 }
 
 /// Returns the targets that have a new value after this statement.
@@ -72,24 +68,23 @@ fn assigned_targets<'a>(code: &'a str, open_blocks: &mut Vec<&'a str>) -> Option
 
 /// Returns the variables that a tag may use as a whole, or bind to anything but a new namespace.
 /// The result has other words too, which only cause needless checks.
-fn passed_names(tag: &str) -> impl Iterator<Item = &str> {
+fn passed_names<'a>(tag: &Piece<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
     let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
-    let code = if tag.starts_with("{#") { "" } else { namespace_arguments(tag).unwrap_or(tag) };
+    let code = namespace_arguments(tag).unwrap_or(tag.code());
     let words = code.split_inclusive(is_separator).filter(|word| !word.ends_with('.'));
     words.map(move |word| word.trim_end_matches(is_separator))
 }
 
 /// Returns the arguments if the tag is exactly `{% set name = namespace(...) %}`.
-fn namespace_arguments(tag: &str) -> Option<&str> {
+fn namespace_arguments<'a>(tag: &Piece<'a>) -> Option<&'a str> {
     let (_, value) = statement(tag)?.strip_prefix("set")?.split_once('=')?;
     let arguments = value.trim_start().strip_prefix("namespace(")?;
-    let mut rest = arguments;
     let mut depth = 1;
-    while depth > 0 && !rest.is_empty() {
-        depth += i32::from(rest.starts_with('(')) - i32::from(rest.starts_with(')'));
-        rest = &rest[token_length(rest)..];
-    }
-    rest.is_empty().then_some(arguments)
+    let (end, _) = tokens(arguments).find(|(_, token)| {
+        depth += i32::from(*token == "(") - i32::from(*token == ")");
+        depth == 0
+    })?;
+    (end + 1 == arguments.len()).then_some(arguments)
 }
 
 /// Defines the function that the checks of one rendering call.

@@ -2,6 +2,23 @@
 //!
 //! A template can read the keys of its entry and the list of services, and nothing else: no file,
 //! no program, no other template. The values of keys are data and are never run as templates.
+//!
+//! minijinja does the work. `conversions.rs` and `comparisons.rs` adapt its filters and tests to
+//! values that are all text. Where it has neither an option nor a hook, the source (`source.rs`) is
+//! checked or rewritten first: `expression_depth.rs`, `line_breaks.rs`, `namespace_cycle.rs` and
+//! `operators.rs`.
+
+mod comparisons;
+mod conversions;
+mod expression_depth;
+#[cfg(test)]
+mod jinja2_test;
+mod line_breaks;
+mod namespace_cycle;
+mod operators;
+mod source;
+#[cfg(test)]
+mod template_test;
 
 use std::io::{self, Read as _, Write};
 use std::path::Path;
@@ -11,11 +28,11 @@ use std::{fs, panic, thread};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Value;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, Template, UndefinedBehavior, context};
+use minijinja_contrib::pycompat;
 use quorumd_base::limits;
 use quorumd_support::os::decode_text;
 
 use super::inputs::{Inputs, Listed};
-use super::{expression_depth, namespace_cycle};
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";
@@ -40,24 +57,33 @@ fn read_file(path: &Path) -> io::Result<String> {
         let most = limits::TEMPLATE_BYTES_MAX;
         return Err(io::Error::other(format!("longer than {most} bytes")));
     }
-    decode_text(&bytes).map(str::to_owned).map_err(io::Error::other)
+    decode_text(&bytes).map(String::from).map_err(io::Error::other)
 }
 
 /// Checks the syntax of a template. The error names the line.
 pub(super) fn check(text: &str) -> Result<(), String> {
+    expression_depth::check(text)?;
     with_template(&environment(), text, |_| Ok(()))
 }
 
 /// Returns true if the template at `path` calls `services()`.
 pub(super) fn reads_services(path: &Path) -> bool {
     let text = read(path).unwrap_or_default();
-    let names = with_template(&environment(), &text, |it| Ok(it.undeclared_variables(false)));
-    names.is_ok_and(|names| names.contains("services"))
+    // minijinja's `undeclared_variables` overlooks the call in `services()[1:]`.
+    source::pieces(&text).iter().any(|piece| {
+        let words: Vec<&str> = source::tokens(piece.code()).map(|(_, word)| word).collect();
+        words.windows(2).any(|pair| pair == ["services", "("])
+    })
 }
 
 /// Renders the template `text`.
 pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String> {
-    let text = namespace_cycle::with_checks(text)?;
+    // Rewriting could hide a syntax error, or change its message.
+    check(text)?;
+    let text = line_breaks::with_markers(text);
+    let text = namespace_cycle::with_checks(&text);
+    let text = operators::with_calls(&text);
+
     let mut environment = environment();
 
     let of = Arc::clone(inputs);
@@ -82,7 +108,8 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
 
     let of = Arc::clone(inputs);
     environment.add_function("services", move || {
-        serde_json::to_value(&of.services).map(from_json).map_err(|it| refused(it.to_string()))
+        let json = serde_json::to_string(&of.services).map_err(|it| refused(it.to_string()))?;
+        conversions::from_json(&json)
     });
 
     namespace_cycle::add_check(&mut environment);
@@ -99,8 +126,6 @@ fn with_template<'a, T: Send>(
     text: &'a str,
     work: impl FnOnce(&Template<'_, '_>) -> Result<T, Error> + Send,
 ) -> Result<T, String> {
-    expression_depth::check(text)?;
-
     let run = || {
         let template = environment.template_from_named_str(NAME, text);
         template.and_then(|template| work(&template)).map_err(|error| message(&error))
@@ -120,45 +145,18 @@ fn environment<'a>() -> Environment<'a> {
     let syntax = syntax.trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true).build();
     environment.set_syntax(syntax.expect("the delimiters are the usual ones"));
     environment.set_fuel(Some(limits::RENDER_FUEL));
-    environment.add_filter("fromjson", |text: &str| {
-        let parsed: Result<serde_json::Value, _> =
-            serde_json::from_str(text.trim_start_matches('\u{feff}'));
-        let parsed = parsed.map_err(|error| refused(format!("not valid JSON: {error}")))?;
-        Ok(from_json(parsed))
-    });
-    environment.add_filter("word", |text: &str| {
-        let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:/@%+[]".contains(&byte);
-        match !text.is_empty() && text.bytes().all(good) {
-            true => Ok(text.to_owned()),
-            false => Err(refused("a value is not a single plain word".to_owned())),
-        }
-    });
+    environment.set_unknown_method_callback(pycompat::unknown_method_callback);
+    minijinja_contrib::add_to_environment(&mut environment);
+    comparisons::add_to(&mut environment);
+    conversions::add_to(&mut environment);
     environment
 }
 
-/// Converts JSON by hand, because minijinja's own conversion treats some keys of maps specially.
-fn from_json(json: serde_json::Value) -> Value {
-    match json {
-        serde_json::Value::Null => Value::from(()),
-        serde_json::Value::Bool(value) => Value::from(value),
-        serde_json::Value::Number(number) => match (number.as_i64(), number.as_u64()) {
-            (Some(number), _) => Value::from(number),
-            (None, Some(number)) => Value::from(number),
-            (None, None) => Value::from(number.as_f64().unwrap_or(f64::NAN)),
-        },
-        serde_json::Value::String(text) => Value::from(text),
-        serde_json::Value::Array(items) => items.into_iter().map(from_json).collect(),
-        serde_json::Value::Object(pairs) => {
-            Value::from_pairs(pairs.into_iter().map(|(key, value)| (key, from_json(value))))
-        }
-    }
+fn refused(text: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidOperation, text.into())
 }
 
-fn refused(text: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, text)
-}
-
-/// Describes an error with its line, and without the values of keys.
+/// Describes an error with its line.
 fn message(error: &Error) -> String {
     let line = error.line().map_or(String::new(), |line| format!("line {line}: "));
     let kind = match error.kind() {

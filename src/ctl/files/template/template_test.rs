@@ -1,0 +1,177 @@
+//! What templates make of typical values: conversions, comparisons, line breaks and macros.
+
+use std::sync::Arc;
+
+use super::render;
+use crate::files::inputs::Inputs;
+
+/// Renders a template in which `v` is the value of a key.
+fn with_value(template: &str, value: &str) -> Result<String, String> {
+    let inputs = Inputs::given(&["v"], &[], &[("v", value.as_bytes())]);
+    let rendered = render(&format!("{{% set v = key('v') %}}{template}"), &Arc::new(inputs));
+    rendered.map(|bytes| String::from_utf8(bytes).unwrap())
+}
+
+/// Checks rows of a value, an expression, and its result or a part of its error.
+#[track_caller]
+fn check(rows: &[(&str, &str, Result<&str, &str>)]) {
+    let mut wrong = Vec::new();
+    for (value, expression, expected) in rows {
+        match (with_value(&format!("{{{{ {expression} }}}}"), value), expected) {
+            (Ok(found), Ok(expected)) if found == *expected => {}
+            (Err(error), Err(part)) if error.contains(part) => {}
+            (found, _) => wrong.push(format!("{expression} with {value:?}: {found:?}")),
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_switch_is_read_by_its_meaning() {
+    for value in ["false", "False", "no", "OFF", "0", "", "false\n"] {
+        check(&[(value, "v | bool", Ok("False"))]);
+    }
+    for value in ["true", "TRUE", "yes", "on", "1", " true\r\n"] {
+        check(&[(value, "v | bool", Ok("True"))]);
+    }
+    check(&[
+        ("flase", "v | bool", Err("`bool` needs true, false")),
+        ("[0, 2, null]", "v | fromjson | map('bool') | list", Ok("[False, True, False]")),
+        ("", "nothing | bool", Err("undefined")),
+    ]);
+}
+
+#[test]
+fn conversions_ignore_the_line_break_of_echo() {
+    check(&[
+        ("20\n", "v | int * 2", Ok("40")),
+        (" 1f\r\n", "v | int(base=16)", Ok("31")),
+        ("0.5\n", "v | float * 3", Ok("1.5")),
+        ("db:80\n", "v | word", Ok("db:80")),
+        ("many\n", "v | int(7)", Ok("7")),
+        ("many\n", "v | int", Err("invalid")),
+        ("1e60", "v | int", Err("does not fit")),
+    ]);
+}
+
+#[test]
+fn text_is_not_compared_with_a_number() {
+    for expression in [
+        "v > 100",
+        "'8' > 100",
+        "100>=v",
+        "1 < 2 <= v",
+        "v == 8",
+        "not(v)!=8.5",
+        "v in [8, 9]",
+        "8 not in [v]",
+        "[1, v < 9][0]",
+        "{'a': v ~ '' < 9}",
+        "v.split('.') > [7, 1]",
+        "v is gt 100",
+        "v is even",
+        "v is divisibleby(4)",
+        "[v] | select('>', 100) | list",
+        "[v, 100] | max",
+        "[{'a': v}, {'a': 100}] | sort(attribute='a')",
+    ] {
+        check(&[("8", expression, Err("convert the text with `| int`"))]);
+    }
+    check(&[
+        ("true", "v == true", Err("convert the text with `| bool`")),
+        ("8080", "80 in v", Err("cannot search for a number in a string")),
+        ("null", "v | fromjson < 1", Err("cannot compare none with number")),
+        ("", "nothing == 1", Err("undefined")),
+        ("", "v < ", Err("syntax error")),
+    ]);
+    for statement in ["if v > 1 %}{% endif", "for a in [1] if\na < v %}{% endfor", "set a = v > 1"]
+    {
+        let error = with_value(&format!("\n{{% {statement} %}}"), "8").unwrap_err();
+        let line = 2 + statement.matches('\n').count();
+        assert!(
+            error.starts_with(&format!("line {line}: ")) && error.contains("`| int`"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn other_comparisons_keep_their_meaning() {
+    check(&[
+        ("8", "v | int > 100", Ok("False")),
+        ("8", "1 < v | int + 1 <= 9 != 2", Ok("True")),
+        ("8", "not v == '8' or 'x' if 1 < 2 and 2 not in [1] else 'y'", Ok("x")),
+        ("auto", "v == 8 or v in [8] or v == none or v == true", Ok("False")),
+        ("8", "v in [8, '8']", Ok("True")),
+        ("a < b", "v == 'a < b' and '<' in v", Ok("True")),
+        ("a", "v is in ['a'] and v is not in(['b']) and v is not none == true", Ok("True")),
+        (r#"{"in": 1, "or": 2}"#, "(v | fromjson).in < (v | fromjson).or", Ok("True")),
+        ("abc", "v[1 > 2:2] ~ dict(a=1 == 1).a ~ {1 < 2: {}}", Ok("abTrue{True: {}}")),
+    ]);
+    let text = "1 < 2 {# a < b #}{% raw %}{{ a < b }}{% endraw %}";
+    assert_eq!(with_value(text, "").unwrap(), "1 < 2 {{ a < b }}");
+}
+
+#[test]
+fn json_numbers_are_the_stored_ones() {
+    for number in ["51.248178375505404", "89000012345678901237", "-9223372036854775809", "2.0"] {
+        check(&[
+            (number, "v | fromjson", Ok(number)),
+            (number, "v | fromjson | tojson", Ok(number)),
+        ]);
+    }
+    let huge = format!(r#"{{"a": 1, "a": 2, "b": {}}}"#, "9".repeat(50));
+    check(&[
+        (&huge, "(v | fromjson).a", Ok("2")),
+        (&huge, "(v | fromjson).b", Err("does not fit")),
+        (&huge, "v | fromjson | tojson", Err("")),
+        (&huge, "v | fromjson", Err("does not fit")),
+        ("1 2", "v | fromjson", Err("not valid JSON")),
+        ("", "v | fromjson", Err("not valid JSON")),
+    ]);
+}
+
+#[test]
+fn only_a_line_without_text_disappears() {
+    for (template, expected) in [
+        ("{% for a in 'ab' %}\n{{ a }}{% if a == 'b' %}!{% endif %}\n{% endfor %}\n", "a\nb!\n"),
+        ("a {# why #}\nb{##}\r\n  {# gone #}\nc", "a \nb\r\nc"),
+        ("  {% if 1 %}{% set a = 1 %}\n  a\n  {% endif %}{# end #}\nb", "  a\nb"),
+        ("a:\n  {% if 1 %}b: 1{% endif %}\nc", "a:\n  b: 1\nc"),
+        ("{% for a in 'ab' %}- {{ a }}\n{% endfor %}\nc", "- a\n- b\nc"),
+        ("a{% if 0 %}\nb\n{% endif %}\nc", "a\nc"),
+        ("{% if 1 %}a{% else %}\nb\n{% endif %}\nc", "a\nc"),
+        ("[\n{%- for a in 'ab' %}\n{{ a }}\n{%- endfor %}\n]", "[\na\nb\n]"),
+        ("{%- set a = 1 %}\na{% if a -%}\nb{% endif -%}\nc", "abc"),
+        ("{% set a %}b{% endset %}\n{% macro m() %}c{% endmacro %}\n{{ a }}{{ m() }}", "bc"),
+        ("{% raw %}{{ a }}{% endraw %}\n{% raw %}\nb\n{% endraw %}\nc", "{{ a }}\nb\nc"),
+    ] {
+        assert_eq!(with_value(template, "").unwrap(), expected, "{template}");
+    }
+}
+
+#[test]
+fn macros_loop_controls_and_the_methods_of_python_work() {
+    let template = "\
+{% macro server(name, port=80) %}
+server {{ name }}:{{ port }}{% if port > 80 %} backup{% endif %}
+{% endmacro %}
+{% for name, port in (v | fromjson).items() %}
+{% if loop.previtem is defined and port == 0 %}{% break %}{% endif %}
+{{ server(name, port) -}}
+{% endfor %}
+";
+    let rendered = with_value(template, r#"{"a": 80, "b": 81, "c": 0}"#);
+    assert_eq!(rendered.unwrap(), "server a:80\nserver b:81 backup\n");
+    check(&[
+        ("p@ss word", "v | urlencode", Ok("p%40ss%20word")),
+        (" a,b\n", "v.strip().split(',')[1].upper()", Ok("B")),
+        ("{}", "(v | fromjson).get('a', 1)", Ok("1")),
+        ("2000", "v | int | filesizeformat", Ok("2.0 kB")),
+    ]);
+
+    let endless = with_value("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", "");
+    assert!(endless.unwrap_err().contains("recursion limit"));
+    let cycle = "{% macro m(a) %}{% set a.x = a %}{{ a }}{% endmacro %}{{ m(namespace()) }}";
+    assert!(with_value(cycle, "").unwrap_err().contains("contain itself"));
+}

@@ -1,0 +1,74 @@
+//! Values on their way into and out of the store: none is misread, and none reaches a report.
+
+use std::fs;
+
+use crate::ctl::cli::expect_success;
+use crate::ctl::files::{Service, once, out, start};
+use crate::support::harness::{Cluster, Options, wait_until};
+use crate::support::http::ask;
+
+#[test]
+fn an_export_of_powershell_is_imported_and_rendered_as_it_was_meant() {
+    let entry = "f: {path: HOME/out/f, template: f.j2, prefixes: [app/]}";
+    let cluster = start(1, &format!("files_directories: [HOME/out]\nfiles: {{{entry}}}"));
+    let node = &cluster.nodes[0];
+    let yaml = "\u{feff}city: ! 'Zürich'\r\ndebug: false\r\nworkers: \"8\\n\"\r\n\
+                site: '{\"id\": 89000012345678901237}'\r\n";
+    let saved = node.home.join("saved.yaml");
+    fs::write(&saved, Vec::from_iter(yaml.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    expect_success(&node.socket, &["import", "app/", saved.to_str().unwrap()]);
+
+    let template = "\
+{{ key('app/city') | urlencode }}{% if key('app/debug') | bool %} debug{% endif %}
+{% for name, value in (key('app/site') | fromjson).items() %}
+{{ name }} {{ value }} {{ key('app/workers') | int > 100 }}
+{% endfor %}
+";
+    let expected = "Z%C3%BCrich\nid 89000012345678901237 False\n";
+    for (template, status, said) in
+        [(template, 0, "1 up to date"), ("{{ key('app/workers') > 100 }}", 1, "with `| int`")]
+    {
+        fs::write(node.home.join("f.j2"), template).unwrap();
+        let ended = once(node);
+        assert!(ended.0 == status && ended.1.contains(said), "{ended:?}");
+        assert_eq!(fs::read_to_string(out(node, "f")).unwrap(), expected);
+    }
+}
+
+#[test]
+fn what_a_command_or_a_template_quotes_is_only_in_the_log_of_files() {
+    let config = "\
+files_directories: [HOME/out]
+files:
+  a: {path: HOME/out/a, key: a, check: [/bin/sh, -c, 'cat $0; exit 3', '{}']}
+  b: {path: HOME/out/b, key: b, reload: [/bin/sh, -c, 'cat $0 >&2; exit 4', '{}']}
+  c: {path: HOME/out/c, template: c.j2, keys: [c]}
+";
+    let cluster = start(1, config);
+    let node = &cluster.nodes[0];
+    fs::write(node.home.join("c.j2"), "{{ key(key('c')) }}").unwrap();
+    for key in ["a", "b", "c"] {
+        node.put(key, "hunter2").expect(201);
+    }
+
+    let service = Service::start(node);
+    let listed = wait_until("all failures are listed", || {
+        Some(node.get("/v1/services").text()).filter(|it| it.contains("3 failed"))
+    });
+    assert!(listed.contains("exit status: 3 (see the log of `quorumctl files`)"), "{listed}");
+    assert!(!listed.contains("hunter2"), "{listed}");
+    for entry in ["files.a", "files.b", "files.c"] {
+        service.until_logged(entry, "hunter2");
+    }
+}
+
+#[test]
+fn a_media_type_that_the_caller_refuses_or_ranks_lower_is_not_sent() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    node.put("k", "v").expect(201);
+    let get = |accept| ask(&node.socket, "GET /v1/kv/k", &[("Accept", accept)], b"").expect(200);
+    assert_eq!(get("application/json;q=0").text(), "v");
+    assert_eq!(get("application/json;q=0.5, application/octet-stream").text(), "v");
+    assert_eq!(get("application/json;q=0.5, */*;q=0.1").json()["value"], "v");
+}
