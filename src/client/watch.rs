@@ -180,6 +180,12 @@ impl Watch {
                 self.was_connected = true;
                 Ok(None)
             }
+            Err(Error::Problem(mut problem))
+                if self.options.local && problem.code == Code::InvalidRequest =>
+            {
+                problem.detail += " (a local snapshot needs a member of version 0.8.0 or later)";
+                Err(Error::Problem(problem))
+            }
             Err(error)
                 if !(self.was_connected
                     || self.options.initial && error.code() == Some(Code::Compacted)) =>

@@ -117,6 +117,25 @@ class Watches(Case):
             state = some(patient.next(PATIENCE))
             self.assertEqual((state.values, state.stale), ({self.name: b"new"}, False))
 
+    def test_by_default_a_mirror_is_stale_after_a_long_interruption(self) -> None:
+        with self.client.mirror(self.name) as mirror:
+            self.assertFalse(next(mirror).stale)
+            with self.node.down():
+                self.assertTrue(some(mirror.next(PATIENCE)).stale)
+                self.other.put(self.name, "skipped")
+                self.other.put(self.name, "new")
+            state = some(mirror.next(PATIENCE))
+            self.assertEqual((state.values, state.stale), ({self.name: b"new"}, False))
+
+    def test_a_mirror_skips_nothing_after_a_short_interruption(self) -> None:
+        with self.client.mirror(self.name, stale_after=3600) as mirror:
+            self.assertEqual(next(mirror).values, {})
+            with self.node.down():
+                self.other.put(self.name, "1")
+                self.other.put(self.name, "2")
+            states = [some(mirror.next(PATIENCE)) for _ in range(2)]
+            self.assertEqual([state.values[self.name] for state in states], [b"1", b"2"])
+
     def test_without_a_leader_only_a_local_snapshot_begins_and_is_marked(self) -> None:
         if differs("local reads"):
             self.assertRaises(quorumd.Problem, self.client.mirror, self.name, consistency="local")

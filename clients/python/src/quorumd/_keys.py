@@ -12,7 +12,8 @@ from ._errors import Invalid, Problem
 from ._fence import Fence, fence_query
 from ._stream import AsyncStream, opening
 from ._txn import Compare, TxnOperation
-from ._watch import AsyncWatch, CurrentWatch, KeyWatch, Mirroring, StaleMirroring
+from ._wait import NEVER
+from ._watch import AsyncWatch, KeyWatch, Mirroring
 from .messages import (
     CompactAnswer,
     DeleteAnswer,
@@ -253,14 +254,20 @@ class KeyRequests:
         watch = KeyWatch(
             self._daemon, query, initial=initial, from_revision=from_revision, epoch=epoch
         )
-        return await watch._open()
+        try:
+            return await watch._open()
+        except Problem as error:
+            if consistency == "local" and error.code == "invalid_request":
+                need = "a local snapshot needs a member of version 0.8.0 or later"
+                raise Invalid(f"{error} ({need})") from error
+            raise
 
     @opening
     async def mirror(
         self,
         prefix: Data,
         *,
-        stale_after: Duration | None = None,
+        stale_after: Duration | None = 10,
         consistency: Literal["linearizable", "local"] = "linearizable",
     ) -> AsyncStream[Mirror]:
         """Delivers all keys that begin with `prefix`: at once, and again after every change.
@@ -268,22 +275,17 @@ class KeyRequests:
         The first state is as current as a read. With `consistency="local"`, it is this node's copy,
         with `stale` set, and the current state follows as soon as there is a leader.
 
-        With `stale_after`, it repeats the last state with `stale` set when the daemon has been away
-        or without a leader for that long. After any interruption it skips to the current state.
+        It repeats the last state with `stale` set when the daemon has been away or without a leader
+        for `stale_after`, and later skips to the current state. With None, it does neither.
         """
-        if stale_after is None:
-            watch = KeyWatch(self._daemon, {"prefix": to_bytes(prefix)}, initial=True)
-            mirror = Mirroring(watch)
-        else:
-            watch = CurrentWatch(self._daemon, to_bytes(prefix))
-            mirror = StaleMirroring(watch, seconds(stale_after))
-
+        query = {"prefix": to_bytes(prefix), "require_leader": stale_after is not None}
+        watch = KeyWatch(self._daemon, query, initial=True)
+        patience = NEVER if stale_after is None else seconds(stale_after)
         if consistency == "linearizable":
-            await watch._open()
-        else:
-            # The watch connects at the next read, and then waits for as long as that takes.
-            at = (await self.list(prefix, limit=1, consistency=consistency)).revision
-            records = await self.list_all(prefix, revision=at, consistency=consistency)
-            values = {record.key: record.value for record in records}
-            mirror._local = Mirror(revision=at, values=values, stale=True)
-        return mirror
+            return Mirroring(await watch._open(), patience)
+
+        # The watch connects at the second read, and then waits for as long as that takes.
+        at = (await self.list(prefix, limit=1, consistency=consistency)).revision
+        records = await self.list_all(prefix, revision=at, consistency=consistency)
+        values = {record.key: record.value for record in records}
+        return Mirroring(watch, patience, Mirror(revision=at, values=values))

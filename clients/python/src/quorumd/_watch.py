@@ -194,8 +194,13 @@ class KeyWatch(AsyncWatch[WatchMessage]):
     def _survives(self, error: Error) -> bool:
         starts_over = self._initial and isinstance(error, Compacted)
         if starts_over or self._in_snapshot:
-            self._from, self._in_snapshot, self._owes_resync = None, False, True
+            self._start_over()
         return starts_over or error.is_transient
+
+    def _start_over(self) -> None:
+        """Lets the watch continue with a new snapshot, which the leader confirms."""
+        self._disconnect()
+        self._from, self._in_snapshot, self._owes_resync = None, False, True
 
     async def _receive(self, deadline: float) -> Json:
         if self._owes_resync:
@@ -223,39 +228,6 @@ class KeyWatch(AsyncWatch[WatchMessage]):
         return message
 
 
-class CurrentWatch(KeyWatch):
-    """A watch whose every connection begins with a snapshot that is known to be current.
-
-    The stream ends when the daemon loses its leader. A daemon of release 0.7.0 does not confirm its
-    snapshots, so a linearizable read before each one waits until the daemon has caught up.
-    """
-
-    def __init__(self, daemon: Daemon, prefix: bytes) -> None:
-        super().__init__(daemon, {"prefix": prefix, "require_leader": True}, initial=True)
-        self._read = daemon.call("GET", "/v1/kv", prefix=prefix, limit=1, keys_only=True)
-        self._has_caught_up = False
-
-    async def _open(self) -> Self:
-        await self._read.fetch()
-        self._has_caught_up = True
-        return await super()._open()
-
-    def _call(self) -> Call:
-        return super()._call() if self._has_caught_up else self._read
-
-    def _survives(self, error: Error) -> bool:
-        self._has_caught_up = False
-        self._from, self._in_snapshot, self._owes_resync = None, False, True
-        return super()._survives(error)
-
-    def _take(self, document: Json) -> WatchMessage | None:
-        if "type" in document:
-            return super()._take(document)
-        self._has_caught_up = True  # This is the response to the read.
-        self._disconnect()
-        return None
-
-
 class ElectionWatch(AsyncWatch[ElectionMessage]):
     def __init__(self, daemon: Daemon, name: Data) -> None:
         super().__init__(daemon)
@@ -278,63 +250,32 @@ class ElectionWatch(AsyncWatch[ElectionMessage]):
 
 
 class Mirroring(AsyncStream[Mirror]):
-    def __init__(self, watch: KeyWatch) -> None:
+    """Delivers a state after each change, when it becomes stale, and when it is current again."""
+
+    def __init__(
+        self, watch: KeyWatch, stale_after: float = NEVER, local: Mirror | None = None
+    ) -> None:
         self._watch = watch
         self._values: dict[str, bytes] = {}
         self._is_complete = False
-        # The node's own copy, until it is delivered as the first state.
-        self._local: Mirror | None = None
+        self._stale_after = stale_after
+        # When to deliver the last state as stale. The node's own copy is stale from the start.
+        self._stale_at = 0.0 if local else NEVER
+        self._last = local
 
     async def close(self) -> None:
         self.interrupt()
 
     def interrupt(self) -> None:
         """As `close`, for a caller that is no coroutine."""
-        self._local = None
         self._watch._is_closed = True
         self._watch._disconnect()
 
     async def _next(self, deadline: float) -> Mirror | None:
-        local, self._local = self._local, None
-        return local or await self._follow(deadline)
-
-    async def _follow(self, deadline: float) -> Mirror | None:
-        while message := await self._watch._next(deadline):
-            if state := self._take(message):
-                return state
-        return None
-
-    def _take(self, message: WatchMessage) -> Mirror | None:
-        match message:
-            case Resync():
-                self._values, self._is_complete = {}, False
-            case Snapshot():
-                self._values.update((record.key, record.value) for record in message.keys)
-            case Synced() if not self._is_complete:
-                self._is_complete = True
-                return Mirror(revision=message.revision, values=dict(self._values))
-            case Changes():
-                for event in message.events:
-                    if event.kind == "put":
-                        self._values[event.key] = event.value
-                    else:
-                        self._values.pop(event.key, None)
-                return Mirror(revision=message.revision, values=dict(self._values))
-        return None
-
-
-class StaleMirroring(Mirroring):
-    """A mirror that also delivers a state when it becomes stale, and when it is current again."""
-
-    def __init__(self, watch: CurrentWatch, stale_after: float) -> None:
-        super().__init__(watch)
-        self._stale_after = stale_after
-        self._stale_at = NEVER
-        self._last: Mirror | None = None
-
-    async def _follow(self, deadline: float) -> Mirror | None:
-        while True:
+        while not self._watch._is_closed:
             if self._last and now() >= self._stale_at:
+                # A resumed watch would not say when it has caught up.
+                self._watch._start_over()
                 self._stale_at, self._last = NEVER, replace(self._last, stale=True)
                 return _copy(self._last)
             try:
@@ -343,16 +284,35 @@ class StaleMirroring(Mirroring):
                 if now() >= deadline:
                     raise
                 continue
-            if step is None:
-                return None
+
             if isinstance(step, Interrupted):
+                self._watch._log_interruption(step.error)
                 if self._last and not self._last.stale:
                     self._stale_at = min(self._stale_at, now() + self._stale_after)
-            elif state := self._take(step):
-                last, self._last, self._stale_at = self._last, state, NEVER
-                is_same = last and not last.stale and last.values == state.values
-                if isinstance(step, Changes) or not is_same:
-                    return _copy(state)
+            elif step and (state := self._take(step)):
+                self._last = state
+                return _copy(state)
+        return None
+
+    def _take(self, message: WatchMessage) -> Mirror | None:
+        match message:
+            case Resync():
+                self._values, self._is_complete = {}, False
+            case Snapshot():
+                self._values.update((record.key, record.value) for record in message.keys)
+            case Synced():
+                was_complete, self._is_complete = self._is_complete, True
+                self._stale_at = NEVER
+                if not was_complete:
+                    return Mirror(revision=message.revision, values=dict(self._values))
+            case Changes():
+                for event in message.events:
+                    if event.kind == "put":
+                        self._values[event.key] = event.value
+                    else:
+                        self._values.pop(event.key, None)
+                return Mirror(revision=message.revision, values=dict(self._values))
+        return None
 
 
 def _copy(state: Mirror) -> Mirror:
