@@ -61,7 +61,7 @@ fn generated_schedules_are_due_when_another_cron_library_says_so() {
 
         let schedule = Schedule::Calendars(vec![ours.parse().unwrap()]);
         let mut previous = schedule.last_due(start, &zone);
-        for time in cron.iter_after(start.to_zoned(zone.clone())).take(20) {
+        for time in cron.iter_after(start.to_zoned_datetime(zone.clone())).take(20) {
             let just_before = time.timestamp() - 1.millisecond();
             assert_eq!(schedule.last_due(just_before, &zone), previous, "{ours:?} before {time}");
             previous = Some(time.timestamp());
