@@ -27,6 +27,9 @@ pub struct WatchOptions {
     /// snapshot comes only if the history no longer contains that revision, after a
     /// [`WatchMessage::Resync`].
     pub initial: bool,
+    /// Take snapshots from this node's copy, marked as `stale`. Otherwise they are as current as a
+    /// read, and need a leader. An agent, and a daemon older than 0.8.0, refuse this.
+    pub local: bool,
     /// Receive the previous value of each changed key too.
     pub prev: bool,
     /// Reconnect when the node loses its leader or stops applying changes.
@@ -177,6 +180,12 @@ impl Watch {
                 self.was_connected = true;
                 Ok(None)
             }
+            Err(Error::Problem(mut problem))
+                if self.options.local && problem.code == Code::InvalidRequest =>
+            {
+                problem.detail += " (a local snapshot needs a member of version 0.8.0 or later)";
+                Err(Error::Problem(problem))
+            }
             Err(error)
                 if !(self.was_connected
                     || self.options.initial && error.code() == Some(Code::Compacted)) =>
@@ -201,7 +210,9 @@ impl Watch {
             Some(next) => call
                 .query("from", next.to_string())
                 .query_some("epoch", self.position.epoch.filter(|epoch| *epoch > 0)),
-            None => call.query_if("initial", self.options.initial),
+            None => call
+                .query_if("initial", self.options.initial)
+                .query_some("consistency", self.options.local.then_some("local")),
         }
     }
 
