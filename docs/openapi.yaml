@@ -3336,7 +3336,6 @@ components:
         joined_ms: {"description":"Only with `joined=true`, for an entry without `since_ms`: when it has joined the queue, in milliseconds since 1970. Absent if that is no longer known.","format":"int64","type":"integer"}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to. The entry ends with the lease."}
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
-        no_command: {"description":"True for `quorumctl lock` or `quorumctl elect` without a command. Absent otherwise, and in the messages of a stream.","type":"boolean"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}

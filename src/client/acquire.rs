@@ -89,7 +89,6 @@ pub struct Acquiring {
     /// The error with which the daemon refused the last attempt to enter the queue, if any.
     refusal: Option<Error>,
     is_held: bool,
-    has_no_command: bool,
 }
 
 enum Wanted {
@@ -168,14 +167,7 @@ impl Acquiring {
             place: None,
             refusal: None,
             is_held: false,
-            has_no_command: false,
         }
-    }
-
-    /// Lets lists show that nothing will run under this queue entry.
-    #[doc(hidden)]
-    pub fn without_command(self) -> Self {
-        Self { has_no_command: true, ..self }
     }
 
     async fn entered(mut self) -> Result<Self, Error> {
@@ -252,11 +244,7 @@ impl Acquiring {
         }
         let (Wanted::Election(CampaignOptions { ttl, info, outlives_process, .. })
         | Wanted::Lock(AcquireOptions { ttl, info, outlives_process, .. })) = &self.wanted;
-        let info = match self.has_no_command {
-            true => Some(Remark::mark_no_command(info.as_deref().unwrap_or_default())),
-            false => info.clone(),
-        };
-        let own = OwnLease::grant(&self.client, *ttl, info, *outlives_process).await?;
+        let own = OwnLease::grant(&self.client, *ttl, info.clone(), *outlives_process).await?;
         Ok(self.lease.insert(own).lease().id)
     }
 

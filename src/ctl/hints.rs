@@ -1,13 +1,11 @@
-//! Hints for command lines that are valid, but probably do not mean what was intended.
+//! Hints for command lines that probably do not mean what was intended.
 //!
-//! Such a line keeps its meaning and its exit status, because scripts may rely on them.
+//! A valid line keeps its meaning and its exit status, because scripts may rely on them.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
 
-use quorumd_client::{Place, ServiceId};
-use quorumd_supervisor::candidate::queue::holder;
-use quorumd_support::os::time_text;
+use quorumd_client::ServiceId;
+use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_support::terminal::{escaped, print_note};
 
 /// Says what to type instead of a key or prefix that looks like a glob, such as `secrets/*`.
@@ -39,39 +37,6 @@ pub(crate) fn hint_at_prefix(key: &[u8]) {
     }
 }
 
-/// On a terminal, says that `elect NAME` takes part in the election and does not just show it.
-pub(crate) fn hint_at_campaign(name: &[u8]) {
-    on_terminal(&format!(
-        "campaigning to lead \"{}\" with no command until you press Ctrl-C: add --list or \
-         --observe to only see who leads",
-        escaped(name)
-    ));
-}
-
-/// On a terminal, says that `lock NAME` acquires the lock and does not just show it.
-pub(crate) fn hint_at_acquisition(name: &[u8]) {
-    on_terminal(&format!(
-        "acquiring the lock \"{}\" with no command until you press Ctrl-C: add --list to only see \
-         who holds it",
-        escaped(name)
-    ));
-}
-
-/// On a terminal, says who held a name when a caller without a command arrived.
-pub(crate) fn hint_at_holders(name: &[u8], holders: &[Place]) {
-    let describe = |place: &Place| {
-        let since = place.since_ms.map(|at_ms| time_text(Duration::from_millis(at_ms)));
-        let since = since.map(|time| format!(" since {time}")).unwrap_or_default();
-        holder(place.node.as_deref().unwrap_or("?"), place.pid, place.uid) + &since
-    };
-    let holders = match holders {
-        [] => "this command now".to_owned(),
-        [only] => describe(only),
-        [first, others @ ..] => format!("{} and {} more", describe(first), others.len()),
-    };
-    on_terminal(&format!("\"{}\" is held by {holders}", escaped(name)));
-}
-
 /// On a terminal, says that `service NAME` or `address NAME` runs it and does not just show it.
 pub(crate) fn hint_at_supervision(id: &ServiceId) {
     on_terminal(&format!(
@@ -88,21 +53,27 @@ fn on_terminal(note: &str) {
     }
 }
 
-/// Prints a hint if the name of a lock or election looks like a subcommand, as in `lock list`.
-/// `command` is `lock` or `elect`.
-pub(crate) fn hint_at_subcommand(command: &str, name: &[u8]) {
+/// Says what to type instead of `lock NAME` or `elect NAME` without a command.
+pub(crate) fn missing_command(request: &HoldRequest, name: &[u8]) -> String {
+    let (verb, look, hold) = match request {
+        HoldRequest::Election(_) => ("elect", "who leads", "lead"),
+        HoldRequest::Lock(_) => ("lock", "who holds it", "hold it"),
+    };
+    let refusal = format!(
+        "`{verb}` needs a command to run for \"{}\": add `--list` to see {look}, or \
+         `-- sleep infinity` to {hold} until you press Ctrl-C",
+        escaped(name)
+    );
+
+    // The name may be meant as a subcommand, as in `lock list`.
     let instead = match name {
         b"list" | b"ls" | b"status" | b"show" | b"get" | b"info" => "--list",
         b"history" | b"log" => "NAME --history",
         b"help" => "--help",
-        b"release" | b"unlock" if command == "lock" => "NAME --release TOKEN",
-        b"resign" if command == "elect" => "NAME --resign TOKEN",
-        b"observe" | b"leader" if command == "elect" => "NAME --observe",
-        _ => return,
+        b"release" | b"unlock" if verb == "lock" => "NAME --release TOKEN",
+        b"resign" if verb == "elect" => "NAME --resign TOKEN",
+        b"observe" | b"leader" if verb == "elect" => "NAME --observe",
+        _ => return refusal,
     };
-    print_note(&format!(
-        "\"{}\" is read as a name, and is held until you press Ctrl-C: did you mean `quorumctl \
-         {command} {instead}`?",
-        escaped(name)
-    ));
+    format!("{refusal}; did you mean `quorumctl {verb} {instead}`?")
 }

@@ -386,10 +386,6 @@ pub struct Place {
     /// milliseconds since 1970. Absent if that is no longer known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joined_ms: Option<u64>,
-    /// True for `quorumctl lock` or `quorumctl elect` without a command. Absent otherwise, and in
-    /// the messages of a stream.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub no_command: bool,
 }
 
 impl Place {
@@ -407,7 +403,6 @@ impl Place {
             since_ms: None,
             timed: None,
             joined_ms: None,
-            no_command: false,
         }
     }
 }

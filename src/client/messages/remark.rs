@@ -3,13 +3,10 @@
 //! These sentences are stored, and release 0.7.0 expects them. No other code may decide by the text
 //! of a message, and new states get a field or a code of their own.
 
-use quorumd_base::{UNMANAGED_DETAIL, limits};
+use quorumd_base::UNMANAGED_DETAIL;
 
 use super::{EndReason, PastHolder, ServiceId, ServiceReport, ServiceView};
 
-/// Begins the stored description of a lease that `quorumctl` holds without a command. A stored
-/// lease has no other room for that. Daemons remove the mark, and show the field `no_command`.
-const NO_COMMAND: &str = "[quorumctl: no command]";
 /// The cause in the history of a timed lock whose holder has not released it.
 const ON_TIME: &str = "ended on time";
 
@@ -101,19 +98,6 @@ impl<'a> Remark<'a> {
         }
     }
 
-    /// Returns the description of a lease under which no command runs. The caller's text has
-    /// precedence if there is no room for both.
-    pub(crate) fn mark_no_command(info: &str) -> String {
-        let fits = NO_COMMAND.len() + info.len() <= limits::INFO_BYTES_MAX;
-        if fits { format!("{NO_COMMAND}{info}") } else { info.to_owned() }
-    }
-
-    /// Returns the caller's own text, if this describes a lease under which no command runs.
-    #[doc(hidden)]
-    pub fn of_no_command(info: &str) -> Option<&str> {
-        info.strip_prefix(NO_COMMAND)
-    }
-
     /// Returns true if this was a timed lock that its holder has not released.
     #[doc(hidden)]
     pub fn has_run_out(past: &PastHolder) -> bool {
@@ -173,16 +157,6 @@ mod tests {
         ] {
             assert_eq!(Remark::read(text), remark);
         }
-    }
-
-    #[test]
-    fn the_mark_of_a_lease_without_a_command_keeps_the_text_of_its_caller() {
-        for info in ["", " a", "[priority 7] a", NO_COMMAND] {
-            assert_eq!(Remark::of_no_command(&Remark::mark_no_command(info)), Some(info));
-        }
-        let longest = "a".repeat(limits::INFO_BYTES_MAX);
-        assert_eq!(Remark::mark_no_command(&longest), longest);
-        assert_eq!(Remark::of_no_command("no command"), None);
     }
 
     #[test]

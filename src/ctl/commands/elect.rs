@@ -29,9 +29,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Without a command, `quorumctl elect NAME` is a candidate too, and leads until it is interrupted.
-Only --list, --history and --observe look without changing anything.
-
 Examples:
   quorumctl elect reports --value web1:8080 -- ./worker
   quorumctl elect reports --list

@@ -5,9 +5,6 @@ use std::time::Duration;
 use quorumd_client::Place;
 use quorumd_support::os::time_text;
 
-/// Marks `quorumctl lock` or `quorumctl elect` without a command, in every view.
-pub(crate) const NO_COMMAND: &str = "no command";
-
 /// Returns the line of an entry, and a second one with its time.
 ///
 /// Scripts cut the first line by its columns and from its end, where a value or a description is.
@@ -15,12 +12,9 @@ pub(crate) const NO_COMMAND: &str = "no command";
 pub(super) fn entry_lines(role: &str, line: &str, entry: &Place) -> String {
     let since = entry.since_ms.map(|at_ms| format!("since {}", time(at_ms)));
     let joined = entry.joined_ms.map(|at_ms| format!("joined {}", time(at_ms)));
-    let no_command = entry.no_command.then(|| NO_COMMAND.to_owned());
-
-    let details = Vec::from_iter(since.or(joined).into_iter().chain(no_command));
-    match details.is_empty() {
-        true => format!("  {role}: {line}"),
-        false => format!("  {role}: {line}\n    {}", details.join(", ")),
+    match since.or(joined) {
+        None => format!("  {role}: {line}"),
+        Some(time) => format!("  {role}: {line}\n    {time}"),
     }
 }
 
@@ -39,11 +33,7 @@ mod tests {
         for (fields, wanted) in [
             ("", ""),
             (r#","since_ms":61000"#, "\n    since 1970-01-01 00:01:01+00:00"),
-            (r#","no_command":true"#, "\n    no command"),
-            (
-                r#","joined_ms":0,"no_command":true"#,
-                "\n    joined 1970-01-01 00:00:00+00:00, no command",
-            ),
+            (r#","joined_ms":0"#, "\n    joined 1970-01-01 00:00:00+00:00"),
         ] {
             let entry = serde_json::from_str(&format!(r#"{{"token":3,"lease":"2"{fields}}}"#));
             assert_eq!(entry_lines("held", "a", &entry.unwrap()), format!("  held: a{wanted}"));

@@ -9,7 +9,6 @@ use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::escaped;
 
-use super::entries::NO_COMMAND;
 use crate::output::table;
 
 /// Stands for a former member whose name is forgotten.
@@ -35,7 +34,6 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
         let until = timed.and_then(|it| it.ends_at_ms).map_or_else(|| "now".to_owned(), time);
         let end = match timed {
             Some(timed) => format!("still held, timed{}", expiry(timed)),
-            None if place.no_command => format!("still held, {NO_COMMAND}"),
             None => String::new(),
         };
         vec![holder, since, until, end, escaped(place.info.as_bytes())]

@@ -28,12 +28,10 @@ use crate::session::{Session, duration};
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Without a command, `quorumctl lock NAME` acquires the lock too, and holds it until it is
-interrupted. Only --list and --history look without changing anything.
-
 Examples:
   quorumctl lock nightly -- ./backup.sh
   quorumctl lock nightly --wait 0s -- ./backup.sh
+  quorumctl lock nightly -- sleep infinity
   quorumctl lock nightly --list
   quorumctl lock nightly --history")]
 pub(crate) struct Lock {

@@ -11,13 +11,13 @@ use quorumd_supervisor::candidate::Candidate;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::candidate::requirement::Requirement;
 use quorumd_supervisor::command::run_command;
-use quorumd_supervisor::exit::{Failure, SUCCESS};
+use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_supervisor::fence::fencer;
 use quorumd_supervisor::policy::{Preference, Restart};
 use quorumd_supervisor::unit::{guard_unit, stop_supervisor};
 use rustix::process::Pid;
 
-use super::hold::hold_until_interrupted;
+use crate::hints::missing_command;
 use crate::session::{Session, duration};
 
 /// The value of `--ttl`. `None` is `auto`, by which a unit file selects the default.
@@ -36,7 +36,6 @@ pub(crate) struct WorkOptions {
     #[arg(long, requires = "command")]
     restart: bool,
     /// Command to run as the holder or leader; it is stopped before another caller can take over
-    /// [default: run nothing, and stay the holder or leader until interrupted]
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
     #[command(flatten)]
@@ -58,13 +57,14 @@ impl WorkOptions {
         request: HoldRequest,
         name: &[u8],
     ) -> Result<u8, Failure> {
+        // Showing the list instead would let a script believe that it holds the name.
         if self.command.is_empty() {
-            hold_until_interrupted(session, &request, name).await
-        } else {
-            let restart = if self.restart { Restart::OnFailure } else { Restart::Never };
-            let candidate = self.host.candidate(request, name);
-            run_command(&session.client, &session.own, candidate, &self.command, restart).await
+            return Err(Failure::new(USAGE, missing_command(&request, name)));
         }
+
+        let restart = if self.restart { Restart::OnFailure } else { Restart::Never };
+        let candidate = self.host.candidate(request, name);
+        run_command(&session.client, &session.own, candidate, &self.command, restart).await
     }
 }
 

@@ -17,7 +17,6 @@ use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
 use super::own_records::describe;
-use crate::commands::entries::NO_COMMAND;
 use crate::commands::history::agent_rule;
 use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
 
@@ -102,8 +101,7 @@ pub struct HolderRow {
     pub token: u64,
     /// How long it has held, such as `12s`. For a shared holder: since it has joined the queue.
     pub held_for: String,
-    /// The description or the published value, after `shared`, `no command` and the end of a timed
-    /// lock.
+    /// The description or the published value, after `shared` and the end of a timed lock.
     pub info: String,
     /// Replaces `info` while values are hidden.
     pub info_without_value: String,
@@ -423,12 +421,11 @@ fn countdown(timed: Timed, now_ms: u64) -> String {
 }
 
 fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
-    let no_command = place.no_command.then(|| NO_COMMAND.to_owned());
     let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
     let texts = [value.unwrap_or_default(), place.info.as_bytes()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());
     let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
-    shared.into_iter().chain(no_command).chain(end).chain(texts).collect::<Vec<_>>().join(", ")
+    shared.into_iter().chain(end).chain(texts).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.

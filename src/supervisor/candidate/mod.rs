@@ -171,7 +171,7 @@ async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
 }
 
 /// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
-pub async fn next_turn(acquiring: &mut Acquiring, reporter: &Reporter) -> Result<Turn, Error> {
+pub(crate) async fn next_turn(acquiring: &mut Acquiring, reporter: &Reporter) -> Result<Turn, Error> {
     loop {
         match acquiring.next().await {
             Err(error @ Error::TimedOut { .. }) => {

@@ -112,7 +112,7 @@ pub(crate) async fn watch_drains_until<T>(
 }
 
 /// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.
-pub fn waiting_line(position: u64, holders: &[Place]) -> String {
+pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
     let line = |place: &Place| {
         let mut place = place.clone();
         place.value.take_if(|value| value.is_empty());
@@ -152,4 +152,19 @@ pub fn holder(node: &str, pid: Option<u32>, uid: Option<u32>) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiter_omits_the_empty_value_of_the_leader() {
+        let place = r#"{"value":"","token":3,"lease":"2","node":"n1","pid":4,"uid":0}"#;
+        let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
+        assert_eq!(
+            waiting_line(1, &holders),
+            "waiting, position 1, behind token 3 on n1 pid 4 uid 0 lease 2"
+        );
+    }
 }

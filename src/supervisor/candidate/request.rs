@@ -15,7 +15,7 @@ pub enum HoldRequest {
 
 impl HoldRequest {
     /// Returns a waiter that has not entered the queue yet.
-    pub fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
+    pub(crate) fn place(&self, client: &Client, name: &[u8]) -> Acquiring {
         match self {
             Self::Election(options) => Acquiring::for_election(client, name, options),
             Self::Lock(options) => Acquiring::for_lock(client, name, options),

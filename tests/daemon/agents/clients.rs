@@ -265,8 +265,8 @@ fn callers_outlast(fault: Signal) {
     };
     put("started");
 
-    let mut holder = start(&agent, "lock shop/l --ttl 1m", &[]);
-    until_said(&holder, "held");
+    let mut holder = start(&agent, "lock shop/l --ttl 1m", &WORK);
+    until_said(&holder, "started");
     let waiter = start(&agent, "lock shop/l --ttl 1m", &WORK);
     until_said(&waiter, "waiting");
     let leader = start(&agent, "elect shop/e --ttl 1m", &WORK);
@@ -310,7 +310,7 @@ fn callers_outlast(fault: Signal) {
     assert!(!leader.said().contains("stopped") && !waiter.said().contains("started"));
 
     // Nothing waits on a connection to a former member.
-    assert!(holder.terminate().success());
+    holder.terminate();
     until_said(&waiter, "started");
     expect_ctl(members.cluster.socket(0), 0, "pause shop/e");
     until_said(&leader, "stopped");

@@ -269,11 +269,9 @@ fn killed_quorumctl_releases_its_lock_at_once() {
 fn an_election_has_one_leader_and_observers() {
     let cluster = Cluster::start();
     let (one, two, three) = (cluster.socket(0), cluster.socket(1), cluster.socket(2));
-    let out = cluster.directory.path().join("leads");
     let mut first = Process::spawn(
         quorumctl(one)
-            .args(["elect", "e", "--value", "one"])
-            .stdout(fs::File::create(&out).unwrap())
+            .args(["elect", "e", "--value", "one", "--", "sleep", "infinity"])
             .stderr(Stdio::null()),
     );
     let leads = || get(three, "/v1/elections/e").json()["leader"]["value"].clone();
@@ -291,7 +289,7 @@ fn an_election_has_one_leader_and_observers() {
     });
     assert!(expect_success(three, &["elect", "e", "--list"]).contains("one"));
     signal(first.0.id(), Signal::TERM);
-    assert_eq!(first.until_ended().code(), Some(0));
+    assert_eq!(first.until_ended().code(), Some(143));
     let output = second.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0));
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("leading "), "{output:?}");
@@ -345,15 +343,12 @@ fn first_guesses_get_a_hint_on_a_terminal_only() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &cluster.nodes[0];
     put(&node.socket, "/v1/kv/app/", "blue");
-    for (line, output, hint) in [
-        ("watch app/ --initial", "blue", r#"--prefix "app/""#),
-        ("elect job", "leader, token", r#"campaigning to lead "job""#),
-    ] {
-        let (_, shown) = on_terminal(node, &format!("quorumctl {line}"), output, "\x03");
-        assert!(shown.contains(hint), "{shown}");
+    let line = "quorumctl watch app/ --initial";
+    let hint = r#"--prefix "app/""#;
+    let (_, shown) = on_terminal(node, line, "blue", "\x03");
+    assert!(shown.contains(hint), "{shown}");
 
-        let errors = node.home.join("errors");
-        on_terminal(node, &format!("quorumctl {line} 2>'{}'", errors.display()), output, "\x03");
-        assert!(!fs::read_to_string(errors).unwrap().contains(hint));
-    }
+    let errors = node.home.join("errors");
+    on_terminal(node, &format!("{line} 2>'{}'", errors.display()), "blue", "\x03");
+    assert!(!fs::read_to_string(errors).unwrap().contains(hint));
 }

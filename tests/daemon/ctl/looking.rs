@@ -1,15 +1,14 @@
-//! Tests that an operator who looks at a lock learns who has it and since when, and is told if the
-//! look acquires it.
+//! Tests that an operator who looks at a lock learns who has it and since when, and never
+//! acquires it by looking.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::setup::join::messages::on_terminal;
 use crate::support::harness::{
-    Cluster, Node, Options, Process, ctl, expect_ctl, has, quorumctl, signal, wait_until,
+    Cluster, Node, Options, Process, ctl, expect_ctl, has, quorumctl, wait_until,
 };
 use crate::support::http::{self, get, post};
 use crate::support::sidecar::{RULE, differs};
@@ -22,32 +21,15 @@ fn stdout(socket: &Path, line: &str) -> String {
     ctl(socket, &Vec::from_iter(line.split(' '))).1
 }
 
-/// Starts `quorumctl VERB job OPTIONS`, and waits until the list names its process.
+/// Starts a command under `quorumctl VERB job OPTIONS`, and waits until the list names its process.
 fn join(node: &Node, verb: &str, options: &str) -> Process {
     let mut command = quorumctl(&node.socket);
     command.args([verb, "job", "--ttl", "1h"]).args(options.split_whitespace());
+    command.args(["--", "sleep", "infinity"]);
     let process = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
     let pid = format!(" pid {} ", process.0.id());
     wait_until(&pid, || stdout(&node.socket, &format!("{verb} job --list")).find(&pid));
     process
-}
-
-fn service(node: &Node) -> Value {
-    node.admin_get("/v1/services").json()["services"][0].clone()
-}
-
-/// Waits until every view blames this process for the outage.
-fn until_blamed(node: &Node, look: &Process) {
-    let process = format!("process {} of ", look.0.id());
-    let is_blamed = |text: &str| text.contains(&process) && text.contains("no command");
-    wait_until("the service is down", || (service(node)["state"] == "down").then_some(()));
-
-    for view in ["services job", "doctor", "top"] {
-        wait_until(view, || is_blamed(&stdout(&node.admin_socket(), view)).then_some(()));
-    }
-    wait_until("the alert's metric is set", || {
-        node.admin_get("/metrics").text().find(r#"service="job",problem="down"} 1"#)
-    });
 }
 
 fn listed_time(at_ms: &Value) -> String {
@@ -56,102 +38,29 @@ fn listed_time(at_ms: &Value) -> String {
 }
 
 #[test]
-fn a_holder_without_a_command_is_a_problem_only_while_others_have_work() {
+fn a_name_without_a_command_is_refused_and_stays_free() {
+    let cluster = one_node();
+    let socket = cluster.socket(0);
     for verb in ["lock", "elect"] {
-        let cluster = one_node();
-        let node = &cluster.nodes[0];
-        let mut look = join(node, verb, "");
-        let mut second = join(node, verb, "--info mine");
-        assert!(service(node)["problem"].is_null(), "{}", service(node));
-        assert!(!node.admin_get("/metrics").text().contains("problem=\"down\""));
-
-        let list = stdout(&node.socket, &format!("{verb} job --list"));
-        assert_eq!(list.matches(", no command\n").count(), 2, "{list}");
-        assert!(list.contains(" (mine)\n"), "the description stays as it is: {list}");
-        for view in ["top", &format!("{verb} job --history")] {
-            assert!(stdout(&node.admin_socket(), view).contains("no command"), "{view}");
+        for options in ["", " --wait 0s", " --ttl 1h --info mine", " -o json", " --"] {
+            let said = expect_ctl(socket, 2, &format!("{verb} job{options}"));
+            assert!(said.contains("`--list`") && said.contains("`-- sleep infinity`"), "{said}");
         }
-        assert!(
-            !node.admin_get("/v1/leases").text().contains("no command"),
-            "`info` is the user's"
-        );
+        let history = stdout(socket, &format!("{verb} job --history"));
+        assert_eq!(history, "no holders are on record\n");
 
-        let mut worker = join(node, verb, "--restart -- sleep 600");
-        wait_until("the worker is a standby", || service(node)["standbys"].get(0).cloned());
-        for look in [&mut look, &mut second] {
-            until_blamed(node, look);
-            let advice = stdout(&node.admin_socket(), "doctor");
-            assert!(advice.contains("end that process with Ctrl-C"), "{advice}");
-            assert!(!advice.contains("services remove"), "{advice}");
-
-            // Tests that a shell runs in the background inherit an ignored SIGINT.
-            signal(look.0.id(), Signal::TERM);
-            look.until_ended();
-        }
-        wait_until("the work runs", || (service(node)["state"] == "running").then_some(()));
-
-        // A look that only waits does no harm, nor does one that outlasts the service.
-        let _third = join(node, verb, "");
-        let view = service(node);
-        assert!(view["problem"].is_null() && view["note"].is_null(), "{view}");
-        signal(worker.0.id(), Signal::TERM);
-        worker.until_ended();
-        wait_until("nothing pages", || service(node)["problem"].is_null().then_some(()));
+        let _holder = join(&cluster.nodes[0], verb, "");
+        expect_ctl(socket, 4, &format!("{verb} job --wait 0s -- true"));
     }
 }
 
 #[test]
-fn a_leader_without_a_command_keeps_an_application_from_working() {
-    let cluster = one_node();
-    let node = &cluster.nodes[0];
-    let look = join(node, "elect", "");
-    let refusal = post(&node.socket, "/v1/lead/job?for=1h&id=a", "").expect(409).json();
-    assert_eq!(refusal["holders"][0]["no_command"], true);
-    until_blamed(node, &look);
-}
-
-#[test]
-fn a_program_that_leads_has_work_whatever_its_description_says() {
-    let cluster = one_node();
-    let node = &cluster.nodes[0];
-    let lease = post(&node.socket, "/v1/leases", r#"{"ttl":"1h","info":"no command"}"#).json();
-    let body = format!(r#"{{"lease":{},"wait":"0s"}}"#, lease["lease"]);
-    post(&node.socket, "/v1/elections/job", &body).expect(200);
-    post(&node.socket, "/v1/lead/job?for=1h&id=a", "").expect(409);
-
-    assert_ne!(service(node)["state"], "down");
-    assert_eq!(get(&node.socket, "/v1/elections/job").json()["leader"].get("no_command"), None);
-}
-
-#[test]
-fn a_terminal_says_who_holds_the_name_and_how_to_only_look() {
-    if !has(&["script"]) {
+fn a_terminal_says_how_to_only_look_at_a_service() {
+    if !has(&["script"]) || differs("administration") {
         return;
     }
     let cluster = one_node();
     let node = &cluster.nodes[0];
-    for verb in ["lock", "elect"] {
-        let (_, shown) = on_terminal(node, &format!("quorumctl {verb} free"), ", token", "\x03");
-        assert!(shown.contains("--list") && shown.contains("held by this command"), "{shown}");
-
-        let holder = join(node, verb, "");
-        let pid = format!(" pid {} ", holder.0.id());
-        for (options, end, keys) in
-            [("", "waiting, position", "\x03"), (" --wait 0s", "is the holder", "")]
-        {
-            let line = format!("quorumctl {verb} job{options}");
-            let (_, shown) = on_terminal(node, &line, end, keys);
-            let note = shown.lines().find(|line| line.contains("is held by")).expect(&shown);
-            assert!(note.contains(&pid) && note.contains(" since 2"), "{shown}");
-            assert!(shown.contains("--list"), "{shown}");
-        }
-        let said = expect_ctl(&node.socket, 4, &format!("{verb} job --wait 0s"));
-        assert!(!said.contains("--list") && !said.contains("held by"), "a script gets {said}");
-    }
-
-    if differs("administration") {
-        return;
-    }
     let line = "quorumctl service db --config /nonexistent";
     let (_, shown) = on_terminal(node, line, "/nonexistent", "");
     assert!(shown.contains("`quorumctl services service/db` only shows"), "{shown}");

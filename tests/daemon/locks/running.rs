@@ -154,8 +154,7 @@ fn restart_option_waits_for_a_daemon_that_is_down() {
     assert_eq!(holder.until_ended().code(), Some(0));
 }
 
-/// A waiter has held nothing, so it loses only its position. Without a command, its lease is bound
-/// to the process.
+/// A waiter has held nothing, so it loses only its position.
 #[test]
 fn waiters_get_new_leases_but_can_be_sent_away() {
     let mut cluster = Cluster::start();
@@ -163,9 +162,9 @@ fn waiters_get_new_leases_but_can_be_sent_away() {
     let (away, socket) = (cluster.others(leader)[0], cluster.socket(leader).to_owned());
     let holder = Stream::open(&socket, "POST /v1/locks/l", &[], b"{}");
     holder.until("state", "held");
-    let [mut bare, mut running] = [&[][..], &["--", "true"]].map(|command| {
+    let [mut sent_away, mut running] = [(); 2].map(|()| {
         let mut waiter = quorumctl(cluster.socket(away));
-        waiter.args(["lock", "l", "--ttl", "3s"]).args(command);
+        waiter.args(["lock", "l", "--ttl", "3s", "--", "true"]);
         Process::spawn(waiter.stdout(Stdio::null()).stderr(Stdio::null()))
     });
     let waiters = |count: usize| {
@@ -178,9 +177,9 @@ fn waiters_get_new_leases_but_can_be_sent_away() {
     cluster.nodes[away].kill();
     waiters(0);
     cluster.restart_node(away);
-    let place = waiters(2).into_iter().find(|place| place["pid"] == bare.0.id()).unwrap();
+    let place = waiters(2).into_iter().find(|place| place["pid"] == sent_away.0.id()).unwrap();
     ask(&socket, &format!("DELETE /v1/locks/l?token={}", place["token"]), &[], b"").expect(200);
-    assert!(!bare.until_ended().success());
+    assert!(!sent_away.until_ended().success());
     drop(holder);
     assert!(running.until_ended().success());
 }

@@ -21,9 +21,8 @@ const SLOW_WRITE_MS: u64 = 200;
 /// One failure on each of three hosts within an hour is below this.
 const FLAPPING_FAILOVERS: usize = 4;
 /// Replaces the advice for a retired service, which has no standby.
-const STANDBY_IS_READY: &str = "this is an outage, although a standby is ready; if a holder has no \
-                                command, end that process with Ctrl-C or `kill`, and the next \
-                                candidate takes over";
+const STANDBY_IS_READY: &str =
+    "this is an outage, although a standby is ready; `quorumctl top` shows who holds its name";
 
 /// One cause that an operator should attend to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

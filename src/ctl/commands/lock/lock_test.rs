@@ -1,23 +1,14 @@
 //! Tests `quorumctl lock NAME -- CMD` with real processes and a daemon that follows a script.
 
-use std::fs;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use quorumd_client::BootInstant;
 use quorumd_supervisor::command::processes::descendants;
 use quorumd_supervisor::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
-use quorumd_testkit::scripted_daemon::{
-    Reply, ScriptedDaemon, StreamHandle, lease_granted, lease_revoked,
-};
 use rustix::process::{Signal, kill_process};
-use tokio::process::Command;
 
-use super::lock_scene::{
-    DEADLINE, Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
-    pid_of, quorumctl,
-};
+use super::lock_scene::{Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running};
 
 #[tokio::test]
 async fn command_gets_its_environment_and_its_status_is_returned() {
@@ -173,40 +164,4 @@ async fn orphans_that_end_are_reaped_while_the_command_runs() {
     }
     scene.touch("go");
     assert_eq!(scene.code().await, 0);
-}
-
-/// Starts `quorumctl` without a command, waits until it prints `line`, and interrupts it.
-async fn holds_until_interrupted(command: &str, held: &str, line: &str) {
-    let (stream, reply) = StreamHandle::new();
-    let reply = Mutex::new(Some(reply));
-    let lease = r#"{"lease":"a1","ttl_ms":10000,"remaining_ms":9000,"valid_for_ms":9000,
-        "bind":"connection","node":"n1","pid":1,"uid":0}"#;
-    let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
-        "GET" => Reply::json(200, lease),
-        "DELETE" => lease_revoked(),
-        _ if seen.target == "/v1/leases" => lease_granted(),
-        _ => reply.lock().unwrap().take().unwrap(),
-    });
-    stream.line(held);
-    let directory = tempfile::tempdir().unwrap();
-    let shown = directory.path().join("stdout");
-    let mut quorumctl = Command::from(quorumctl(&[], &daemon.socket));
-    quorumctl.args([command, "x"]).kill_on_drop(true);
-    let mut child = quorumctl.stdout(fs::File::create(&shown).unwrap()).spawn().unwrap();
-    let give_up = tokio::time::Instant::now() + DEADLINE;
-    while !fs::read_to_string(&shown).unwrap().contains(line) {
-        assert!(tokio::time::Instant::now() < give_up);
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    kill_process(pid_of(&child), Signal::INT).unwrap();
-    assert_eq!(child.wait().await.unwrap().code(), Some(0));
-    assert!(daemon.seen().iter().any(|seen| seen.line().starts_with("DELETE /v1/leases/a1")));
-}
-
-#[tokio::test]
-async fn without_a_command_it_holds_until_interrupted() {
-    let held = r#"{"state":"held","token":7,"lease":"a1","valid_for_ms":9000}"#;
-    holds_until_interrupted("lock", held, "held, token 7, lease a1\n").await;
-    let leader = r#"{"state":"leader","token":7,"lease":"a1","valid_for_ms":9000}"#;
-    holds_until_interrupted("elect", leader, "leader, token 7, lease a1\n").await;
 }

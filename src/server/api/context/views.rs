@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorumd_base::{LeaseId, NodeId, Revision};
 use quorumd_client::messages::{
     EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
-    PastHolder, Place, Record as RecordView, Remark, Revoker, RoleAfterChange, Timed,
+    PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange, Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
@@ -46,7 +46,7 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
     place.uid = lease.map(|lease| lease.uid);
     place.info = match kind {
         QueueKind::Barrier | QueueKind::Election => {
-            description(lease.map_or("", |lease| &lease.info))
+            lease.map(|lease| lease.info.clone()).unwrap_or_default()
         }
         QueueKind::Lock => text(&entry.value),
     };
@@ -65,21 +65,10 @@ pub fn timed_view(lease: &Lease) -> Option<Timed> {
     matches!(lease.kind(), LeaseKind::Timed).then(|| end.unwrap_or_default())
 }
 
-/// Returns true if `quorumctl` has this lease without a command.
-pub fn has_no_command(lease: &Lease) -> bool {
-    Remark::of_no_command(&lease.info).is_some()
-}
-
-/// Returns the description of a lease or a past holder, as its user has given it.
-pub fn description(stored: &str) -> String {
-    Remark::of_no_command(stored).unwrap_or(stored).to_owned()
-}
-
 /// Adds to a queue entry what its lease says about it. The messages of streams omit this.
 pub fn full_entry(view: &View, mut entry: Place) -> Place {
     let lease = view.machine.lease(LeaseId(entry.lease.0));
     entry.timed = lease.and_then(timed_view);
-    entry.no_command = lease.is_some_and(has_no_command);
     entry
 }
 
@@ -123,7 +112,7 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
             node: status.recorded_name(&view.machine, hold.node),
             pid: hold.pid,
             uid: hold.uid,
-            info: description(&hold.info),
+            info: hold.info.clone(),
             since_ms: hold.since.0,
             until_ms: at.0,
             end: match reason {

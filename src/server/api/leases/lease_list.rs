@@ -9,7 +9,7 @@ use quorumd_engine::state::{Bind, Lease, StateMachine};
 use crate::api::context::Context;
 use crate::api::context::page::limit;
 use crate::api::context::scans::Extent;
-use crate::api::context::views::{description, timed_view};
+use crate::api::context::views::timed_view;
 use crate::host::RequiredRight;
 use crate::node::{Clock, NodeStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
@@ -92,7 +92,7 @@ fn lease_view(
     (view.remaining_ms, view.valid_for_ms) = times(promise, lease.ttl.as_millis());
     view.node = status.recorded_name(machine, lease.node);
     view.pid = lease.pid;
-    view.info = description(&lease.info);
+    view.info.clone_from(&lease.info);
     view.timed = timed_view(lease);
     view
 }

@@ -58,7 +58,7 @@ pub(super) fn add_elections(node: &Node, entries: &mut Vec<Entry>) {
     let unlisted = queues.iter().filter_map(|queue| {
         let name = str::from_utf8(&queue.name).ok()?.to_owned();
         let id = ServiceId { kind: ServiceKind::Election, name };
-        Some(Entry::read_unreported(id, &node.view(), &status))
+        Some(Entry::read(id, Vec::new(), &node.view(), &status))
     });
     entries.extend(unlisted.filter(|entry| entry.is_led_by_agent));
     entries.sort_by(|one, other| one.id.cmp(&other.id));

@@ -9,7 +9,7 @@ use quorumd_base::{
     Token,
 };
 use quorumd_client::messages::{
-    CandidateState, Drained, Move, PastHolder, Place, Remark, ServiceId, ServiceKind, ServiceReport,
+    CandidateState, Drained, Move, PastHolder, Remark, ServiceId, ServiceKind, ServiceReport,
 };
 use quorumd_engine::replica::{PromiseState, View};
 use quorumd_engine::state::{
@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 
 use super::reboots::RebootReport;
 use super::{applications, behind, rule_records, standby};
-use crate::api::context::views::{entry_view, has_no_command, node_name, past_holders};
+use crate::api::context::views::{node_name, past_holders};
 use crate::node::handle::agent_names::agent_name;
 use crate::node::{Clock, Node, NodeStatus};
 
@@ -46,8 +46,6 @@ pub(super) struct Entry {
     pub(super) rules: Vec<String>,
     /// The hosts that hold its lock or lead its election, and since when.
     pub(super) holders: Vec<(String, Option<u64>)>,
-    /// The first holder that has no command. Such entries are neither `holders` nor `waiters`.
-    pub(super) idle_holder: Option<Place>,
     /// The token of the first holder.
     pub(super) token: Option<Token>,
     /// True if the holder is the supervisor of a service file, which always reports.
@@ -85,7 +83,6 @@ impl Entry {
             reports,
             rules: Vec::new(),
             holders: Vec::new(),
-            idle_holder: None,
             token: None,
             lost_on: None,
             waiters: Vec::new(),
@@ -104,12 +101,7 @@ impl Entry {
     /// Returns true if it has no holder, and no pause or move explains that.
     pub(super) fn lacks_holder(&self) -> bool {
         let is_explained = self.pause.is_some() || self.moves_to.is_some();
-        self.holders.is_empty() && self.idle_holder.is_none() && !is_explained
-    }
-
-    /// Returns the holder without a command, if no other one can do the work.
-    pub(super) fn blocker(&self) -> Option<&Place> {
-        self.idle_holder.as_ref().filter(|_| self.holders.is_empty())
+        self.holders.is_empty() && !is_explained
     }
 
     pub(super) fn is_held_by(&self, host: &str) -> bool {
@@ -128,23 +120,7 @@ impl Entry {
         self.is_held_by(host) || self.waiters.iter().any(|waiter| waiter == host)
     }
 
-    /// Reads a service for which a host or a rule has reported work.
     pub(super) fn read(
-        id: ServiceId,
-        reports: Vec<HostReport>,
-        view: &View,
-        status: &NodeStatus,
-    ) -> Self {
-        Self::read_without(has_no_command, id, reports, view, status)
-    }
-
-    /// Reads an election for which nobody has reported work, so that a candidate needs no command.
-    pub(super) fn read_unreported(id: ServiceId, view: &View, status: &NodeStatus) -> Self {
-        Self::read_without(|_| false, id, Vec::new(), view, status)
-    }
-
-    fn read_without(
-        is_idle: fn(&Lease) -> bool,
         id: ServiceId,
         reports: Vec<HostReport>,
         view: &View,
@@ -175,13 +151,7 @@ impl Entry {
         entry
             .history
             .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
-        let Some(mut queue) = machine.queue(&name) else { return entry };
-
-        let is_idle = |it: &QueueEntry| machine.lease(it.lease).is_some_and(is_idle);
-        let idle_holder = queue.holders.iter().find(|it| is_idle(it));
-        entry.idle_holder = idle_holder.map(|it| entry_view(view, status, name.kind, it));
-        queue.holders.retain(|it| !is_idle(it));
-        queue.waiters.retain(|it| !is_idle(it));
+        let Some(queue) = machine.queue(&name) else { return entry };
 
         // Agents run no service files, and are no standbys on which a member's drain may rely.
         let agent = |it: &QueueEntry| rule_records::agent_of(machine, it);

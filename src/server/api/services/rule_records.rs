@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::departed;
 use super::facts::{queue_of, records, report_key};
 use crate::api::context::Context;
-use crate::api::context::views::has_no_command;
 use crate::api::rights::reservation;
 use crate::host::{RequiredRight, Usage};
 use crate::node::Node;
@@ -102,10 +101,8 @@ pub(super) fn agent_of(machine: &StateMachine, entry: &QueueEntry) -> Option<Str
 pub(super) fn is_in_queue(node: &Node, rule: &str, id: &ServiceId) -> bool {
     let Some(name) = queue_of(id) else { return false };
     let machine = &node.view().machine;
-    let is_own = |entry: &QueueEntry| {
-        agent_of(machine, entry).is_some_and(|it| is_behind(&it, rule))
-            && !machine.lease(entry.lease).is_some_and(has_no_command)
-    };
+    let is_own =
+        |entry: &QueueEntry| agent_of(machine, entry).is_some_and(|it| is_behind(&it, rule));
 
     // The holder usually decides, and thousands may wait.
     machine.holders(&name).iter().any(is_own)

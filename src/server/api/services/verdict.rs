@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorumd_base::{AgentName, age_ms};
 use quorumd_client::messages::{
-    CandidateState, CandidateView, EndReason, FileReport, Place, Remark, ServiceFailure,
+    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure,
     ServiceKind, ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState,
     ServiceView,
 };
@@ -54,12 +54,6 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         _ if entry.unmanaged.is_some() => describe_unmanaged(&mut view, &entry, hosts),
         _ => judge_service(&mut view, &entry, hosts),
     }
-    // An outage has named a holder without a command already.
-    let is_named = view.state == ServiceState::Down && entry.blocker().is_some();
-    if let Some(holder) = entry.idle_holder.as_ref().filter(|_| !is_named) {
-        let notes = view.note.take().into_iter().chain([without_command(holder, &entry)]);
-        view.note = Some(Vec::from_iter(notes).join("; "));
-    }
     if hosts.is_outdated {
         describe_unknown(&mut view);
         // An unmanaged service keeps running without a lease.
@@ -68,19 +62,6 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         }
     }
     ServiceView { history: entry.history, ..view }
-}
-
-/// Names a holder that `quorumctl lock` or `quorumctl elect` has without a command.
-fn without_command(holder: &Place, entry: &Entry) -> String {
-    let host = holder.node.as_deref().unwrap_or("a removed member");
-    let process = holder.pid.map(|pid| format!("process {pid} of ")).unwrap_or_default();
-    // The name of an agent's host has the rule for which its user id stands.
-    let user = match holder.uid.filter(|_| AgentName::parse(host).is_none()) {
-        Some(uid) => format!("user {uid} on {host}"),
-        None => host.to_owned(),
-    };
-    let verb = if entry.id.kind.has_lock() { "holds" } else { "leads" };
-    format!("{process}{user} {verb} it with no command: stop that `quorumctl`")
 }
 
 /// The leases in an outdated store may have ended long ago.
@@ -207,8 +188,7 @@ fn judge_service(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
 
     // Without a holder, the state dates from the end of the last one.
     let last_end = entry.history.first().map(|past| past.until_ms);
-    let blocked_since = entry.blocker().and_then(|holder| holder.since_ms);
-    view.since_ms = entry.holders.first().map_or(blocked_since.or(last_end), |&(_, since)| since);
+    view.since_ms = entry.holders.first().map_or(last_end, |&(_, since)| since);
     view.state = state(view, entry, hosts.now_ms);
 
     // An outage matters more than a risk.
@@ -240,7 +220,7 @@ fn state(view: &ServiceView, entry: &Entry, now_ms: u64) -> ServiceState {
         ServiceState::Stopping
     } else if entry.pause.is_some() {
         ServiceState::Paused
-    } else if entry.moves_to.is_some() && entry.blocker().is_none() {
+    } else if entry.moves_to.is_some() {
         ServiceState::Starting
     } else {
         ServiceState::Down
@@ -251,8 +231,7 @@ fn state(view: &ServiceView, entry: &Entry, now_ms: u64) -> ServiceState {
 fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
     let all: Vec<&CandidateView> = view.candidates.iter().collect();
     if view.state == ServiceState::Down {
-        let blocker = entry.blocker().map(|holder| without_command(holder, entry));
-        return Some(format!("it runs on no host: {}", blocker.unwrap_or_else(|| reasons(&all))));
+        return Some(format!("it runs on no host: {}", reasons(&all)));
     }
 
     let in_transition = in_states(view, &[CandidateState::Starting, CandidateState::Stopping]);

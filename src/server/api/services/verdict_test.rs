@@ -12,8 +12,7 @@ const NOW_MS: u64 = 100_000_000;
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
-/// `program` (instead of a supervisor), `edited`, `future` (by a day), `idle` (holds without a
-/// command), and `=UNITS` for its file.
+/// `program` (instead of a supervisor), `edited`, `future` (by a day), and `=UNITS` for its file.
 fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
@@ -52,11 +51,6 @@ fn judged(id: &str, reports: &str) -> ServiceView {
             let past = serde_json::json!({"token": 1, "node": node, "uid": 0, "info": "",
                 "since_ms": 0, "until_ms": since_ms, "end": "released"});
             serde_json::from_value(past).unwrap()
-        }));
-        entry.idle_holder = entry.idle_holder.or(host_if("idle").map(|node| {
-            let place = serde_json::json!({"token": 1, "lease": "1", "node": node, "pid": 7,
-                "uid": 5});
-            serde_json::from_value(place).unwrap()
         }));
         entry.expected.extend(host_if("marked"));
         entry.waiters.extend(host_if("waits"));
@@ -116,25 +110,6 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("running holds failed, standby waits failed released", "running"),
     ] {
         assert_eq!(verdict("service/db", reports), wanted, "{reports}");
-    }
-}
-
-#[test]
-fn a_holder_without_a_command_is_an_outage_if_it_keeps_the_work_from_running() {
-    for (id, reports, wanted) in [
-        ("election/db", "standby idle silent, standby waits", "down down!"),
-        // The report is that of a supervisor which has crashed.
-        ("election/db", "running idle", "down down!"),
-        ("service/db", "standby idle waits, standby waits target", "down down!"),
-        ("lock/db", "standby idle paused", "paused"),
-        ("lock/db", "standby idle waits, running holds", "running"),
-        ("job/db", "standby idle", "ok"),
-        ("job/db", "standby idle late", "overdue overdue!"),
-    ] {
-        assert_eq!(verdict(id, reports), wanted, "{reports}");
-        let view = judged(id, reports);
-        let texts = view.problem.map(|it| it.detail).into_iter().chain(view.note);
-        assert_eq!(texts.filter(|it| it.contains("process 7 of user 5 on a")).count(), 1);
     }
 }
 
